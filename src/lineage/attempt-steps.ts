@@ -1,4 +1,4 @@
-/** What every runner does before a job begins and after it has ended, wherever it runs in between. */
+/** Set-up and clean-up steps shared by all job runners. */
 import { chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
@@ -9,16 +9,16 @@ import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
 import type { JobAttempt, JobOutcome } from "./runner.ts";
 
-/** PATH of jobs, unless their environment says another. */
-const usualPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/** PATH of jobs that do not set their own. */
+const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /**
- * How the job is to be started; its program is not looked for yet.
- * @throws WeirError `InvalidArgument` for a job without a program, or a placeholder without its file
+ * Builds a job's command, directory and environment, without resolving the program's path.
+ * @throws WeirError `InvalidArgument` for a missing program name or an unmatched placeholder
  */
 export function startOf(
   attempt: JobAttempt,
-  searchPath = usualPath,
+  searchPath = defaultPath,
 ): JobStart & { readonly searchPath: string } {
   const { job } = attempt;
   const mount = mountTreeOf(attempt);
@@ -26,7 +26,7 @@ export function startOf(
     in: attempt.inputs.map(({ path }) => seenPath(path, mount)),
     out: attempt.outputs.map(({ path }) => seenPath(path, mount)),
   };
-  // Equal wherever the job runs, so that equal inputs make equal outputs; the job may say otherwise.
+  // Fixed defaults make results reproducible on any machine. The job can override them.
   const environment = {
     PATH: searchPath,
     ...{ HOME: attempt.directory, TMPDIR: attempt.directory, LANG: "C.UTF-8", TZ: "UTC" },
@@ -43,7 +43,7 @@ export function startOf(
   };
 }
 
-/** Makes the directory in which the job starts, and gives its files to `user`, if it has one of its own. */
+/** Creates the job's working directory and makes `user`, if given, the owner of its files. */
 export async function handOver(
   attempt: JobAttempt,
   startsIn: string,
@@ -59,14 +59,14 @@ export async function handOver(
   for (const path of paths) await chown(path, user.uid, user.gid);
 }
 
-/** What is in a tree, and then the tree itself, which nobody else can enter before. */
+/** Lists a tree with its root last, so that the user cannot enter it during the chown. */
 async function allOf(tree: string): Promise<string[]> {
   return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
 }
 
 /**
- * The file that takes standard output; undefined: nobody wants that.
- * @throws WeirError `InvalidArgument` when the job has no output for it
+ * Returns the file that captures standard output, or undefined if it is not captured.
+ * @throws WeirError `InvalidArgument` if the job has no output file
  */
 export function capturePath({ job, outputs: [first] }: JobAttempt): string | undefined {
   if (!job.captureStdout) return undefined;
@@ -77,7 +77,7 @@ export function capturePath({ job, outputs: [first] }: JobAttempt): string | und
   );
 }
 
-/** A new file that only the job and the worker can open. The caller closes it. */
+/** Creates a file that only the job and the worker can open. The caller closes it. */
 export async function createFor(user: JobUser | undefined, path: string): Promise<FileHandle> {
   const file = await open(path, "wx", 0o600);
   if (user !== undefined) await file.chown(user.uid, user.gid);
@@ -85,36 +85,36 @@ export async function createFor(user: JobUser | undefined, path: string): Promis
 }
 
 /**
- * The outcome of a job that has ended, once all its outputs are there or, if it has failed, none is.
- * @throws WeirError `Cancelled` after the signal; `JobFailed` for an output that is missing after status 0
+ * Verifies the outputs of a successful job, or removes those of a failed one.
+ * @throws WeirError `Cancelled` if aborted; `JobFailed` if an output is missing after status 0
  */
 export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promise<JobOutcome> {
   if (outcome.exitCode !== 0 || attempt.signal.aborted) {
     await removeOutputs(attempt);
-    // A program may end with 0 when it is told to end, whatever it has left undone.
+    // A terminated program may exit with 0 without having finished.
     refuseIfAborted(attempt);
     return outcome;
   }
   const program = programOf(attempt.job);
-  for (const { path } of attempt.outputs) await assertMade(path, program, outcome.stderrTail);
+  for (const { path } of attempt.outputs) await requireOutput(path, program, outcome.stderrTail);
   return outcome;
 }
 
 export function removeOutputs(attempt: JobAttempt): Promise<void> {
   const mount = mountTreeOf(attempt);
-  // There the job may have put a link to anything on the way to an output.
+  // The job may have put a symlink in an output's path, so remove the whole tree instead.
   if (mount !== undefined) return removeTrees(mount.tree);
   return removeTrees(...attempt.outputs.map(({ path }) => path));
 }
 
-/** What a job runs, for people. */
+/** Returns the program name to show in messages. */
 export function programOf({ argv, shell }: Job): string {
   return shell === true ? "/bin/sh" : (argv[0] ?? "");
 }
 
 /**
- * What is to belong to a job's user, in the order in which it is given away: its files, and the directories in which it writes. What
- * lies in a directory comes before that: in one that is the user's already, another job of his could put a link to anything.
+ * Returns the paths to chown to the job's user, children first. If the user already owned a
+ * directory, another of its jobs could replace an entry with a symlink before the chown.
  */
 export function ownPaths(
   { inputs, outputs, directory }: Pick<JobAttempt, "inputs" | "outputs" | "directory">,
@@ -127,18 +127,19 @@ export function ownPaths(
   return [...paths].sort((one, other) => other.length - one.length);
 }
 
-async function assertMade(output: string, program: string, stderrTail: string): Promise<void> {
+async function requireOutput(output: string, program: string, stderrTail: string): Promise<void> {
   const stat = await lstat(output).catch(() => undefined);
   if (stat?.isFile() === true) return;
-  const what = stat === undefined ? "did not write" : "made something that is no regular file of";
-  const said = stderrTail === "" ? "" : `; its standard error ended with: ${stderrTail.trim()}`;
+  const problem =
+    stat === undefined ? "did not write" : "created something other than a regular file at";
+  const detail = stderrTail === "" ? "" : `; its standard error ended with: ${stderrTail.trim()}`;
   throw new WeirError(
     "JobFailed",
-    `Cannot use the outputs of "${program}": it exited with 0 and ${what} "${output}"${said}`,
+    `Cannot use the outputs of "${program}": it exited with 0 and ${problem} "${output}"${detail}`,
   );
 }
 
-/** @throws WeirError `Cancelled` after the signal */
+/** @throws WeirError `Cancelled` if the attempt was aborted */
 export function refuseIfAborted({ job, signal }: JobAttempt): void {
   if (!signal.aborted) return;
   const cause: unknown = signal.reason;

@@ -1,15 +1,15 @@
 /**
- * Which outputs of recorded jobs go to a store next, after the Edge algorithm of Tachyon (Li et al. 2014, section 4.1): first what
- * soon nobody could make again, and what bounds the time that any recovery may take, then the leaves of the graph, then what many jobs read. What lies between, and is
- * read by few, goes there only when its room is needed: it can be made again within the bound.
+ * Chooses job outputs to checkpoint to the UFS, following Tachyon's Edge algorithm (Li et al. 2014,
+ * section 4.1). The order is: outputs about to become unrecoverable, those needed to bound recovery
+ * time, leaves of the graph, then widely read outputs. Others are persisted only to free space.
  *
- * Why the bound holds: a job runs for the first time only when all behind it can be made again in half of the bound (`mayRun`), and
- * a recovery takes no longer than what is behind the job and the job itself. So what a job of less than half of the bound leaves is
- * within it at once. What a longer one leaves, or what is behind a stored file that was deleted, is the first to be stored.
+ * The bound holds because a job first runs only when its ancestors can be recomputed in half the
+ * bound (`mayRun`). A job shorter than the other half is therefore within the bound at once.
+ * Outputs of longer jobs, and ancestors of a deleted checkpoint, are persisted first.
  *
  * Invariants
- * 1. Pure: equal jobs make equal choices.
- * 2. When all that was chosen is stored, every recovery of outputs that could be stored is within the bound.
+ * 1. Pure: the same jobs give the same choices.
+ * 2. Once all choices are persisted, every persistable output is recoverable within the bound.
  */
 import type { LineageId } from "../lib/ids.ts";
 import {
@@ -21,29 +21,29 @@ import {
   type UnstoredJobs,
 } from "./recovery-time.ts";
 
-/** Outputs are hot that more jobs than that read. */
+/** Outputs with more readers than this are hot. */
 const fewReaders = 2;
-/** Places at which it is tried to cut what a recovery goes back through. */
+/** Maximum number of candidate cuts through a job's ancestors. */
 const maxCuts = 16;
-/** Jobs that are gone through to find the best of them, some milliseconds: of long recoveries fewer places are tried. */
+/** Budget of job visits for finding a cut. Larger graphs get fewer candidates. */
 const visitsPerCut = 10_000;
 const fewestCuts = 4;
-/** Most jobs of each kind that one survey chooses. */
+/** Maximum number of jobs that one survey chooses per category. */
 const maxChosen = 1000;
 
 export interface Bound {
-  /** The longest that a recovery may take. */
+  /** Maximum recovery time. */
   readonly maxMs: number;
-  /** Jobs that run at once, from 1. */
+  /** Number of jobs that can run concurrently; at least 1. */
   readonly slots: number;
 }
 
-/** How long the recovery of a job's outputs may take; of one that has yet to run, of what is behind it. */
+/** Returns a job's recovery time limit. Before its first run, its ancestors get half the bound. */
 function limitOf({ durationMs }: UnstoredJob, { maxMs }: Bound): number {
   return durationMs === undefined ? maxMs / 2 : maxMs;
 }
 
-/** Whether what a job makes will be within the bound, if it takes less than half of that. */
+/** Returns whether a job's outputs will meet the bound, if it runs for less than half of it. */
 export function mayRun(jobs: UnstoredJobs, id: LineageId, bound: Bound): boolean {
   const job = jobs.get(id);
   if (job === undefined) return true;
@@ -53,13 +53,13 @@ export function mayRun(jobs: UnstoredJobs, id: LineageId, bound: Bound): boolean
 interface Cut {
   readonly stored: readonly LineageId[];
   readonly bytes: number;
-  /** What a recovery takes once these are stored. */
+  /** Recovery time once the cut is persisted. */
   readonly timeMs: number;
 }
 
 /**
- * The jobs whose outputs are to be stored, so that `of` can be made again within the bound: the fewest bytes with which half of it
- * is left for the jobs to come, of equal ones the oldest. Where no choice does that, the one that comes nearest.
+ * Returns the jobs to checkpoint so that `lineage` meets the bound. Prefers the fewest bytes that
+ * leave half the bound for later jobs, then the whole bound, and otherwise the fastest recovery.
  */
 export function cheapestCut(
   jobs: UnstoredJobs,
@@ -71,7 +71,7 @@ export function cheapestCut(
   if (job === undefined || isStored(lineage)) return [];
   const recovery = recoveryOf(jobs, lineage, isStored);
   const max = Math.min(maxCuts, Math.floor(visitsPerCut / recovery.visits));
-  // Too long to be looked at: no place is known to be better than the first.
+  // The graph is too large to compare cuts, so take the nearest one.
   if (max < fewestCuts) return [...nearestToUfs(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
   const restMs = restsOf(recovery);
@@ -89,15 +89,15 @@ export function cheapestCut(
     const within = cuts.filter(({ timeMs }) => timeMs <= limitMs);
     const cost = (cut: Cut) => (limitMs === Infinity ? cut.timeMs : cut.bytes);
     if (within.length === 0) continue;
-    // The last of equal ones lies farthest back.
+    // Ties go to the last cut, which has the oldest jobs.
     return within.reduce((best, cut) => (cost(cut) <= cost(best) ? cut : best)).stored;
   }
   return [];
 }
 
 /**
- * The first jobs on all ways back from `of`, itself included, that can be stored: none where it will never take less time to have
- * again what is behind it.
+ * Yields the first persistable job on each path from `lineage` (inclusive) to its ancestors. Yields
+ * nothing if no checkpoint would shorten the recovery.
  */
 export function* nearestToUfs(
   jobs: UnstoredJobs,
@@ -115,12 +115,12 @@ export function* nearestToUfs(
   }
 }
 
-/** Whether there is something to store, after which the job is needed no more. */
+/** Returns whether persisting the job's outputs would make rerunning it unnecessary. */
 function canStore({ bytes, isStorable }: UnstoredJob): boolean {
   return bytes > 0 && isStorable;
 }
 
-/** By job of a recovery: how long it goes on at least after the job has ended. */
+/** Returns, for each job, the minimum time from its end to the end of the recovery. */
 function restsOf({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
   const restMs = new Map<LineageId, number>();
   for (const { job, ownMs } of jobs) {
@@ -133,7 +133,7 @@ function restsOf({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
   return restMs;
 }
 
-/** The first jobs on all ways back from the one that is recovered, at or before a place, that can be stored. */
+/** Returns the first persistable job on each path that is at least `placeMs` from the end. */
 function cutAt(
   { jobs }: Recovery,
   restMs: ReadonlyMap<LineageId, number>,
@@ -150,29 +150,29 @@ function cutAt(
 }
 
 export interface EdgeOptions extends Bound {
-  /** Its outputs are on their way to a store. */
+  /** Whether the job's outputs are already being persisted. */
   readonly isInTransit: (id: LineageId) => boolean;
-  /** What the job reads will soon be gone: nobody could make them again. */
+  /** Whether the job's inputs will soon be gone, making its outputs unrecoverable. */
   readonly isUrgent: (id: LineageId) => boolean;
-  /** Their room is needed, and they may be evicted only once a store has them. Absent: there is room for all. */
+  /** Whether the outputs must be persisted so that they can be evicted. Default: false. */
   readonly isInTheWay?: (id: LineageId) => boolean;
-  /** They have been there for long enough that they may stay: what is soon deleted never goes to a store. */
+  /** Whether the outputs are old enough to persist. This skips short-lived files. */
   readonly isSettled: (id: LineageId) => boolean;
 }
 
-/** What a look at all jobs has found. */
+/** The result of a survey. */
 export interface EdgeChoice {
-  /** The outputs that take longest to be made again, of those that are there and in no store. */
+  /** The job whose unpersisted outputs take longest to recompute. */
   readonly longest: { readonly id: LineageId; readonly timeMs: number } | undefined;
-  /** How many jobs have outputs that take longer than they may. */
+  /** Number of jobs whose recovery time exceeds the bound. */
   readonly beyondBound: number;
-  /** Jobs whose outputs are to be stored: those that are urgent, for the bound, in the way, the leaves, then the hot ones; each kind from the oldest on. */
+  /** Jobs to checkpoint: urgent, over the bound, blocking eviction, leaves, hot; oldest first. */
   readonly next: readonly LineageId[];
-  /** How many of these, the first ones, are urgent, for the bound, or in the way. */
+  /** Number of leading entries of `next` that are in the first three categories. */
   readonly needed: number;
 }
 
-/** Looks at all jobs, a bounded number at a time; they may change meanwhile. */
+/** Scans all jobs incrementally. The jobs may change between steps. */
 export class EdgeSurvey {
   readonly #jobs: UnstoredJobs;
   readonly #options: EdgeOptions;
@@ -182,7 +182,7 @@ export class EdgeSurvey {
   readonly #inTheWay: LineageId[] = [];
   readonly #leaves: LineageId[] = [];
   readonly #hot: LineageId[] = [];
-  /** Those that take longer than they may, each with its time. */
+  /** Recovery times of the jobs that exceed the bound. */
   readonly #beyond = new Map<LineageId, number>();
   #longest: EdgeChoice["longest"];
   #beyondBound = 0;
@@ -193,18 +193,18 @@ export class EdgeSurvey {
     this.#rest = jobs.values();
   }
 
-  /** Goes on until about `visits` jobs were gone through, those behind others counted each time; undefined: there are more. */
+  /** Visits about `visits` jobs, counting ancestors. Returns undefined until the scan is done. */
   step(visits: number): EdgeChoice | undefined {
     for (let left = visits; left > 0; ) {
       const next = this.#rest.next();
       if (next.done === true) return this.#choice();
-      left -= this.#look(next.value);
+      left -= this.#classify(next.value);
     }
     return undefined;
   }
 
-  /** Answers how many jobs it went through. */
-  #look(job: UnstoredJob): number {
+  /** Classifies one job. Returns the number of jobs visited. */
+  #classify(job: UnstoredJob): number {
     const { maxMs, isInTransit, isUrgent, isInTheWay, isSettled } = this.#options;
     const { timeMs, visits: seen } = this.#timeOf(job);
     let visits = seen;
@@ -236,7 +236,7 @@ export class EdgeSurvey {
     return visits;
   }
 
-  /** Behind one that takes too long it is not gone back again: then it is at least as long as that and its own time. */
+  /** Estimates recovery time. If a parent exceeds the bound, returns a cheap lower bound. */
   #timeOf(job: UnstoredJob): { readonly timeMs: number; readonly visits: number } {
     const behindMs = Math.max(0, ...job.parents.map((parent) => this.#beyond.get(parent) ?? 0));
     if (behindMs > 0) return { timeMs: behindMs + (job.durationMs ?? 0), visits: 1 };

@@ -1,11 +1,10 @@
 /**
- * How jobs are kept to themselves: which programs they may name, as whom they run, and what they see of the machine. Pure: a job
- * and what the worker is to do become the command line and the environment of a process.
+ * Builds the command line that sandboxes a job: its allowed programs, user and visible files. Pure.
  *
  * Invariants
- * 1. What runs with the rights of the worker gets no variable that a job names, for its loader and its shell would obey some of them:
- *    the job's own are set when its user has taken over.
- * 2. No path or text of a job is part of a script; scripts get them as arguments.
+ * 1. A job's environment variables are set only after switching to its user, because they could
+ *    control the loader or shell of a privileged process.
+ * 2. A job's paths and strings are passed to scripts as arguments, never interpolated.
  */
 import { WeirError } from "../lib/errors.ts";
 import { compileGlob } from "../lib/glob.ts";
@@ -17,45 +16,45 @@ export interface JobUser {
   readonly gid: number;
 }
 
-/** What jobs see of the machine beside their own files. */
+/** Host resources that jobs can access in addition to their own files. */
 export interface JobView {
-  /** Directories, which they cannot change. */
+  /** Directories that are mounted read-only. */
   readonly paths: readonly string[];
   readonly network: boolean;
 }
 
 export interface Confinement {
-  /** Patterns of the programs that jobs may name, as absolute paths; undefined: any. */
+  /** Glob patterns for the absolute paths of allowed programs. Default: any program. */
   readonly programs?: readonly string[] | undefined;
-  /** Undefined: jobs run as the worker does, and may do all that it may. */
+  /** By default, jobs run with the worker's user and privileges. */
   readonly user?: JobUser | undefined;
-  /** Undefined: they see all that their user may see. Only for jobs with a user of their own: others could undo it. */
+  /** Restricts visible files. Requires `user`, since a privileged job could escape. */
   readonly view?: JobView | undefined;
-  /** The worker is not root: it can mount only in a user namespace, in which the job seems to be root. */
+  /** The worker is not root, so mounting needs a user namespace, where the job appears as root. */
   readonly isUnprivileged?: boolean;
 }
 
 export interface FoundProgram {
   readonly path: string;
-  /** Where links lead from there. */
+  /** `path` with symlinks resolved. */
   readonly realPath: string;
-  /** It is one of the job's own files. */
+  /** Whether the program is one of the job's inputs. */
   readonly isInput?: boolean;
 }
 
-/** A job as it would be started were it not confined, with what Weir itself tells it in variables. */
+/** A job's command before sandboxing. `variables` are the ones that Weir sets. */
 export interface JobStart extends ProcessStart {
   readonly variables: Readonly<Record<string, string>>;
   readonly mount?: MountTree | undefined;
 }
 
-/** By these any program runs what other files have in them, before its own. */
+/** Variables that make any program load additional code. */
 const loaderVariable = /^(LD_.*|GCONV_PATH)$/;
 
 /**
- * `environment` is what the job itself names.
- * @throws WeirError `NotPermitted` for a program that jobs here may not name or would not see, and for one of the list that would run
- * something else by a variable of the job
+ * Checks that a job may run a program. `environment` holds the job's own variables.
+ * @throws WeirError `NotPermitted` if the program is not allowed or not visible, or if a loader
+ *   variable could bypass the allow list
  */
 export function needPermitted(
   { path, realPath, isInput = false }: FoundProgram,
@@ -65,40 +64,40 @@ export function needPermitted(
   if (programs !== undefined && !isListed(path, programs) && !isListed(realPath, programs)) {
     throw new WeirError(
       "NotPermitted",
-      `Cannot run "${path}": jobs of this worker may run ${programs.join(", ")} alone (worker.jobPrograms)`,
+      `Cannot run "${path}": jobs of this worker may run only ${programs.join(", ")} (worker.jobPrograms)`,
     );
   }
   const loader = Object.keys(environment).find((name) => loaderVariable.test(name));
   if (programs !== undefined && loader !== undefined) {
     throw new WeirError(
       "NotPermitted",
-      `Cannot run "${path}": its variable "${loader}" could have it run something else, and jobs of this worker may run ${programs.join(", ")} alone (worker.jobPrograms)`,
+      `Cannot run "${path}": its variable "${loader}" could load other code, and jobs of this worker may run only ${programs.join(", ")} (worker.jobPrograms)`,
     );
   }
   const isSeen = view?.paths.some((each) => realPath.startsWith(`${each.replace(/\/+$/, "")}/`));
   if (isSeen === false && !isInput) {
     throw new WeirError(
       "NotPermitted",
-      `Cannot run "${path}": jobs of this worker do not see "${realPath}", wanted its directory in worker.jobPaths`,
+      `Cannot run "${path}": jobs of this worker do not see "${realPath}", expected its directory in worker.jobPaths`,
     );
   }
 }
 
-/** Whether an absolute path fits one of the patterns of `programs`. */
+/** Returns whether an absolute path matches one of the patterns. */
 export function isListed(path: string, programs: readonly string[]): boolean {
   return programs.some((each) => compileGlob(each.slice(1), { isOfPaths: true })(path.slice(1)));
 }
 
-/** Where the worker looks for what it takes to confine a job. */
+/** PATH for the sandboxing tools. */
 const systemPath = "/usr/sbin:/usr/bin:/sbin:/bin";
 
-/** Where /etc/resolv.conf leads on machines with systemd-resolved. */
+/** Target directory of the /etc/resolv.conf symlink under systemd-resolved. */
 const resolverPath = "/run/systemd/resolve";
 
-/** A worker that is killed ends nobody: in a view all of the job goes with its first process, else that one alone. */
+/** Kills the job's first process if the worker dies. In a PID namespace, that kills them all. */
 const endWithParent = "--pdeathsig=KILL";
 
-/** The process that runs a job as the confinement says; `root` is the directory of its attempt. */
+/** Wraps a job's command in its sandbox. `root` is the attempt's directory. */
 export function confined(
   { command, directory, environment, variables, mount }: JobStart,
   root: string,
@@ -162,36 +161,36 @@ function inNamespaces(command: readonly string[], { network }: JobView): Process
   ];
 }
 
-/** What ends well wherever the machine gives the worker namespaces, whatever jobs are to see in them. */
+/** Returns a probe command that succeeds if the worker can create the required namespaces. */
 export function namespaceTrial(view: JobView): ProcessStart {
   const command = inNamespaces(["mount", "-t", "proc", "weir", "/proc"], view);
   return { command, directory: "/", environment: { PATH: systemPath } };
 }
 
-/** The same as a member of a control group from its beginning on. */
+/** Wraps a command so that it joins a cgroup before it starts. */
 export function inGroup({ command, ...start }: ProcessStart, group: string): ProcessStart {
   return { ...start, command: ["/bin/sh", "-c", joinGroup, group, ...command] };
 }
 
 const exportsName = "WEIR_JOB_VARIABLES";
 
-/** Runs as the job's user. `$0`: where the job starts; `$@`: its command. */
+/** Runs as the job's user. `$0` is the working directory and `$@` the command. */
 const beginJob = `cd "$0" && eval "$${exportsName}" && unset ${exportsName} && exec "$@"`;
 
 /**
- * Runs in a mount namespace of its own. `$0`: the tree; `$1`: where it is to be seen; then what runs there. A mount that is there may be
- * dead, or let nobody else look at it: it can be covered all the same.
+ * Bind-mounts the tree `$0` at `$1` in a private mount namespace, then runs the remaining
+ * arguments. Works even if a dead or inaccessible mount is at `$1`.
  */
 const showTree =
   'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --bind "$0" "$1" && shift && exec "$@"';
 
-/** `$0`: the group; `$@`: what is to run in it. */
+/** `$0` is the cgroup and `$@` the command. */
 const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 
 /**
- * Runs as root in a mount and pid namespace of its own. `$0`: the directory of the attempt; `$1`, `$2`: a tree and its mount point, or
- * empty; then what else is to be seen, `--`, and what runs there. The shell stays as the first process of the namespace:
- * that one gets no signal which it does not handle.
+ * Builds the chroot, as root in new mount and PID namespaces. Arguments: the attempt's directory
+ * (`$0`), a tree and its mount point (or empty strings), visible paths, `--` and the command. The
+ * shell remains as PID 1, because a job with that PID would ignore unhandled signals.
  */
 const narrowView = `
 set -e
@@ -226,14 +225,14 @@ trap - EXIT
 chroot "$new" "$@" || exit $?
 `;
 
-/** One word of a shell, in which nothing has a meaning. */
+/** Quotes a string as one literal shell word. */
 export function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 /**
- * Lines of a shell that set the variables.
- * @throws WeirError `InvalidArgument` for a name that no shell can set
+ * Returns shell `export` lines for the variables.
+ * @throws WeirError `InvalidArgument` for an invalid variable name
  */
 export function exportsOf(variables: readonly (readonly [name: string, value: string])[]): string {
   return variables
@@ -243,7 +242,7 @@ export function exportsOf(variables: readonly (readonly [name: string, value: st
       }
       throw new WeirError(
         "InvalidArgument",
-        `Cannot run the job: its variable "${name}" has no name that a shell can set, wanted letters, digits and _`,
+        `Cannot run the job: its variable "${name}" has an invalid name, expected letters, digits and _`,
       );
     })
     .join("\n");

@@ -1,4 +1,4 @@
-/** The program that a job names, as execvp(3) would find it. */
+/** Resolves a job's program as execvp(3) would. */
 import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
@@ -6,13 +6,13 @@ import type { FoundProgram } from "./confinement.ts";
 import { hostPath, type MountTree } from "./mount-tree.ts";
 
 export interface ProgramSearch {
-  /** Where the job starts. */
+  /** The job's working directory. */
   readonly directory: string;
   readonly searchPath: string;
   readonly mount?: MountTree | undefined;
 }
 
-/** Where it may be, in the order in which it is looked for, as absolute paths without `..`. */
+/** Returns the normalized absolute candidate paths, in search order. */
 export function placesOf(program: string, { directory, searchPath }: ProgramSearch): string[] {
   if (program.includes("/")) return [resolve(directory, program)];
   return searchPath
@@ -21,21 +21,21 @@ export function placesOf(program: string, { directory, searchPath }: ProgramSear
     .map((each) => join(each, program));
 }
 
-/** @throws WeirError `JobFailed` when there is none, or it may not be executed */
+/** @throws WeirError `JobFailed` if the program is missing or not executable */
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
   let isThere = false;
   for (const path of placesOf(program, search)) {
-    const lying = hostPath(path, search.mount);
-    const found = await stat(lying).catch(() => undefined);
+    const onHost = hostPath(path, search.mount);
+    const found = await stat(onHost).catch(() => undefined);
     if (found?.isFile() !== true) continue;
     isThere = true;
     if ((found.mode & 0o111) === 0) continue;
-    if (lying !== path) return { path, realPath: path, isInput: true };
+    if (onHost !== path) return { path, realPath: path, isInput: true };
     return { path, realPath: await realpath(path) };
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
-  const why = isThere
+  const reason = isThere
     ? "it may not be executed"
     : `there is no such program on this worker${where}`;
-  throw new WeirError("JobFailed", `Cannot run "${program}": ${why}`);
+  throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`);
 }

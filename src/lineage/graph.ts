@@ -1,14 +1,12 @@
 /**
- * The graph that recorded lineages span: a file has at most one lineage that makes it, a lineage reads files and makes
- * files.
+ * The dependency graph of lineages. Each reads and produces files; a file has at most one producer.
  *
  * Invariants
- * 1. Pure, and deterministic whatever the order of the records: ids are visited in ascending order.
- * 2. A file that several records claim as output belongs to the one with the highest id: a later record took it over.
+ * 1. Pure and independent of record order: ids are visited in ascending order.
+ * 2. If several records list a file as an output, the one with the highest id is its producer.
  */
 import type { InodeId, LineageId } from "../lib/ids.ts";
 
-/** What the graph needs to know of a recorded lineage. */
 export interface LineageNode {
   readonly id: LineageId;
   readonly inputs: readonly InodeId[];
@@ -18,7 +16,7 @@ export interface LineageNode {
 export interface LineageGraph {
   /** In ascending order of their ids. */
   readonly nodes: ReadonlyMap<LineageId, LineageNode>;
-  /** The lineage that makes a file. */
+  /** The lineage that produces each file. */
   readonly makerOf: ReadonlyMap<InodeId, LineageId>;
   /** The lineages that read a file, ascending. */
   readonly readersOf: ReadonlyMap<InodeId, readonly LineageId[]>;
@@ -40,12 +38,12 @@ export function buildGraph(records: Iterable<LineageNode>): LineageGraph {
   return { nodes, makerOf, readersOf };
 }
 
-/** The lineages that make inputs of `id`, ascending. */
+/** Returns the lineages that produce inputs of `id`, in ascending order. */
 export function parentsOf(graph: LineageGraph, id: LineageId): LineageId[] {
   const parents = new Set<LineageId>();
   for (const input of graph.nodes.get(id)?.inputs ?? []) {
-    const maker = graph.makerOf.get(input);
-    if (maker !== undefined) parents.add(maker);
+    const producer = graph.makerOf.get(input);
+    if (producer !== undefined) parents.add(producer);
   }
   return [...parents].sort((a, b) => a - b);
 }
@@ -83,8 +81,8 @@ function reachable(from: LineageId, next: (id: LineageId) => LineageId[]): Linea
 }
 
 /**
- * Lineages in an order in which each comes behind those that make its inputs, the smallest id first where the order is
- * free; and those that lie on a cycle or behind one, which have no such order.
+ * Sorts lineages with producers first, breaking ties by id. `cyclic` lists those that cannot be
+ * sorted because they are on a cycle or depend on one.
  */
 export function topologicalOrder(graph: LineageGraph): {
   readonly order: readonly LineageId[];

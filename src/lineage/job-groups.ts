@@ -1,5 +1,5 @@
 /**
- * Control groups that hold jobs to their limits: one for each attempt, below a group that is the worker's to change.
+ * Enforces job limits with one cgroup per attempt, under a parent that the worker manages.
  *
  * Source: Documentation/admin-guide/cgroup-v2.rst of Linux.
  */
@@ -16,44 +16,43 @@ export function hasLimits({ cpuMillis, memoryBytes }: JobLimits): boolean {
 }
 
 const controllers = ["cpu", "memory"];
-/** Of the time within which a group gets its share. */
+/** Accounting period of `cpu.max`. */
 const periodMicros = 100_000;
-/** How long it is waited for the kernel to have taken down what was killed. */
+/** How long to wait for killed processes to leave the cgroup. */
 const emptyWaitMs = 2000;
-const emptyLookMs = 10;
+const emptyPollMs = 10;
 
 /** The group of one attempt. */
 export interface JobGroup {
-  /** Its directory. */
   readonly path: string;
-  /** Which limit has ended a process of it, if one did. */
+  /** Returns a message if a process was killed for exceeding a limit. */
   limitHit(): Promise<string | undefined>;
-  /** Ends what is left in it, and takes it away. */
+  /** Kills the remaining processes and removes the cgroup. */
   remove(): Promise<void>;
 }
 
 export class JobGroups {
   readonly #prefix: string;
-  readonly #validationError: WeirError | undefined;
+  readonly #setupError: WeirError | undefined;
 
-  private constructor(prefix: string, validationError: WeirError | undefined) {
+  private constructor(prefix: string, setupError: WeirError | undefined) {
     this.#prefix = prefix;
-    this.#validationError = validationError;
+    this.#setupError = setupError;
   }
 
   /**
-   * Makes the group above those of attempts, if the kernel and the rights of the worker allow it. `owner` is a name that no other
-   * worker of the machine has: what is left of its jobs, since it was killed, ends now.
+   * Creates the parent cgroup if possible, and kills jobs left by this worker's previous run.
+   * `owner` must be unique among the machine's workers.
    */
   static async open(directory: string, owner: string): Promise<JobGroups> {
     const prefix = join(directory, `${owner}.`);
     try {
-      await handDown(dirname(directory));
+      await enableControllers(dirname(directory));
       await mkdir(directory).catch(unlessThere);
-      await handDown(directory);
+      await enableControllers(directory);
       for (const name of await readdir(directory)) {
         const path = join(directory, name);
-        // One that does not go away is in the way of no other.
+        // A cgroup that cannot be removed does not affect new jobs.
         if (path.startsWith(prefix))
           await new Group(path, undefined).remove().catch(() => undefined);
       }
@@ -63,18 +62,18 @@ export class JobGroups {
     }
   }
 
-  /** Whether jobs can be held to limits here. */
+  /** Whether limits can be enforced on this worker. */
   get isAble(): boolean {
-    return this.#validationError === undefined;
+    return this.#setupError === undefined;
   }
 
-  /** @throws WeirError `NotSupported`, with the reason and the cure, where jobs cannot be held to limits */
+  /** @throws WeirError `NotSupported`, with a hint, if limits cannot be enforced */
   async make({ cpuMillis, memoryBytes }: JobLimits): Promise<JobGroup> {
-    if (this.#validationError !== undefined) {
+    if (this.#setupError !== undefined) {
       throw new WeirError(
         "NotSupported",
-        `Cannot hold the job to its limits on this worker: ${this.#validationError.message}; wanted a worker with a cgroup (version 2) that it may change (worker.jobCgroup), or a job without limits`,
-        { cause: this.#validationError },
+        `Cannot enforce the job's limits on this worker: ${this.#setupError.message}; expected a worker with a cgroup (version 2) that it may change (worker.jobCgroup), or a job without limits`,
+        { cause: this.#setupError },
       );
     }
     const path = this.#prefix + randomUUID();
@@ -89,9 +88,9 @@ export class JobGroups {
       }
       if (memoryBytes !== undefined) {
         await writeFile(join(path, "memory.max"), String(memoryBytes));
-        // Else the job would go on there; a kernel without swap has no such file.
+        // Stop the job from exceeding its limit through swap. Kernels without swap lack this file.
         await writeFile(join(path, "memory.swap.max"), "0").catch(unlessMissing);
-        // A job with some of its processes would go on with half of its work.
+        // Kill the whole job on OOM, or the surviving processes could produce partial results.
         await writeFile(join(path, "memory.oom.group"), "1");
       }
     } catch (error) {
@@ -119,9 +118,9 @@ class Group implements JobGroup {
   }
 
   async remove(): Promise<void> {
-    // Kernels before 5.14 do not have it; the process group is gone there all the same.
+    // Linux before 5.14 lacks cgroup.kill. The process group has been killed anyway.
     await writeFile(join(this.path, "cgroup.kill"), "1").catch(unlessMissing);
-    for (let waitedMs = 0; ; waitedMs += emptyLookMs) {
+    for (let waitedMs = 0; ; waitedMs += emptyPollMs) {
       try {
         await rmdir(this.path);
         return;
@@ -129,16 +128,16 @@ class Group implements JobGroup {
         const isBusy = (error as NodeJS.ErrnoException).code === "EBUSY";
         if (!isBusy || waitedMs >= emptyWaitMs) throw error;
       }
-      await new Promise((resolve) => setTimeout(resolve, emptyLookMs));
+      await new Promise((resolve) => setTimeout(resolve, emptyPollMs));
     }
   }
 }
 
-/** Has the groups below one be limited. */
-async function handDown(group: string): Promise<void> {
+/** Enables the CPU and memory controllers for a cgroup's children. */
+async function enableControllers(group: string): Promise<void> {
   const known = await readFile(join(group, "cgroup.controllers"), "utf8").catch(() => undefined);
   if (known === undefined) {
-    throw new WeirError("NotSupported", `"${group}" is no cgroup of version 2`);
+    throw new WeirError("NotSupported", `"${group}" is not a cgroup of version 2`);
   }
   const missing = controllers.filter((each) => !known.split(/\s+/).includes(each));
   if (missing.length > 0) {
@@ -151,10 +150,10 @@ async function handDown(group: string): Promise<void> {
 }
 
 function unlessThere(error: unknown): void {
-  if (!hasCode(toWeirError(error, "Cannot make a cgroup"), "AlreadyExists")) throw error;
+  if (!hasCode(toWeirError(error, "Cannot create a cgroup"), "AlreadyExists")) throw error;
 }
 
-/** Nobody can make a file in a cgroup: who writes to one that is not there is refused. */
+/** Ignores a missing cgroup file, which shows as EACCES because files cannot be created there. */
 function unlessMissing(error: unknown): void {
   if (!hasCode(toWeirError(error, "Cannot limit a job"), "PermissionDenied")) throw error;
 }

@@ -1,42 +1,45 @@
 /**
- * The process of a job, with all that it starts.
+ * Runs a job's process and cleans up its descendants.
  *
  * Invariants
- * 1. It is a process group of its own; when the run ends, by whatever way, nothing of the group is left.
- * 2. Standard output and standard error never fill up: they go to a file, or are drained into a bounded tail each.
+ * 1. The job has its own process group, which is killed however the run ends.
+ * 2. Standard output and error never block: they go to a file or into a bounded tail buffer.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { constants } from "node:os";
 import type { Readable } from "node:stream";
 
-/** Status for a job that took too long, as of timeout(1). */
+/** Exit status after a timeout, as in timeout(1). */
 export const timedOutExitCode = 124;
 /** The longest delay that setTimeout takes. */
 export const maxTimerMs = 2 ** 31 - 1;
-/** How long it is waited for the end of its streams, which a process that left the group may hold for ever. */
+/** How long to wait for the streams to close. An escaped process could hold them forever. */
 const streamWaitMs = 500;
 
 export interface ProcessStart {
-  /** The program by its path, or as it is found in `environment.PATH`. */
+  /** The program is a path, or a name to look up in `environment.PATH`. */
   readonly command: readonly [program: string, ...args: string[]];
   readonly directory: string;
-  /** All of it: nothing comes from the worker's own. */
+  /** The complete environment. Nothing is inherited from the worker. */
   readonly environment: Readonly<Record<string, string>>;
 }
 
 export interface ProcessOptions {
-  /** Descriptor that takes standard output; undefined: its end is kept. */
+  /** Descriptor for standard output. If undefined, only the tail is retained. */
   readonly stdout: number | undefined;
   readonly timeoutMs: number;
-  /** Ends it. */
+  /** Terminates the process when aborted. */
   readonly signal: AbortSignal;
-  /** How long it may take to end by itself when it is being ended. */
+  /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs: number;
-  /** Bytes of each stream that are kept. */
+  /** Number of trailing bytes retained from each output stream. */
   readonly tailBytes: number;
 }
 
-/** Resolves when the process has ended and its group is gone; rejects with the system's error when it cannot be started. */
+/**
+ * Resolves when the process has ended and its group is gone; rejects with the system's error when
+ * it cannot be started.
+ */
 export function runProcess(
   { command: [program, ...args], directory, environment }: ProcessStart,
   options: ProcessOptions,
@@ -76,13 +79,13 @@ export function runProcess(
       settle(() => reject(cause));
     });
     child.once("exit", (code, signalName) => {
-      // What the program left running has no business any more; it may also hold the streams open.
+      // Kill leftover children, which could also hold the streams open.
       killGroup(child, "SIGKILL");
-      const giveUp = setTimeout(() => {
+      const streamTimer = setTimeout(() => {
         for (const stream of child.stdio) stream?.destroy();
       }, streamWaitMs);
       child.once("close", () => {
-        clearTimeout(giveUp);
+        clearTimeout(streamTimer);
         if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs)));
         const exitCode = statusOf(code, signalName, timedOut);
         settle(() => resolve({ exitCode, stdoutTail: stdout.text(), stderrTail: stderr.text() }));
@@ -92,7 +95,7 @@ export function runProcess(
   });
 }
 
-/** What is put behind the standard error of a job that took too long. */
+/** Returns the text appended to standard error after a timeout. */
 export function timeoutNote(timeoutMs: number): string {
   return `\nEnded after ${timeoutMs} ms, its timeout\n`;
 }

@@ -1,10 +1,10 @@
 /**
- * Runs jobs as processes of this machine, without a shell unless they want one.
+ * Runs jobs as local processes, without a shell unless the job requests one.
  *
  * Invariants
- * 1. When a run ends, by whatever way, nothing of what the job started is left (job-process.ts).
- * 2. After a status other than 0, and after an end by the signal, no output file is left, so that none can be published by mistake.
- * 3. A limit or a confinement that cannot be held is an error, and never passed over.
+ * 1. No process of a job survives the end of its run (job-process.ts).
+ * 2. A failed or cancelled job leaves no outputs, so none can be published by mistake.
+ * 3. A limit or sandbox that cannot be enforced is an error and is never ignored.
  */
 import type { FileHandle } from "node:fs/promises";
 import { WeirError } from "../lib/errors.ts";
@@ -26,9 +26,9 @@ import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
 
 export interface LocalRunnerOptions {
-  /** PATH of the jobs, unless their environment says another. */
+  /** PATH of jobs that do not set their own. */
   readonly searchPath?: string;
-  /** How long a job that is being ended may take to end by itself. */
+  /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs?: number;
   /** Bytes of standard error that are kept. */
   readonly tailBytes?: number;
@@ -61,15 +61,15 @@ export class LocalRunner implements JobRunner {
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
     try {
-      // Before its directory is given away, in whose place another job of that user could put a link.
+      // Create it before the chown, after which another job of that user could plant a symlink.
       if (stdout !== undefined) capture = await createFor(this.#confinement.user, stdout);
       const start = await this.#startOf(attempt);
       const startedMs = performance.now();
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
         ...{ ...this.#limits, stdout: capture?.fd, timeoutMs: job.timeoutMs, signal },
       }).catch((cause: unknown) => {
-        const why = cause instanceof Error ? cause.message : String(cause);
-        throw new WeirError("JobFailed", `Cannot run "${program}": ${why}`, { cause });
+        const reason = cause instanceof Error ? cause.message : String(cause);
+        throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`, { cause });
       });
       const limitHit = ended.exitCode === 0 ? undefined : await group?.limitHit();
       const stderrTail = ended.stderrTail + (limitHit === undefined ? "" : `\n${limitHit}\n`);
@@ -82,7 +82,7 @@ export class LocalRunner implements JobRunner {
     return conclude(attempt, outcome);
   }
 
-  /** What is to be started, with all that it needs in its place. */
+  /** Prepares the job's files and returns its sandboxed command. */
   async #startOf(attempt: JobAttempt): Promise<ProcessStart> {
     const start = startOf(attempt, this.#searchPath);
     const [program, ...args] = start.command;
@@ -101,6 +101,9 @@ export class LocalRunner implements JobRunner {
   async #groupFor({ job }: JobAttempt): Promise<JobGroup | undefined> {
     if (!hasLimits(job)) return undefined;
     if (this.#groups !== undefined) return this.#groups.make(job);
-    throw new WeirError("NotSupported", "Cannot run the job: nothing holds it to its limits here");
+    throw new WeirError(
+      "NotSupported",
+      "Cannot run the job: this worker cannot enforce its limits",
+    );
   }
 }

@@ -1,7 +1,7 @@
 /**
- * For jobs that find their files where a mount has them: these lie in a tree below the directory of the attempt, by their paths in the
- * namespace, and the job alone sees that tree at the mount point. A real mount would not do: it has the inputs of now, and shows half
- * an output to all.
+ * Supports jobs that expect their files under a mount point. The files are staged in the attempt's
+ * directory and bind-mounted there for the job only. A real mount would show current inputs instead
+ * of recorded ones, and would expose partial outputs.
  */
 import { join, relative } from "node:path";
 import type { JobAttempt } from "./runner.ts";
@@ -12,7 +12,7 @@ export interface MountTree {
   readonly point: string;
 }
 
-/** Undefined: the job finds its files where they lie. */
+/** Returns undefined if the job does not use a mount point. */
 export function mountTreeOf({
   job,
   root,
@@ -20,23 +20,23 @@ export function mountTreeOf({
   return job.mount && { tree: join(root, "tree"), point: job.mount.point };
 }
 
-/** The way from a directory down to a path, "" to itself; undefined where it lies elsewhere. */
+/** Returns `path` relative to `directory`: "" if they are equal, undefined if it is outside. */
 export function pathBelow(directory: string, path: string): string | undefined {
-  const way = relative(directory, path);
-  return way === ".." || way.startsWith("../") ? undefined : way;
+  const relativePath = relative(directory, path);
+  return relativePath === ".." || relativePath.startsWith("../") ? undefined : relativePath;
 }
 
-/** Where the job sees what lies at a host path. */
+/** Converts a host path to the path that the job sees. */
 export function seenPath(path: string, mount: MountTree | undefined): string {
   return mount === undefined ? path : moved(path, { from: mount.tree, to: mount.point });
 }
 
-/** Where that lies which the job sees at a path. */
+/** Converts a path that the job sees to a host path. */
 export function hostPath(path: string, mount: MountTree | undefined): string {
   return mount === undefined ? path : moved(path, { from: mount.point, to: mount.tree });
 }
 
 function moved(path: string, { from, to }: { from: string; to: string }): string {
-  const way = pathBelow(from, path);
-  return way === undefined ? path : join(to, way);
+  const relativePath = pathBelow(from, path);
+  return relativePath === undefined ? path : join(to, relativePath);
 }

@@ -1,7 +1,7 @@
 /**
- * The words in a job's arguments that stand for its files: `{in:N}` and `{out:N}` for one, N from 0; `{in}` and `{out}`
- * for the only one within a longer argument, and for all of them, as an argument each, where they are the whole
- * argument. `{{` and `}}` are not special: other braces stay as they are.
+ * Expands file placeholders in a job's arguments. `{in:N}` and `{out:N}` name one file, counted
+ * from 0. `{in}` and `{out}` expand to all files as a whole argument, and to the only file inside a
+ * longer one. Other braces are literal, and there is no escape syntax.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
@@ -13,9 +13,8 @@ export interface JobPaths {
 }
 
 /**
- * What is to be started: program and arguments, with host paths in place of the placeholders. A text for a shell gets none: it has
- * them in its variables.
- * @throws WeirError `InvalidArgument` when there is no program or no such file, or several where one is meant
+ * Returns the expanded command. A shell script is not expanded; it uses `fileVariables`.
+ * @throws WeirError `InvalidArgument` for no program, or an unmatched or ambiguous placeholder
  */
 export function commandOf(
   { argv, shell }: Pick<Job, "argv" | "shell">,
@@ -42,7 +41,7 @@ function expandArguments(argv: readonly string[], files: JobPaths): string[] {
           if (digits === undefined && paths.length !== 1) {
             throw new WeirError(
               "InvalidArgument",
-              `Cannot use the argument "${argument}": the job has ${paths.length} files for ${placeholder}, wanted {${kind}:N}`,
+              `Cannot use the argument "${argument}": the job has ${paths.length} files for ${placeholder}, expected {${kind}:N}`,
             );
           }
           const path = paths[Number(digits ?? 0)];
@@ -59,7 +58,7 @@ function expandArguments(argv: readonly string[], files: JobPaths): string[] {
   });
 }
 
-/** WEIR_IN_0, WEIR_OUT_0, … */
+/** Returns the variables WEIR_IN_0, WEIR_OUT_0, … with the paths of a job's files. */
 export function fileVariables(files: JobPaths): Record<string, string> {
   const variables: Record<string, string> = {};
   for (const [index, path] of files.in.entries()) variables[`WEIR_IN_${index}`] = path;

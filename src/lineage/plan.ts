@@ -1,9 +1,8 @@
 /**
- * What to run to have files again.
+ * Plans the jobs that recompute missing files, whether lost, evicted, freed or never produced.
  *
- * A file has at most one lineage that makes it, so the smallest set is unique: the makers of the wanted files that are
- * missing, the makers of their missing inputs, and so on. An input counts as missing whether its holders died, it was
- * evicted, freed, or never made.
+ * A file has at most one producer, so the minimal plan is unique: the producers of the missing
+ * files and, recursively, of their missing inputs.
  */
 import type { InodeId, LineageId } from "../lib/ids.ts";
 import {
@@ -16,7 +15,7 @@ import {
 
 export interface PlanStep {
   readonly lineage: LineageId;
-  /** Steps of this plan that must be done before, ascending. Steps that do not wait for each other may run at once. */
+  /** Prerequisite steps in ascending order. Independent steps may run concurrently. */
   readonly after: readonly LineageId[];
 }
 
@@ -24,35 +23,36 @@ export type Plan =
   | { readonly ok: true /** In topological order. */; readonly steps: readonly PlanStep[] }
   | {
       readonly ok: false;
-      /** What cannot be made again. */
+      /** The file that cannot be recomputed. */
       readonly inode: InodeId;
-      /** `noMaker`: no lineage makes it. `cycle`: making it would need itself. */
+      /** `noMaker`: no lineage produces the file. `cycle`: the file depends on itself. */
       readonly reason: "noMaker" | "cycle";
-      /** From the wanted file to the one that cannot be made, both included. */
+      /** Dependency path from the requested file to `inode`, inclusive. */
       readonly chain: readonly InodeId[];
     };
 
-/** The smallest set of jobs that restores `wanted`; no steps when nothing of it is missing. */
+/** Returns the minimal plan that restores `wanted`. It is empty if no file is missing. */
 export function planRecovery(
   graph: LineageGraph,
   wanted: readonly InodeId[],
   isMissing: (inode: InodeId) => boolean,
 ): Plan {
   const needed = new Set<LineageId>();
-  /** For whom a file is needed; undefined: for the caller. */
+  /** Maps each file to the file that needs it, or to undefined if it was requested directly. */
   const neededFor = new Map<InodeId, InodeId | undefined>();
   const open = wanted.map((inode) => ({ inode, parent: undefined as InodeId | undefined }));
   for (let next = open.shift(); next !== undefined; next = open.shift()) {
     const { inode, parent } = next;
     if (neededFor.has(inode) || !isMissing(inode)) continue;
     neededFor.set(inode, parent);
-    const maker = graph.makerOf.get(inode);
-    if (maker === undefined) {
+    const producer = graph.makerOf.get(inode);
+    if (producer === undefined) {
       return { ok: false, inode, reason: "noMaker", chain: chainTo(inode, neededFor) };
     }
-    if (needed.has(maker)) continue;
-    needed.add(maker);
-    for (const input of graph.nodes.get(maker)!.inputs) open.push({ inode: input, parent: inode });
+    if (needed.has(producer)) continue;
+    needed.add(producer);
+    for (const input of graph.nodes.get(producer)!.inputs)
+      open.push({ inode: input, parent: inode });
   }
   const part = buildGraph([...needed].map((id) => missingPart(graph, id, isMissing)));
   const { order, cyclic } = topologicalOrder(part);
@@ -64,8 +64,8 @@ export function planRecovery(
 }
 
 /**
- * A lineage with only those inputs that make it wait: one that is not missing was made by a lineage that need not run, or
- * that runs for another of its outputs and leaves equal bytes. Outputs that another lineage took over are left out.
+ * Reduces a lineage to its missing inputs and the outputs that it still owns. An available input
+ * imposes no order: even if its producer reruns, the content stays the same.
  */
 function missingPart(
   graph: LineageGraph,

@@ -1,26 +1,26 @@
 /**
- * How long it takes to make files again that are in no store, by the past durations of the recorded jobs behind them.
+ * Estimates the time to recompute unpersisted files from the past durations of their jobs.
  *
- * A file that is lost needs its job to run, and first those jobs that make its inputs, back to what a store has. With `slots` for
- * jobs, and none of them idle while a job could run, this takes no longer than the longest chain and a `slots`-th of all the rest
- * (Graham 1966). So one number holds for a fan as well as for a chain, and for all files that are lost at once behind one job.
+ * Recovery reruns a job and its ancestors back to persisted files. With greedy scheduling, that
+ * takes at most the critical path plus the remaining work divided by `slots` (Graham 1966). The
+ * bound holds for any graph shape, even if all the ancestors' outputs are lost at once.
  *
  * Invariants
- * 1. A job has a higher id than those that make its inputs.
- * 2. Jobs whose outputs are all in their store are not among `UnstoredJobs`: nobody has to run them again.
+ * 1. A job has a higher id than the producers of its inputs.
+ * 2. `UnstoredJobs` excludes jobs whose outputs are all persisted, since they never rerun.
  */
 import type { LineageId } from "../lib/ids.ts";
 
-/** A recorded job with outputs that are in no store. */
+/** A recorded job with unpersisted outputs. */
 export interface UnstoredJob {
   readonly id: LineageId;
-  /** Those that make its inputs, whether their outputs are in a store or not. */
+  /** Producers of the job's inputs, whether persisted or not. */
   readonly parents: readonly LineageId[];
-  /** What its last run took; undefined: it never ran, and counts for what is behind it alone. */
+  /** Duration of the last run. Undefined if the job never ran; then only its ancestors count. */
   readonly durationMs: number | undefined;
-  /** Of its outputs that are there and could go to a store, together; 0 before it ran. */
+  /** Total size of the existing outputs that can be persisted; 0 before the first run. */
   readonly bytes: number;
-  /** Once all that can has gone to the store, nobody needs the job any more. False where others read an output that was deleted. */
+  /** Whether a checkpoint makes reruns unnecessary. False if other jobs need a deleted output. */
   readonly isStorable: boolean;
   /** How many recorded jobs read its outputs, counted for each output. */
   readonly readers: number;
@@ -28,35 +28,33 @@ export interface UnstoredJob {
 
 export type UnstoredJobs = ReadonlyMap<LineageId, UnstoredJob>;
 
-/** What has to run to have the outputs of a job again, itself included. */
+/** The jobs that must run to recompute one job's outputs, including that job. */
 export interface Recovery {
-  /** Of all jobs together; Infinity where there are more than `maxJobs`. */
+  /** Total duration of the jobs; Infinity if there are more than `maxJobs`. */
   readonly workMs: number;
-  /** Of the longest chain of jobs that wait for each other. */
+  /** Duration of the critical path. */
   readonly chainMs: number;
-  /** Descending: each before those that make its inputs. */
+  /** In descending id order, so consumers precede producers. */
   readonly jobs: readonly TimedJob[];
-  /** How many jobs were gone through to know it. */
+  /** Number of jobs visited to compute this result. */
   readonly visits: number;
 }
 
 export interface TimedJob {
   readonly job: UnstoredJob;
-  /** What it takes by itself. */
+  /** The job's duration including overhead, without its ancestors. */
   readonly ownMs: number;
 }
 
-/** What it takes beside its own time to hand a job to a worker and to commit what it made. */
+/** Estimated time to dispatch a job and commit its outputs. */
 const overheadMs = 100;
-/** A recovery of more jobs than that counts as endless: looking at it would take too long. */
+/** Larger recoveries are too expensive to analyze and count as infinitely long. */
 export const maxJobs = 10_000;
 
 const nothing: Recovery = { workMs: 0, chainMs: 0, jobs: [], visits: 1 };
 const endless: Recovery = { workMs: Infinity, chainMs: Infinity, jobs: [], visits: maxJobs };
 
-/**
- * Of a job with all that `jobs` has of those behind it, but for what `isStored` says is in a store.
- */
+/** Collects a job and its unpersisted ancestors, stopping at jobs for which `isStored` is true. */
 export function recoveryOf(
   jobs: UnstoredJobs,
   lineage: LineageId,
@@ -72,7 +70,7 @@ export function recoveryOf(
     }
     if (found.size > maxJobs) return endless;
   }
-  /** When each ends, were there a slot for every job. */
+  /** Finish time of each job, given unlimited slots. */
   const endMs = new Map<LineageId, number>();
   const timed: TimedJob[] = [];
   let workMs = 0;
@@ -87,7 +85,7 @@ export function recoveryOf(
   return { workMs, chainMs: endMs.get(lineage)!, jobs: timed.reverse(), visits: timed.length };
 }
 
-/** The longest that a recovery takes on so many slots (at least 1), in milliseconds. */
+/** Returns an upper bound on the recovery time with `slots` (at least 1) concurrent jobs. */
 export function recoveryTimeMs(
   { workMs, chainMs }: Pick<Recovery, "workMs" | "chainMs">,
   slots: number,

@@ -1,12 +1,12 @@
-/** Takes away what jobs have made. */
+/** Safely removes files that jobs have created. */
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
 
 const run = promisify(execFile);
 
 /**
- * Removes files and directories with all that is in them, as far as they are there. The program of the system goes from one directory
- * to the next by descriptors. Node goes by paths: a job that still runs could put a link to something of the machine's on its way.
+ * Removes paths recursively, ignoring missing ones. rm(1) traverses by descriptor. Node traverses
+ * by path, so a running job could redirect it to host files with a symlink.
  */
 export async function removeTrees(...paths: readonly string[]): Promise<void> {
   if (paths.length > 0) await run("rm", ["-rf", "--", ...paths]);

@@ -1,6 +1,6 @@
 /**
- * Running the job of one attempt somewhere. The caller has staged the inputs as host files, owns the directory of the
- * attempt, and publishes the outputs; a runner only runs.
+ * Interface for running one attempt of a job. The caller stages the inputs as host files, owns the
+ * attempt's directory and publishes the outputs.
  */
 import type { Job } from "../rpc/protocol/namespace.ts";
 
@@ -13,44 +13,44 @@ export interface JobFile {
 export interface JobAttempt {
   readonly job: Job;
   readonly inputs: readonly JobFile[];
-  /** Where the job must write; in an existing directory, not existing themselves. */
+  /** Files that the job must create. Their directories already exist. */
   readonly outputs: readonly JobFile[];
   /**
-   * Absolute host path of an existing directory that has nothing but what is of this attempt: inputs, outputs and `directory` lie below
-   * it. All may pass it.
+   * Absolute path of the attempt's existing directory, searchable by all users. It contains the
+   * inputs, the outputs and `directory`.
    */
   readonly root: string;
-  /** Absolute host path of an existing directory, which is the job's own: where it starts, or below which. */
+  /** Absolute path of the job's existing home. The job starts there or in a subdirectory. */
   readonly directory: string;
   /** Host path below `root` for an strace(1) log of a job at a mount point; absent: no trace. */
   readonly traceLog?: string;
-  /** Ends the job with everything that it started. */
+  /** Terminates the job and all of its child processes. */
   readonly signal: AbortSignal;
 }
 
 export interface JobOutcome {
   /**
-   * 0: every output is there as a regular file. Else the program's own status, 128 + the number of the signal that
-   * ended it, or 124 when it took longer than its timeout; no output is left then.
+   * 0 means that all outputs exist as regular files. Otherwise they are removed, and this is the
+   * program's status, 128 + the fatal signal's number, or 124 after a timeout.
    */
   readonly exitCode: number;
   readonly durationMs: number;
   /** The last part of standard error, at most a few KiB. */
   readonly stderrTail: string;
-  /** The same of standard output, where that is no output of the job. */
+  /** The last part of standard output, unless it is captured as a job output. */
   readonly stdoutTail: string;
 }
 
 export interface JobRunner {
-  /** It runs jobs that find their files at a mount point (mount-tree.ts); others are not given such jobs. */
+  /** Whether the runner supports jobs that use a mount point (mount-tree.ts). */
   readonly showsMount?: boolean;
   /**
-   * Resolves when the job and all that it started have ended.
-   * @throws WeirError `JobFailed` when the program cannot be started, or left out an output although it exited with 0;
-   * `InvalidArgument` for a placeholder without its file; `Cancelled` after the signal, whatever the program made of that;
-   * `NotPermitted` for a program that jobs may not name here, `NotSupported` for limits that nothing would hold it to
+   * Resolves when the job and all of its child processes have exited.
+   * @throws WeirError `JobFailed` if the program cannot start or omits an output; `InvalidArgument`
+   *   for an unmatched placeholder; `Cancelled` if aborted; `NotPermitted` for a forbidden program;
+   *   `NotSupported` for unenforceable limits
    */
   run(attempt: JobAttempt): Promise<JobOutcome>;
-  /** Lets go of what it keeps between runs. */
+  /** Releases resources held between runs. */
   close?(): Promise<void>;
 }

@@ -1,6 +1,6 @@
 /**
- * A client of Dask in a Python process, for tasks travel as pickled functions. It answers each line of JSON with one, in order. It ends
- * with its standard input, and so with the worker; the scheduler drops its tasks then.
+ * Runs the Dask client in a Python child process, because tasks are pickled functions. Requests and
+ * responses are JSON lines, in order. The child exits with the worker, and Dask drops its tasks.
  */
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
@@ -11,7 +11,7 @@ import { refusals } from "./node-script.ts";
 
 export type DaskSettings = Pick<EngineConfig<"dask">, "scheduler" | "python" | "resources">;
 
-/** Status of a Python that has no Dask. */
+/** Exit status if Dask is not installed. */
 const noDask = 78;
 
 const program = `
@@ -67,39 +67,39 @@ os._exit(0)
 export class DaskClient {
   readonly #settings: DaskSettings;
   readonly #child: ChildProcessWithoutNullStreams;
-  readonly #answers: AsyncIterator<string, undefined>;
+  readonly #responses: AsyncIterator<string, undefined>;
   /** Resolves when the process is gone, with the reason. */
   readonly ended: Promise<WeirError>;
 
   constructor(settings: DaskSettings) {
     this.#settings = settings;
-    // Python imports from where it starts.
+    // Start in "/", because Python imports modules from its working directory.
     const child = spawn(settings.python, ["-c", program, JSON.stringify(settings)], { cwd: "/" });
     this.#child = child;
-    this.#answers = createInterface(child.stdout)[Symbol.asyncIterator]();
-    let lastWords = "";
-    createInterface(child.stderr).on("line", (line) => (lastWords = line));
+    this.#responses = createInterface(child.stdout)[Symbol.asyncIterator]();
+    let lastErrorLine = "";
+    createInterface(child.stderr).on("line", (line) => (lastErrorLine = line));
     child.stdin.on("error", () => undefined);
     this.ended = new Promise((resolve) => {
       child.on("error", ({ message }) => resolve(this.#unusable(message)));
       child.once("close", (status) => {
         if (status === noDask) resolve(this.#unusable('it cannot import "distributed"'));
-        else resolve(this.#away(status === null ? "it has not answered" : lastWords));
+        else resolve(this.#unavailable(status === null ? "it has not answered" : lastErrorLine));
       });
     });
   }
 
   /**
-   * What the function of that name returns.
-   * @throws WeirError `ConfigInvalid` without a Python that has Dask; else `Unavailable`
+   * Calls a function of the Python program and returns its result.
+   * @throws WeirError `ConfigInvalid` if Python or Dask is missing; otherwise `Unavailable`
    */
   async call(name: "ping" | "submit" | "state" | "remove", ...args: unknown[]): Promise<unknown> {
     this.#child.stdin.write(`${JSON.stringify([name, ...args])}\n`);
     const timer = setTimeout(() => void this.close(), answerMs);
-    const { value: line } = await this.#answers.next().finally(() => clearTimeout(timer));
+    const { value: line } = await this.#responses.next().finally(() => clearTimeout(timer));
     if (line === undefined) throw await this.ended;
     const { value, error } = JSON.parse(line) as { value?: unknown; error?: string };
-    if (error !== undefined) throw this.#away(error);
+    if (error !== undefined) throw this.#unavailable(error);
     return value;
   }
 
@@ -108,17 +108,17 @@ export class DaskClient {
     await this.ended;
   }
 
-  #unusable(why: string): WeirError {
+  #unusable(reason: string): WeirError {
     return new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.engine.python" "${this.#settings.python}": ${why}; wanted a Python with Dask, both in the versions of the cluster`,
+      `Cannot use "worker.engine.python" "${this.#settings.python}": ${reason}; expected a Python with Dask, both matching the cluster's versions`,
     );
   }
 
-  #away(why: string): WeirError {
+  #unavailable(reason: string): WeirError {
     return new WeirError(
       "Unavailable",
-      `Cannot use Dask at "${this.#settings.scheduler}" (worker.engine.scheduler): ${why}`,
+      `Cannot use Dask at "${this.#settings.scheduler}" (worker.engine.scheduler): ${reason}`,
     );
   }
 }

@@ -1,4 +1,4 @@
-/** Dask: a job is a task that starts a process. Dask cannot end a task that runs; the lease of the job does that. */
+/** Runs each job as a Dask task. Dask cannot stop running tasks, so the job's lease does that. */
 import { WeirError } from "../../lib/errors.ts";
 import { hasLimits } from "../job-groups.ts";
 import { DaskClient, type DaskSettings } from "./dask-client.ts";
@@ -8,7 +8,7 @@ export class Dask implements Engine {
   readonly title = "Dask";
   readonly #settings: DaskSettings;
   readonly #owner: EngineOwner;
-  /** One for all jobs, for it takes a second to start. Its tasks go with it. */
+  /** Shared by all jobs because it starts slowly. If it exits, its tasks are dropped. */
   #client: DaskClient | undefined;
 
   constructor(settings: DaskSettings, owner: EngineOwner) {
@@ -25,7 +25,7 @@ export class Dask implements Engine {
     if (hasLimits(limits)) {
       throw new WeirError(
         "NotSupported",
-        "Cannot hold the job to its limits on Dask: it has none for a single task; wanted a worker with another engine or with none (worker.engine), or a job without limits",
+        "Cannot enforce the job's limits on Dask: it has no per-task limits; change worker.engine or remove the limits",
       );
     }
     const { uid, gid } = this.#owner.user;

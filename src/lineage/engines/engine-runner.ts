@@ -1,11 +1,11 @@
 /**
- * Runs jobs on the nodes of an engine, which see the directory of an attempt at the same path as the worker.
+ * Runs jobs on an engine's nodes, which see the attempt's directory at the worker's path.
  *
  * Invariants
- * 1. A job has succeeded only if its node and the engine both say so: one that is cancelled from outside may end with 0 and half of
- *    its outputs.
- * 2. No job outlives its lease, which ends with the run and with the worker, whether the engine answers or not.
- * 3. What the engine does to a job is `Unavailable`, for which the leader tries again and does not blame the job.
+ * 1. A job succeeds only if both its node and the engine report success. A job cancelled externally
+ *    may exit with 0 and partial outputs.
+ * 2. No job outlives its lease, which ends with the run or the worker, even if the engine is down.
+ * 3. Engine failures are `Unavailable`, so the leader retries without counting a job failure.
  */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
@@ -31,7 +31,7 @@ import { type EngineEnd, type EngineTimes, untilEnd, untilQuiet } from "./watch.
 
 export interface EngineRunnerOptions extends Pick<Confinement, "programs"> {
   readonly engine: Engine;
-  /** The one that the engine was made for. */
+  /** Must be the owner that `engine` was created with. */
   readonly owner: EngineOwner;
   readonly times: EngineTimes;
   readonly logger: Logger;
@@ -48,9 +48,9 @@ export class EngineRunner implements JobRunner {
   }
 
   /**
-   * The timeout counts from when the job begins on its node. The duration has the wait for one in it, as a recovery would.
-   * @throws WeirError as every runner; `Unavailable` when the engine is away or has lost the job; `NotSupported` for a node that is
-   * not set up for jobs; `ConfigInvalid` for settings that the engine does not take
+   * Runs a job. The timeout excludes queue time. The duration includes it, as a recovery would.
+   * @throws WeirError as `JobRunner.run`; `Unavailable` if the engine is down or lost the job;
+   *   `NotSupported` for a misconfigured node; `ConfigInvalid` if the engine rejects the settings
    */
   async run(attempt: JobAttempt): Promise<JobOutcome> {
     refuseIfAborted(attempt);
@@ -82,7 +82,7 @@ export class EngineRunner implements JobRunner {
     const { environment, timeoutMs } = attempt.job;
     const start = startOf(attempt);
     const [program] = start.command;
-    // Only the node knows which programs it has: it looks in no place but the permitted ones.
+    // Only the node knows which programs exist, so give it only permitted paths to search.
     const places = placesOf(program, start).filter(
       (place) => programs === undefined || isListed(place, programs),
     );
@@ -102,7 +102,7 @@ export class EngineRunner implements JobRunner {
     const { engine, owner, times, logger } = this.#options;
     const command = nodeCommand(mailbox.scriptPath, owner.user.uid);
     const lifetimeMs = Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.silenceMs;
-    // Apart from the questions to the engine, each of which may take long.
+    // Renew on a separate timer, because engine calls can be slow.
     const renewing = setInterval(() => {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());
     }, times.beatMs);
@@ -113,12 +113,12 @@ export class EngineRunner implements JobRunner {
     } finally {
       clearInterval(renewing);
       await mailbox.revokeLease();
-      // The engine is told even if the mailbox cannot be read any more.
+      // Remove the job from the engine even if the mailbox is unreadable.
       await untilQuiet(mailbox, times).catch(() => undefined);
       await engine.remove(name).catch((error: unknown) => {
         logger.warn(
           { job: name, error: String(error) },
-          "job was not taken off its engine; it ends by itself",
+          "cannot remove the job from its engine; it stops when its lease expires",
         );
       });
     }
@@ -130,8 +130,8 @@ export class EngineRunner implements JobRunner {
     mailbox: Mailbox,
   ): Promise<Pick<JobOutcome, "exitCode" | "stderrTail">> {
     const { title } = this.#options.engine;
-    const failure = (code: ErrorCode, why: string) =>
-      new WeirError(code, `Cannot run "${programOf(job)}": ${why}`);
+    const failure = (code: ErrorCode, reason: string) =>
+      new WeirError(code, `Cannot run "${programOf(job)}": ${reason}`);
     if (end.kind === "lost")
       throw failure("Unavailable", `${title} has not finished it: ${end.detail}`);
     const stderrTail = await mailbox.tailOf("stderr");
@@ -143,33 +143,33 @@ export class EngineRunner implements JobRunner {
     const report = await mailbox.report();
     if (report.runCount !== 1) throw failure(...this.#refusalOf(refusals.stale, root));
     if (report.end === "abandoned")
-      throw failure("Unavailable", `its node of ${title} has lost touch with this worker`);
+      throw failure("Unavailable", `its ${title} node has lost touch with this worker`);
     if (report.end === "late") {
       return { exitCode: timedOutExitCode, stderrTail: stderrTail + timeoutNote(job.timeoutMs) };
     }
-    // Without a status its whole group was killed, with the shell that would have written one.
+    // No status means that the whole process group was killed, including the reporting shell.
     return { exitCode: report.end ?? killedExitCode, stderrTail };
   }
 
-  /** What a status of the node's script means. */
+  /** Translates an exit status of the node script to an error. */
   #refusalOf(status: number, root: string): [code: ErrorCode, why: string] {
     const { engine, owner, programs } = this.#options;
-    const node = `its node of ${engine.title}`;
+    const node = `its ${engine.title} node`;
     switch (status) {
       case refusals.notShared:
         return [
           "NotSupported",
-          `${node} cannot read and write "${root}"; wanted worker.scratchDir on a file system that all nodes share with this worker, at the same path`,
+          `${node} cannot read and write "${root}"; expected worker.scratchDir on a file system that all nodes share with this worker, at the same path`,
         ];
       case refusals.otherUser:
         return [
           "NotSupported",
-          `${node} does not run it as uid ${owner.user.uid}; wanted a node that may, or the user that it runs jobs as in worker.jobUser`,
+          `${node} does not run it as uid ${owner.user.uid}; allow that on the node, or set the node's user in worker.jobUser`,
         ];
       case refusals.noTools:
         return [
           "NotSupported",
-          `${node} lacks one of ${nodeTools.join(", ")}; wanted coreutils and util-linux there`,
+          `${node} lacks one of ${nodeTools.join(", ")}; expected coreutils and util-linux there`,
         ];
       case refusals.noProgram:
         return [
@@ -177,7 +177,7 @@ export class EngineRunner implements JobRunner {
           `there is no such program on ${node}${programs === undefined ? "" : " that worker.jobPrograms permits"}`,
         ];
       case refusals.stale:
-        return ["Unavailable", `${engine.title} has lost its node, and has begun it again`];
+        return ["Unavailable", `${engine.title} lost its node and restarted it`];
       default:
         return ["Unavailable", `it was cut short on ${node}, with status ${status}`];
     }

@@ -1,31 +1,31 @@
 /**
- * What runs commands on other machines: Slurm, Dask, Kubernetes. An engine knows nothing of inputs, outputs or lineages. Each is made
- * for one worker, and touches no jobs but those of that one.
+ * Interface to external schedulers: Slurm, Dask and Kubernetes. An engine runs plain commands and
+ * knows nothing about lineage. Each instance manages the jobs of one worker only.
  */
 import type { JobUser } from "../confinement.ts";
 import type { JobLimits } from "../job-groups.ts";
 
 export interface EngineJob {
-  /** Never used twice; a DNS label, which begins with the name of its owner and `-`. */
+  /** A unique DNS label that starts with the owner's name and `-`. */
   readonly name: string;
   readonly command: readonly string[];
-  /** The directory that it has to see, at this path. */
+  /** Directory that must be visible on the node at this path. */
   readonly root: string;
   readonly limits: JobLimits;
-  /** Once it has run for so long, the engine may end it: it should have ended by itself. */
+  /** Run time after which the engine may kill the job. Exceeds the job's own timeout. */
   readonly lifetimeMs: number;
 }
 
-/** Whose jobs an engine runs. */
+/** The worker that an engine runs jobs for. */
 export interface EngineOwner {
-  /** The same after a restart of the worker, and no other worker's; a DNS label of at most 40 characters. */
+  /** A DNS label of up to 40 characters, unique per worker and stable across restarts. */
   readonly name: string;
-  /** Whom they run as. */
+  /** The user that jobs run as. */
   readonly user: JobUser;
 }
 
 export type EngineState =
-  /** It waits or runs; `detail` is what the engine says of that, for people. */
+  /** Queued or running. `detail` is the engine's status text. */
   | { readonly kind: "inFlight"; readonly detail: string }
   /** The command has ended by itself. */
   | { readonly kind: "exited"; readonly exitCode: number }
@@ -33,23 +33,23 @@ export type EngineState =
   /** It was cancelled or evicted, its node has died, or the engine does not know it any more. */
   | { readonly kind: "lost"; readonly detail: string };
 
-/** All methods throw WeirError `Unavailable` while the engine does not answer, and `ConfigInvalid` where the settings are at fault. */
+/** Methods throw `Unavailable` if the engine is down, and `ConfigInvalid` for bad settings. */
 export interface Engine {
-  /** For people. */
+  /** Display name. */
   readonly title: string;
-  /** Tries the settings, and ends the jobs that the owner has left. Tells whether jobs can be held to limits. */
+  /** Checks the settings and removes leftover jobs. Reports whether limits can be enforced. */
   open(): Promise<{ readonly limitsJobs: boolean }>;
   /**
-   * After `Unavailable` the job may be there all the same.
-   * @throws WeirError `NotSupported` for limits that the engine would not hold it to; `JobFailed` when it refuses this job
+   * Submits a job. After `Unavailable`, the job may still have been accepted.
+   * @throws WeirError `NotSupported` for unenforceable limits; `JobFailed` if the job is rejected
    */
   submit(job: EngineJob): Promise<void>;
   stateOf(name: string): Promise<EngineState>;
-  /** Takes the job off the engine, whatever its state, if it is there. */
+  /** Removes a job in any state. Does nothing if the job is unknown. */
   remove(name: string): Promise<void>;
-  /** Lets go of what it holds on this machine. */
+  /** Releases local resources. */
   close?(): Promise<void>;
 }
 
-/** How long an engine may take for one answer. */
+/** Timeout of one request to an engine. */
 export const answerMs = 30_000;

@@ -1,7 +1,8 @@
 /**
  * Requests to the API server of Kubernetes, within one namespace, over TLS and with a bearer token.
  *
- * Source: "Accessing the Kubernetes API from a Pod" and "Kubernetes API Concepts" of its documentation.
+ * Source: "Accessing the Kubernetes API from a Pod" and "Kubernetes API Concepts" of its
+ * documentation.
  */
 import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
@@ -26,7 +27,7 @@ export interface ApiCall {
 
 const groups = { jobs: "apis/batch/v1", pods: "api/v1" } as const;
 
-/** By the status of an answer that no waiting changes. */
+/** Hints for the HTTP statuses that a retry cannot fix. */
 const hints: Readonly<Record<number, string>> = {
   400: "settings that make a valid Job",
   401: "a valid token in worker.engine.accountDir",
@@ -36,8 +37,8 @@ const hints: Readonly<Record<number, string>> = {
 };
 
 /**
- * The body of the answer.
- * @throws WeirError `ConfigInvalid`, with the cure, for what is refused, and for a server that is not the right one; else `Unavailable`
+ * Sends a request and returns the parsed response body.
+ * @throws WeirError `ConfigInvalid` for a rejected request or certificate; otherwise `Unavailable`
  */
 export async function callApi(
   settings: ApiSettings,
@@ -47,7 +48,7 @@ export async function callApi(
   const namespace = settings.namespace ?? (await accountFile(settings, "namespace"));
   const url = new URL(`${server}/${groups[resource]}/namespaces/${namespace}/${resource}`);
   url.search = new URLSearchParams(query).toString();
-  // Read each time: the kubelet replaces the token before it runs out.
+  // Read the token each time, because the kubelet rotates it.
   const authorization = `Bearer ${await accountFile(settings, "token")}`;
   const sent = request(url, {
     method,
@@ -55,32 +56,34 @@ export async function callApi(
     headers: { authorization, accept: "application/json", "content-type": "application/json" },
     signal: timeoutSignal(answerMs),
   });
-  const failure = (code: ErrorCode, why: string, cause?: unknown) =>
-    new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${why}`, { cause });
+  const failure = (code: ErrorCode, reason: string, cause?: unknown) =>
+    new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${reason}`, {
+      cause,
+    });
   let status: number;
-  let answer: { readonly message?: string };
+  let parsed: { readonly message?: string };
   try {
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       sent.on("response", resolve).on("error", reject).end(JSON.stringify(body));
     });
     status = response.statusCode!;
-    answer = JSON.parse(await text(response)) as typeof answer;
+    parsed = JSON.parse(await text(response)) as typeof parsed;
   } catch (cause) {
     const { message } = cause as Error;
     if (!(sent.socket as TLSSocket | null)?.authorizationError)
       throw failure("Unavailable", message, cause);
     throw failure(
       "ConfigInvalid",
-      `${message}; wanted its ca.crt in worker.engine.accountDir`,
+      `${message}; expected its ca.crt in worker.engine.accountDir`,
       cause,
     );
   }
-  if (status < 300) return answer;
-  const said = answer.message ?? `status ${status}`;
+  if (status < 300) return parsed;
+  const detail = parsed.message ?? `status ${status}`;
   const hint = hints[status];
   throw hint === undefined
-    ? failure("Unavailable", said)
-    : failure("ConfigInvalid", `${said}; wanted ${hint}`);
+    ? failure("Unavailable", detail)
+    : failure("ConfigInvalid", `${detail}; expected ${hint}`);
 }
 
 function serverOfPod(): string {
@@ -88,7 +91,7 @@ function serverOfPod(): string {
   if (host !== undefined) return `https://${isIPv6(host) ? `[${host}]` : host}:${port}`;
   throw new WeirError(
     "ConfigInvalid",
-    "Cannot find Kubernetes: this worker runs in no pod; wanted the address of its API in worker.engine.server",
+    "Cannot find Kubernetes: this worker is not in a pod; expected the address of its API in worker.engine.server",
   );
 }
 
@@ -98,7 +101,7 @@ async function accountFile({ accountDir }: ApiSettings, name: string): Promise<s
   } catch (cause) {
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.engine.accountDir" "${accountDir}": "${name}" cannot be read there; wanted the token, ca.crt and namespace of a service account`,
+      `Cannot use "worker.engine.accountDir" "${accountDir}": "${name}" cannot be read there; expected the token, ca.crt and namespace of a service account`,
       { cause },
     );
   }

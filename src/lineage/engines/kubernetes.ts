@@ -1,7 +1,8 @@
 /**
- * Kubernetes: a job is a Job of one pod, which has no rights and sees nothing of the shared volume but the directory of its attempt.
+ * Runs each job as a Kubernetes Job with one unprivileged pod. The pod mounts only the attempt's
+ * directory from the shared volume.
  *
- * Source: batch/v1 Job and v1 Pod in the reference of its API; the "restricted" profile of its Pod Security Standards.
+ * Source: the batch/v1 Job and v1 Pod API references; the "restricted" Pod Security Standard.
  */
 import { join, relative } from "node:path";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
@@ -9,7 +10,7 @@ import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 import { type ApiCall, callApi } from "./kubernetes-api.ts";
 
 export interface KubernetesSettings extends EngineConfig<"kubernetes"> {
-  /** Where the worker has the root of the volume of `claim`. */
+  /** The worker's mount point of the `claim` volume. */
   readonly claimDir: string;
 }
 
@@ -18,7 +19,7 @@ interface Reasoned {
   readonly message?: string;
 }
 
-/** What is looked at of the status of a Job or a pod. */
+/** The fields that Weir reads from the status of a Job or pod. */
 interface Status extends Reasoned {
   readonly phase?: string;
   readonly conditions?: readonly (Reasoned & { readonly type: string; readonly status: string })[];
@@ -75,15 +76,15 @@ export class Kubernetes implements Engine {
     return this.#delete(`${jobLabel}=${name}`);
   }
 
-  async #create(job: EngineJob, how: ApiCall["query"] = {}): Promise<void> {
-    // Else a field that the server does not know is dropped, and may be a limit.
-    const query = { ...how, fieldValidation: "Strict" };
+  async #create(job: EngineJob, parameters: ApiCall["query"] = {}): Promise<void> {
+    // Without strict validation, the server could silently drop a limit that it does not know.
+    const query = { ...parameters, fieldValidation: "Strict" };
     const body = manifestOf(job, this.#settings, this.#owner);
     await callApi(this.#settings, { method: "POST", resource: "jobs", query, body });
   }
 
   async #delete(labelSelector: string): Promise<void> {
-    // By default the pod of a Job that is deleted runs on.
+    // By default, deleting a Job leaves its pod running.
     const query = { labelSelector, propagationPolicy: "Background" };
     await callApi(this.#settings, { method: "DELETE", resource: "jobs", query });
   }
@@ -99,7 +100,7 @@ function stateOfPod(pod: Status): EngineState {
   const { waiting, terminated } =
     pod.containerStatuses?.find(({ name }) => name === containerName)?.state ?? {};
   if (terminated?.reason === "OOMKilled") return { kind: "outOfMemory" };
-  // A pod has a reason of its own when it was evicted, or its node was shut down.
+  // `pod.reason` is set after an eviction or a node shutdown.
   if (
     pod.reason === undefined &&
     (terminated?.reason === "Completed" || terminated?.reason === "Error")
@@ -107,8 +108,8 @@ function stateOfPod(pod: Status): EngineState {
     return { kind: "exited", exitCode: terminated.exitCode };
   }
   const unmet = pod.conditions?.find(({ status }) => status === "False");
-  const why = [pod, terminated, waiting, unmet].find((each) => each?.reason !== undefined);
-  const detail = `its pod is ${pod.phase ?? "Pending"}${because(why)}`;
+  const cause = [pod, terminated, waiting, unmet].find((each) => each?.reason !== undefined);
+  const detail = `its pod is ${pod.phase ?? "Pending"}${because(cause)}`;
   return { kind: pod.phase === "Failed" ? "lost" : "inFlight", detail };
 }
 
@@ -126,7 +127,7 @@ function manifestOf(
   const container = {
     name: containerName,
     image,
-    // The kubelet puts variables in the place of $(NAME), and $ in that of $$.
+    // Escape `$`, because the kubelet expands $(NAME) and $$.
     command: command.map((word) => word.split("$").join("$$")),
     volumeMounts: [{ name: "scratch", mountPath: root, subPath: relative(claimDir, root) }],
     resources: {
@@ -148,14 +149,14 @@ function manifestOf(
     nodeSelector,
     restartPolicy: "Never",
     automountServiceAccountToken: false,
-    // The job has had its grace when its lease ended.
+    // The job already had a grace period when its lease ended.
     terminationGracePeriodSeconds: 1,
   };
   const spec = {
     template: { metadata: { labels }, spec: pod },
-    // Attempts are the leader's to count.
+    // The Weir leader handles retries.
     backoffLimit: 0,
-    // These two take away the Jobs of a worker that never comes back.
+    // These two fields clean up the Jobs of a worker that never returns.
     activeDeadlineSeconds: Math.ceil((queueMs + lifetimeMs) / 1000),
     ttlSecondsAfterFinished: Math.ceil((2 * silenceMs) / 1000),
   };

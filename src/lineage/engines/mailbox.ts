@@ -1,17 +1,15 @@
 /**
- * The files by which a worker and the node that runs its job talk, in a directory that both see:
- *
- *     job.sh   what the node runs (node-script.ts)
- *     lease    a number that the worker counts up; when it stands still or is gone, the node ends the job
- *     pulse    a number that the node counts up
- *     report   a line for each event: `begun`; `late`, `abandoned` or `status N`, of which the first counts; `ended`
- *     stdout   the end of standard output, unless that is an output of the job
- *     stderr   the end of standard error
+ * Files in a shared directory through which a worker and an engine node communicate:
+ * - job.sh: the script that the node runs (node-script.ts).
+ * - lease: the worker's heartbeat counter. If it stops or disappears, the node kills the job.
+ * - pulse: the node's heartbeat counter.
+ * - report: event lines: `begun`; `late`, `abandoned` or `status N` (the first wins); `ended`.
+ * - stdout, stderr: the tail of each stream, unless it is captured as a job output.
  *
  * Invariants
- * 1. The directory is the worker's: a job with a user of its own can put no link in the place of a file. Little of each is read.
- * 2. All files are there from the start, and are opened for each look. NFS remembers for long that a file is missing, but shows who
- *    opens one what was written before it was closed.
+ * 1. The worker owns the directory, so another job user cannot plant symlinks. Reads are bounded.
+ * 2. All files exist from the start and are reopened for each read, because NFS caches failed
+ *    lookups and offers only close-to-open consistency.
  */
 import { chmod, mkdir, open, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -20,11 +18,11 @@ import type { JobUser } from "../confinement.ts";
 import { tailBytes } from "./node-script.ts";
 
 export interface NodeReport {
-  /** How often the job has begun. */
+  /** Number of times that the job was started. */
   readonly runCount: number;
-  /** Its status, or which guard has ended it. */
+  /** The exit status, `late` after a timeout, or `abandoned` after the lease expired. */
   readonly end: number | "late" | "abandoned" | undefined;
-  /** Nothing of it is left, and its streams are written. */
+  /** All of the job's processes have exited, and its output tails are written. */
   readonly isOver: boolean;
   /** Changes while the job runs. */
   readonly pulse: string;
@@ -40,7 +38,7 @@ export class Mailbox {
     this.scriptPath = join(directory, "job.sh");
   }
 
-  /** `directory` must not be there yet; `user` is that of the job, if it has one of its own. */
+  /** Creates the mailbox in a new `directory`. Pass `user` if it differs from the worker's. */
   static async make(
     directory: string,
     { script, user }: { readonly script: string; readonly user: JobUser | undefined },
@@ -55,13 +53,13 @@ export class Mailbox {
     return new Mailbox(directory);
   }
 
-  /** Brings back no lease that was revoked. Never fails: the next renewal may work, and else the job ends. */
+  /** Renews the lease unless it was revoked. Ignores errors, since the next renewal may succeed. */
   async renewLease(): Promise<void> {
     const path = join(this.#directory, "lease");
     await writeFile(path, `${++this.#renewalCount}\n`, { flag: "r+" }).catch(() => undefined);
   }
 
-  /** Has the job end within a beat, or not begin. Never fails: a lease that stays runs out. */
+  /** Stops the job within one heartbeat. Ignores errors, since the lease expires anyway. */
   revokeLease(): Promise<void> {
     return rm(join(this.#directory, "lease"), { force: true }).catch(() => undefined);
   }

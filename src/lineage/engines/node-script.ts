@@ -1,15 +1,15 @@
 /**
- * What runs on a node of an engine: one script of a POSIX shell, so that nothing of Weir has to be installed there. It holds the job to
- * its timeout and its lease, and writes down how it went, in the files beside it (mailbox.ts). Pure.
+ * Generates the POSIX shell script that runs a job on an engine node, so that nodes need no Weir
+ * installation. It enforces the timeout and lease, and reports through mailbox.ts. Pure.
  *
  * Invariants
- * 1. The job is one process group with its two guards: it is ended in time even if all above it is killed.
- * 2. Texts of a job get into the script as quoted words alone, and its variables are set only for its program.
+ * 1. The job and its two watchdogs form one process group, so it stops even if its parents die.
+ * 2. The job's strings appear only as quoted words, and its variables apply only to its program.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { exportsOf, type JobStart, quoted } from "../confinement.ts";
 
-/** Why the script has not started the job, as its status. What a job ends with is never the status of the script. */
+/** Script exit statuses for a job that was not started. The job's own status goes to `report`. */
 export const refusals = {
   notShared: 71,
   otherUser: 72,
@@ -18,31 +18,31 @@ export const refusals = {
   stale: 75,
 } as const;
 
-/** What a node needs beside `/bin/sh`. */
+/** Programs that a node needs in addition to `/bin/sh`. */
 export const nodeTools = ["cat", "env", "id", "setsid", "sleep", "tail"] as const;
 
-/** Bytes of each stream that are kept. */
+/** Number of trailing bytes retained from each output stream. */
 export const tailBytes = 8192;
 
 export interface NodeTimes {
-  /** How often the worker and the node show each other that they are there. */
+  /** Heartbeat interval between worker and node. */
   readonly beatMs: number;
-  /** After so long without that, each gives the other up. */
+  /** Time without heartbeats after which either side aborts the job. */
   readonly silenceMs: number;
-  /** How long a job that is being ended may take to end by itself. */
+  /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs: number;
 }
 
 export interface NodeOrder extends NodeTimes {
   readonly start: JobStart;
-  /** Where its program may be: the first one that the node has is run. */
+  /** Candidate paths of the program. The node runs the first executable one. */
   readonly places: readonly string[];
-  /** The file that takes standard output; undefined: none does. */
+  /** File that captures standard output, if any. */
   readonly stdout: string | undefined;
   readonly timeoutMs: number;
 }
 
-/** The command that runs the script at `path`, or tells that the node does not see it. */
+/** Returns a command that checks the node's user and access, then runs the script at `path`. */
 export function nodeCommand(path: string, uid: number): string[] {
   const steps = [
     `[ "$(id -u)" = ${uid} ] || exit ${refusals.otherUser}`,
@@ -52,7 +52,7 @@ export function nodeCommand(path: string, uid: number): string[] {
   return ["/bin/sh", "-c", steps.join("; "), path];
 }
 
-/** @throws WeirError `InvalidArgument` for a variable that no shell can set, or a text with a NUL in it */
+/** @throws WeirError `InvalidArgument` for an invalid variable name or a NUL character */
 export function nodeScript(order: NodeOrder): string {
   const { command, directory, environment, variables } = order.start;
   const capture = order.stdout === undefined ? "" : `>${quoted(order.stdout)}`;
@@ -60,13 +60,13 @@ export function nodeScript(order: NodeOrder): string {
 supervise() {
   cd "\${0%/*}" && [ -w report ] || exit ${refusals.notShared}
   for tool in ${nodeTools.join(" ")}; do command -v $tool >/dev/null || exit ${refusals.noTools}; done
-  # Engines run a job again whose node they have lost; the first run may still write.
+  # An engine may restart a job after losing its node, while the first run is still writing.
   [ ! -s report ] || exit ${refusals.stale}
   for program in ${order.places.map(quoted).join(" ")} ''; do
     [ -f "$program" ] && [ -x "$program" ] && break
   done
   [ -n "$program" ] || exit ${refusals.noProgram}
-  # In this order: the worker takes the lease away first, and looks then whether the job has begun.
+  # Order matters: the worker first revokes the lease, then checks whether the job has begun.
   echo begun >>report
   [ -e lease ] && {
     setsid /bin/sh "$0" guard "$program" </dev/null | tail -c ${tailBytes} >stderr
@@ -78,7 +78,7 @@ guard() {
   trap '' TERM
   { sleep ${order.timeoutMs / 1000}; end late; } &
   { hold_lease; end abandoned; } &
-  # cat dies with the group, so that tail ends though a process that has left the group keeps a stream open.
+  # cat dies with the group, so tail ends even if an escaped process keeps a stream open.
   {
     {
       (trap - TERM; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})
@@ -117,7 +117,10 @@ ${exportsOf(Object.entries({ ...environment, ...variables }))}
 
 "$@"
 `;
-  // A shell would leave it out, and run something else than what was recorded and permitted.
+  // A shell drops NUL characters, so it would run a different command than the permitted one.
   if (!script.includes("\0")) return script;
-  throw new WeirError("InvalidArgument", "Cannot run the job: one of its texts has a NUL in it");
+  throw new WeirError(
+    "InvalidArgument",
+    "Cannot run the job: an argument, path or variable has a NUL in it",
+  );
 }

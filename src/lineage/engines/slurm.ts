@@ -1,5 +1,5 @@
 /**
- * Slurm, by its own commands. They run as the user of the jobs, so that Slurm's rules and accounts for that user hold.
+ * Runs jobs through Slurm's commands, as the job user, so that its limits and accounting apply.
  *
  * Source: sbatch(1), squeue(1), cgroup.conf(5).
  */
@@ -31,37 +31,37 @@ export class Slurm implements Engine {
 
   async open(): Promise<{ limitsJobs: boolean }> {
     const { configFile, options } = this.#settings;
-    // Slurm would wait a minute for it.
+    // Slurm would wait a minute for a missing file.
     if (configFile !== undefined && !existsSync(configFile)) {
       throw new WeirError(
         "ConfigInvalid",
-        `Cannot use "worker.engine.configFile" "${configFile}": there is no such file, wanted the slurm.conf of the cluster`,
+        `Cannot use "worker.engine.configFile" "${configFile}": there is no such file, expected the slurm.conf of the cluster`,
       );
     }
-    // It asks no daemon, and fails only where there is no configuration to be found.
+    // This contacts no daemon and fails only if Slurm finds no configuration.
     await this.#call(["sbatch", "--version"], "ConfigInvalid");
     for (const name of (await this.#queue("--format=%j")).split("\n")) {
       if (name.startsWith(`${this.#owner.name}-`)) await this.remove(name);
     }
-    // A trial submission would also fail while the nodes are down, which is no reason for a worker not to start.
+    // Only parse the options. A test submission would stop the worker while nodes are down.
     await this.#call(["sbatch", ...options, "--usage"], "ConfigInvalid");
     const config = await this.#config();
-    return { limitsJobs: holdsCpus(config) && holdsMemory(config) };
+    return { limitsJobs: enforcesCpus(config) && enforcesMemory(config) };
   }
 
   async submit({ name, command, limits, lifetimeMs }: EngineJob): Promise<void> {
     const args = [
-      // Of two options the later one counts: the operator may ask for another time, and change nothing else of ours.
+      // Later options win, so the operator can override only the time limit.
       ...[`--time=${Math.ceil(lifetimeMs / 60_000)}`, ...this.#settings.options],
       ...(hasLimits(limits) ? limitOptions(limits, await this.#config()) : []),
       ...[`--job-name=${name}`, "--nodes=1", "--ntasks=1", "--no-requeue", "--chdir=/"],
       ...["--output=/dev/null", `--wrap=exec ${command.map(quoted).join(" ")}`],
     ];
     try {
-      // A partition that is closed, or a limit on waiting jobs, is not the fault of this one.
+      // A closed partition or a full queue is not the job's fault.
       await this.#call(["sbatch", ...args], "ConfigInvalid");
     } catch (refusal) {
-      // sbatch ends with 1 whatever went wrong: it was a refusal only if Slurm answers.
+      // sbatch exits with 1 for any error. It was a rejection only if Slurm is reachable.
       await this.#config();
       throw refusal;
     }
@@ -84,25 +84,25 @@ export class Slurm implements Engine {
     return this.#call(["scontrol", "show", "config"]);
   }
 
-  /** What the command prints. `failure` is what it means when that ends with a status other than 0. */
+  /** Runs a command and returns its output. `failure` is the error code for a non-zero exit. */
   #call(
     [program, ...args]: readonly [string, ...string[]],
     failure: ErrorCode = "Unavailable",
   ): Promise<string> {
-    // No more than these: sbatch hands all of its variables to the job, and the worker's have secrets in them.
+    // sbatch passes its environment to the job, and the worker's environment contains secrets.
     const { PATH, SLURM_CONF, SLURM_CONF_SERVER } = process.env;
     const env = { PATH, SLURM_CONF: this.#settings.configFile ?? SLURM_CONF, SLURM_CONF_SERVER };
     const options = { ...this.#owner.user, env, cwd: "/", timeout: answerMs, maxBuffer: Infinity };
     return new Promise((resolve, reject) => {
       execFile(program, args, options, (cause, stdout, stderr) => {
-        const fail = (code: ErrorCode, why: string) => {
-          reject(new WeirError(code, `Cannot use Slurm (worker.engine): ${why}`, { cause }));
+        const fail = (code: ErrorCode, reason: string) => {
+          reject(new WeirError(code, `Cannot use Slurm (worker.engine): ${reason}`, { cause }));
         };
         if (cause === null) resolve(stdout.trim());
         else if (cause.code === "ENOENT" || cause.code === "EACCES") {
           fail(
             "ConfigInvalid",
-            `there is no "${program}" in PATH, wanted the package slurm-client`,
+            `there is no "${program}" in PATH, expected the package slurm-client`,
           );
         } else if (typeof cause.code === "number")
           fail(failure, stderr.trim().replaceAll("\n", "; "));
@@ -114,7 +114,7 @@ export class Slurm implements Engine {
 
 const lostStates = ["BOOT_FAIL", "CANCELLED", "DEADLINE", "NODE_FAIL", "PREEMPTED", "TIMEOUT"];
 
-/** `line`: state, status as of wait(2) and reason, with `|` behind each; empty for a job that Slurm does not know. */
+/** Parses squeue's `STATE|WAIT_STATUS|REASON|`. The line is empty for an unknown job. */
 export function stateIn(line: string): EngineState {
   const [state = "", status, reason = "None"] = line.split("|");
   const detail = `it is ${state}${reason === "None" ? "" : ` (${reason})`}`;
@@ -131,43 +131,44 @@ export function stateIn(line: string): EngineState {
 }
 
 /**
- * Options of sbatch for the limits. `config` is what `scontrol show config` prints: every Slurm takes the options, but most only plan
- * by them.
- * @throws WeirError `NotSupported` where the job would not be held to them
+ * Returns the sbatch options for the limits. `config` is the output of `scontrol show config`,
+ * needed because many clusters use these options only for scheduling.
+ * @throws WeirError `NotSupported` if Slurm would not enforce the limits
  */
 export function limitOptions({ cpuMillis, memoryBytes }: JobLimits, config: string): string[] {
   const refusal = (wanted: string) =>
     new WeirError(
       "NotSupported",
-      `Cannot hold the job to its limits on Slurm: wanted ${wanted}, or a job without limits`,
+      `Cannot enforce the job's limits on Slurm: expected ${wanted}, or a job without limits`,
     );
   const options: string[] = [];
   if (cpuMillis !== undefined) {
-    if (!holdsCpus(config)) throw refusal("task/cgroup, select/cons_tres and ConstrainCores=yes");
+    if (!enforcesCpus(config))
+      throw refusal("task/cgroup, select/cons_tres and ConstrainCores=yes");
     if (cpuMillis % 1000 !== 0) throw refusal("a whole number of processors");
     options.push(`--cpus-per-task=${cpuMillis / 1000}`);
   }
   if (memoryBytes !== undefined) {
-    if (!holdsMemory(config))
+    if (!enforcesMemory(config))
       throw refusal("task/cgroup, CR_Core_Memory and ConstrainRAMSpace=yes");
-    // 0 would mean all that the node has.
+    // 0 would request all of the node's memory.
     options.push(`--mem=${Math.max(1, Math.floor(memoryBytes / 2 ** 20))}M`);
   }
   return options;
 }
 
-function holdsCpus(config: string): boolean {
+function enforcesCpus(config: string): boolean {
   return constrains(config, "Cores") && /^SelectType += select\/cons_/m.test(config);
 }
 
-function holdsMemory(config: string): boolean {
-  // Where memory is not handed out, the cgroup of a job gets all that the node has.
+function enforcesMemory(config: string): boolean {
+  // Unless memory is a consumable resource, a job's cgroup gets all of the node's memory.
   return constrains(config, "RAMSpace") && /^SelectTypeParameters += .*_MEMORY/m.test(config);
 }
 
-function constrains(config: string, what: "Cores" | "RAMSpace"): boolean {
+function constrains(config: string, resource: "Cores" | "RAMSpace"): boolean {
   return (
     /^TaskPlugin += .*cgroup/m.test(config) &&
-    new RegExp(`^Constrain${what} += yes`, "m").test(config)
+    new RegExp(`^Constrain${resource} += yes`, "m").test(config)
   );
 }

@@ -1,6 +1,6 @@
 /**
- * Waiting for a job on an engine. Its mailbox is looked at often, which is cheap; the engine, which many share, is asked ever more
- * rarely, and at once when the mailbox says that the job is over.
+ * Waits for a job on an engine. The mailbox is cheap and polled often. The shared engine is polled
+ * with backoff, and immediately once the mailbox reports that the job has ended.
  */
 import { sleepOn, systemClock, timeoutSignal } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -18,16 +18,16 @@ export type EngineEnd = Exclude<EngineState, { kind: "inFlight" }>;
 export interface Watched {
   readonly mailbox: Mailbox;
   readonly stateOf: () => Promise<EngineState>;
-  /** From its beginning on, after which it is given up whatever its node says. */
+  /** Run time after which the job is abandoned, regardless of what its node reports. */
   readonly lifetimeMs: number;
   readonly signal: AbortSignal;
 }
 
 const shortestPauseMs = 25;
-/** Between two questions to the engine. */
+/** Maximum interval between engine polls. */
 const longestPauseMs = 10_000;
 
-/** How the job has ended for its engine; `lost` also when it is given up, and after the signal. */
+/** Waits for the job's final state. Returns `lost` after a timeout or cancellation too. */
 export async function untilEnd(
   { mailbox, stateOf, lifetimeMs, signal }: Watched,
   { beatMs, silenceMs, queueMs }: EngineTimes,
@@ -35,7 +35,7 @@ export async function untilEnd(
   const [phase, pulse] = [new Unchanged(), new Unchanged()];
   let askedMs = performance.now();
   let detail = "it was submitted";
-  const lost = (why: string): EngineEnd => ({ kind: "lost", detail: `${why}; ${detail}` });
+  const lost = (reason: string): EngineEnd => ({ kind: "lost", detail: `${reason}; ${detail}` });
   while (!signal.aborted) {
     const report = await mailbox.report();
     const hasBegun = report.runCount > 0;
@@ -51,7 +51,7 @@ export async function untilEnd(
       if (phaseMs > queueMs)
         return lost(`it has not begun within ${queueMs} ms (worker.engine.queueMs)`);
     } else if (silentMs > silenceMs) {
-      return lost(`nothing was heard of it for ${silenceMs} ms (worker.engine.silenceMs)`);
+      return lost(`it sent no heartbeat for ${silenceMs} ms (worker.engine.silenceMs)`);
     } else if (phaseMs > lifetimeMs) {
       return lost("it goes on long after its timeout");
     }
@@ -60,26 +60,26 @@ export async function untilEnd(
   return lost("the attempt was cancelled");
 }
 
-/** Waits until a job whose lease was revoked does not run, but not for a node that has died. */
+/** Waits for a job to stop after its lease was revoked. Times out in case the node has died. */
 export async function untilQuiet(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,
 ): Promise<void> {
-  const attemptTimeout = timeoutSignal(killGraceMs + 5 * beatMs);
-  while (!attemptTimeout.aborted) {
+  const timeout = timeoutSignal(killGraceMs + 5 * beatMs);
+  while (!timeout.aborted) {
     const { runCount, isOver } = await mailbox.report();
     if (runCount === 0 || isOver) return;
-    await sleepOn(systemClock, shortestPauseMs, attemptTimeout);
+    await sleepOn(systemClock, shortestPauseMs, timeout);
   }
 }
 
-/** A job goes on while its engine is away, or takes no credentials that are being renewed. */
+/** Treats the job as running while the engine is down or its credentials are being rotated. */
 function asInFlight(thrown: unknown): EngineState {
   if (!hasCode(thrown, "Unavailable", "ConfigInvalid")) throw thrown;
   return { kind: "inFlight", detail: thrown.message };
 }
 
-/** Tells for how long it has been shown the same value. */
+/** Measures how long a value has stayed the same. */
 class Unchanged {
   #value: unknown;
   #sinceMs = 0;

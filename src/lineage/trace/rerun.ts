@@ -1,7 +1,7 @@
 /**
  * Verifies the re-run of a traced job on new inputs, for which no earlier checksum exists. The job
- * sees only its recorded inputs, and many programs take a missing file for an empty one. So the
- * re-run is traced too, and fails if it wanted anything that the namespace has and it was not given.
+ * sees only its recorded inputs, and many programs treat a missing file as empty. So the re-run is
+ * traced too, and fails if it looked for a file that exists in Weir but was not staged.
  */
 import { readFile, realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
@@ -14,7 +14,7 @@ import { eventsOf, type FileEvent } from "./strace-log.ts";
 /** The worker serves blocks between batches of this many events. */
 const eventsPerTurn = 2000;
 
-/** Paths are those of the namespace, as text. */
+/** Paths are namespace paths, decoded as UTF-8. */
 export interface Rerun {
   readonly mount: NonNullable<Job["mount"]>;
   /** Host paths: the strace log, and the job's first working directory. */
@@ -23,15 +23,15 @@ export interface Rerun {
   readonly inputs: ReadonlySet<string>;
   /** All files and directories that the job started with. */
   readonly staged: ReadonlySet<string>;
-  /** Its outputs, and the directories that it makes. */
+  /** The job's outputs and the directories that it creates. */
   readonly made: ReadonlySet<string>;
   readonly existsInNamespace: (path: string) => Promise<boolean>;
 }
 
-/** The error for a job whose files are not the recorded ones; `what` is what it did. */
-export function differsFromRecord(what: string): WeirError {
+/** Returns the error for a job whose file accesses differ from the recorded ones. */
+export function differsFromRecord(action: string): WeirError {
   const hint = "record it again with weir run --trace, and name files that it only tests with --in";
-  return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${what}; ${hint}`);
+  return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${action}; ${hint}`);
 }
 
 /** @throws WeirError `JobFailed` if a run on the real mount could have had another result */

@@ -1,4 +1,4 @@
-/** What strace(1) is asked for, and what its lines say that processes did with paths. */
+/** Options for strace(1), and a parser that turns its log into file events. */
 import { resolve } from "node:path";
 
 /** Paths are absolute, one character per byte. */
@@ -35,7 +35,7 @@ const kinds = new Map(
  * so that no name looks like anything else (-xx).
  */
 const commonOptions = ["-f", "-y", "-xx", "-qq", "--seccomp-bpf", "-e", "signal=none"];
-/** `?`: not every processor has every call. */
+/** `?` ignores system calls that this architecture lacks. */
 const traced = `trace=${[...kinds.keys()].map((name) => `?${name}`).join(",")}`;
 
 /** For recording a job. A filter on the status (-z: successful) prints each call in one line. */
@@ -51,14 +51,14 @@ interface Call {
   readonly pid: string;
   readonly kind: CallKind;
   readonly args: string;
-  /** A number, and for a descriptor its path. */
+  /** The return value, followed by the path if it is a descriptor. */
   readonly result: string;
 }
 
-/** The events of a log, in its order. `startsIn` is where the first process began. */
+/** Yields a log's events in order. `startsIn` is the first process's working directory. */
 export function* eventsOf(lines: readonly string[], startsIn: string): Generator<FileEvent> {
   const calls = lines.flatMap(callOf);
-  // A child may be heard of before the call that made it has returned.
+  // A child's calls may be logged before the parent's fork returns.
   const births = new Map(
     calls.filter(({ kind }) => kind === "fork").map((call) => [call.result, call]),
   );
@@ -97,7 +97,7 @@ function kindOfOpen(args: string): "enter" | "read" | "write" {
   return args.includes("O_DIRECTORY") ? "enter" : "read";
 }
 
-/** Of `3<directory>, "name"`, of `3<path>`, and of `"name"`, which begins in `directory`. */
+/** Extracts paths from `3<directory>, "name"`, `3<path>` and `"name"` (relative to `directory`). */
 function pathsIn(text: string, directory: string): string[] {
   const decoded = (hex: string) => Buffer.from(hex.replaceAll("\\x", ""), "hex").toString("latin1");
   return [...text.matchAll(/<([\\x\da-f]+)>(?:, "([^"]*)")?|"([^"]*)"/g)].map(

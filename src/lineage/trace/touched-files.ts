@@ -1,21 +1,21 @@
-/** What a program has read and made on a mount, by all that it did with paths. */
+/** Derives a program's inputs and outputs on a mount from its file events. */
 import { dirname } from "node:path";
 import { pathBelow } from "../mount-tree.ts";
 import type { FileEvent } from "./strace-log.ts";
 
 /** Paths of the namespace, sorted. */
 export interface TouchedFiles {
-  /** What it has read, and not written before. Directories may be among them: they can be opened as files are. */
+  /** Paths read before being written. May include directories that were opened like files. */
   readonly inputs: readonly string[];
-  /** What it has written and left, by the last name that it gave it. */
+  /** Written files that still exist, under their final names. */
   readonly outputs: readonly string[];
-  /** That it has used, and not made. */
+  /** Existing directories that the program used. */
   readonly directories: readonly string[];
-  /** Those of `directories` whose names it has read. */
+  /** The subset of `directories` that it listed. */
   readonly listed: readonly string[];
-  /** Directories that it has made and left. */
+  /** Created directories that still exist. */
   readonly made: readonly string[];
-  /** Inputs that it has then written, moved or removed: no second run would find them. */
+  /** Inputs that were later written, moved or removed, and so are unavailable to a re-run. */
   readonly changed: readonly string[];
 }
 

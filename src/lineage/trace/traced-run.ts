@@ -1,6 +1,6 @@
 /**
- * Runs a job here, on a real mount, and sees what it and its children do there. By strace(1), since the mount itself knows only the
- * thread that asks, which may be gone before anybody can look whose child it was.
+ * Runs a job on a local mount and records its file accesses with strace(1). The mount itself sees
+ * only thread ids, and a thread may exit before it can be attributed to the job.
  */
 import { mkdir, mkdtemp, readFile, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -17,8 +17,9 @@ import { type TouchedFiles, touchedFiles } from "./touched-files.ts";
 const limits = { killGraceMs: 2000, tailBytes: 8192, stdout: undefined };
 
 /**
- * The job has the variables that it would have on a worker, and no standard input. What it writes stays, however it ends.
- * @throws WeirError `JobFailed` when it ends with another status than 0; `NotSupported` without strace; `Cancelled` after the signal
+ * Traces a job with a worker's environment and no standard input. Its files remain even if it
+ * fails.
+ * @throws WeirError `JobFailed` for a non-zero exit, `NotSupported` without strace, or `Cancelled`
  */
 export async function traceJob(
   job: Job & { readonly mount: { readonly point: string } },
@@ -39,10 +40,10 @@ export async function traceJob(
     );
     refuseIfAborted(attempt);
     if (exitCode !== 0) {
-      const said = stderrTail === "" ? "" : ` and said: ${stderrTail.trim()}`;
+      const detail = stderrTail === "" ? "" : ` and said: ${stderrTail.trim()}`;
       throw new WeirError(
         "JobFailed",
-        `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${said}`,
+        `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${detail}`,
       );
     }
     return touchedFiles(eventsOf((await readFile(log, "latin1")).split("\n"), startsIn), point);

@@ -1,4 +1,4 @@
-# One image for all processes of Weir: masters, workers, mounts, nats-server and the command line.
+# One image for masters, workers, FUSE mounts, nats-server and the CLI.
 #   docker build -t weir .                                   docker run weir status --help
 ARG BASE=node:20-bookworm-slim
 
@@ -21,7 +21,7 @@ WORKDIR /opt/weir
 COPY --from=build /opt/weir/package.json ./
 COPY --from=build /opt/weir/node_modules ./node_modules
 COPY --from=build /opt/weir/dist ./dist
-# Named volumes take the owner of the directory that they cover.
+# A named volume inherits the owner of the directory that it is mounted on.
 RUN useradd --system --uid 10001 --home-dir /var/lib/weir weir \
   && mkdir -p /var/lib/weir/root /var/lib/weir/blocks /var/lib/weir/master /var/lib/weir/secret /var/tmp/weir /mnt/weir \
   && chown -R weir:weir /var/lib/weir /var/tmp/weir /mnt/weir \

@@ -1,11 +1,12 @@
-# A cluster as services: nats-server, three masters, two workers, and a mount where asked.
+# A Weir cluster: nats-server, three masters, two workers and an optional FUSE mount.
 #
-#   docker-compose up -d --build                         docker-compose exec worker-1 weir status
-#   docker-compose --profile fuse up -d                  also mounts the namespace at ./mnt of this machine
-#   docker-compose down                                  persists dirty data and ends it; the data stays
-#   docker-compose down --volumes                        ends it and removes its data
+#   docker-compose up -d --build               Start the cluster.
+#   docker-compose exec worker-1 weir status   Show its status.
+#   docker-compose --profile fuse up -d        Also mount Weir at ./mnt on the host.
+#   docker-compose down                        Persist dirty data and stop, keeping the volumes.
+#   docker-compose down --volumes              Stop and delete all data.
 #
-# Where the default base image cannot be pulled: WEIR_BASE=NAME:TAG docker-compose build
+# To use another base image: WEIR_BASE=NAME:TAG docker-compose build
 
 x-weir: &weir
   image: weir
@@ -19,7 +20,7 @@ x-weir: &weir
   stop_grace_period: 10s
 
 x-healthcheck: &healthcheck
-  # Healthy while a leader answers. The exit status would also count problems of other containers.
+  # Checks only for a leader. The exit status would also reflect problems in other containers.
   test: ["CMD-SHELL", "weir status --json | grep -q '\"leader\":\"'"]
   interval: 10s
   timeout: 5s
@@ -34,7 +35,7 @@ services:
     environment:
       GOGC: "400"
 
-  # Makes the secret that masters and workers share, once; they start again until it is there.
+  # Generates the cluster secret once. Masters and workers restart until it exists.
   secret:
     <<: *weir
     restart: "no"
@@ -76,13 +77,13 @@ services:
     environment:
       <<: *shared
       WEIR_WORKER_HOST: worker-1
-      # A call of a store that hangs holds a thread.
+      # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
-      # Memory of large buffers goes back to the system as soon as they are done with.
+      # Return large buffers to the operating system as soon as they are freed.
       MALLOC_MMAP_THRESHOLD_: "131072"
     healthcheck: *healthcheck
     shm_size: 512m
-    # worker.shutdownTimeoutMs for write-back, and time to move the rest from memory to disk.
+    # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
     # Services stop in reverse order, so write-back still has the masters and NATS.
     depends_on: [nats, master-1, master-2, master-3]
@@ -114,7 +115,7 @@ services:
     devices: [/dev/fuse]
     cap_add: [SYS_ADMIN]
     security_opt: ["apparmor:unconfined"]
-    # It publishes its open files, before the workers stop.
+    # The mount flushes its open files before the workers stop.
     stop_grace_period: 1m
     depends_on: [worker-1, worker-2]
     volumes:
@@ -126,12 +127,12 @@ services:
           propagation: rshared
 
 volumes:
-  # Of masters and workers, not of mounts.
+  # Shared by masters and workers. FUSE mounts must not have it.
   secret:
   master-1:
   master-2:
   master-3:
   worker-1:
   worker-2:
-  # The under storage of "/": every worker must see the same directory. A real deployment names a bucket here.
+  # The root UFS, shared by all workers. In production, set master.rootUri to a bucket instead.
   root:

@@ -1,4 +1,4 @@
-# Configuration of the services in compose.yaml: each listens on its own name in the services' network.
+# Configuration for compose.yaml. Host names are the Compose service names.
 masters:
   - { name: master-1, host: master-1, rpcPort: 19998, raftPort: 19200 }
   - { name: master-2, host: master-2, rpcPort: 19998, raftPort: 19200 }

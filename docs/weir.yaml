@@ -1,108 +1,216 @@
-# Every key of the configuration with its default. A file names only what differs; a wrong key or value is refused at
-# the start of a process. Each key can be set by a variable too: WEIR_WORKER_BLOCK_SIZE_BYTES=1048576.
-clusterName: weir
-logLevel: info # debug, info, warn, error
+# All configuration keys with their defaults. Commented-out keys are optional and show examples.
+# Your own file needs only the keys that differ. Invalid keys and values are rejected at start-up.
+# Environment variables override the file, for example WEIR_WORKER_BLOCK_SIZE_BYTES=1048576.
 
-masters: # 1, 3, 5 or 7 to begin with; a majority of them must run; weir cluster changes them
+# Name of the cluster. Use the same name on all masters, workers and clients.
+clusterName: weir
+# Minimum severity of log messages. One of debug, info, warn, error.
+logLevel: info
+
+# Addresses of the masters. A new cluster needs 1, 3, 5 or 7, and a majority must be running. Use
+# `weir cluster` to change the members later.
+masters:
   - { name: master-1, host: 127.0.0.1, rpcPort: 19998, raftPort: 19200 }
 
+# Connection to NATS, which carries block data between clients and workers.
 nats:
-  urls: ["nats://127.0.0.1:4222"] # servers of one cluster; tls:// never goes without TLS
+  # Servers of one NATS cluster. A `tls://` URL makes TLS mandatory.
+  urls: ["nats://127.0.0.1:4222"]
+  # User name for NATS authentication.
   # user: weir
+  # Password for NATS authentication.
   # password: …
-  # nkeyFile: /etc/weir/weir.nk   # a seed, instead of user and password
-  # caFile: /etc/weir/ca.pem      # who signed the servers' certificates, if not a public authority
-  # certFile: /etc/weir/weir.pem  # our own, where the servers ask for one
+  # File with an NKey seed, used instead of a user and password.
+  # nkeyFile: /etc/weir/weir.nk
+  # PEM file of the CA that signed the server certificates, if it is private.
+  # caFile: /etc/weir/ca.pem
+  # PEM client certificate, for servers that require mutual TLS.
+  # certFile: /etc/weir/weir.pem
+  # PEM private key of the client certificate.
   # keyFile: /etc/weir/weir-key.pem
 
+# Settings for masters, which store and replicate the metadata.
 master:
-  dataDir: /var/lib/weir/master # journal and metadata store; each master its own
-  tickMs: 20 # step of the consensus clock
+  # Directory for the journal and metastore. Each master needs its own.
+  dataDir: /var/lib/weir/master
+  # Duration of one Raft tick.
+  tickMs: 20
+  # Interval between the leader's heartbeats, in ticks.
   heartbeatTicks: 3
-  electionTicks: 16 # shortest silence before an election: 16 × 20 ms
-  retainedEntries: 50000 # log entries kept for slow followers, and
-  retainedBytes: 134217728 # their bytes: whichever is less
-  segmentBytes: 67108864 # size of a journal file
-  reservedDiskBytes: 67108864 # writes are refused below this much free disk
-  sessionTimeoutMs: 30000 # silence after which a client's leases end
-  workerTimeoutMs: 10000 # silence after which a worker's copies count no more
-  retiredGraceMs: 600000 # how long replaced and unlinked content stays for those who have it open; two session timeouts while tiers are crowded
-  recoveryWaitMs: 120000 # longest wait of a reader for a lost file to be made again
-  # How old what is known of a store may get before it is asked again, in milliseconds, where neither a path
-  # (weir fs sync-interval) nor a mount (option syncIntervalMs) says otherwise. -1: as old as it likes; 0: every time.
+  # Minimum election timeout in ticks. The actual timeout is random, up to twice this value. Must be
+  # at least 3 × `heartbeatTicks`.
+  electionTicks: 16
+  # Maximum number of applied log entries retained for slow followers.
+  retainedEntries: 50000
+  # Maximum size of the retained log entries, which use both memory and disk.
+  retainedBytes: 134217728
+  # Size of one journal segment file.
+  segmentBytes: 67108864
+  # Metadata writes fail with `DiskFull` when free disk space is below this.
+  reservedDiskBytes: 67108864
+  # Time after which an unresponsive client loses its leases and locks.
+  sessionTimeoutMs: 30000
+  # Time without heartbeats after which a worker and its replicas count as lost. Must be at least 2
+  # × `worker.heartbeatMs`.
+  workerTimeoutMs: 10000
+  # How long deleted or overwritten content stays readable through open files. Limited to 2 ×
+  # `sessionTimeoutMs` while tiers are nearly full.
+  retiredGraceMs: 600000
+  # Maximum time that a read waits for a lost file to be recomputed.
+  recoveryWaitMs: 120000
+  # Maximum age of cached UFS metadata. -1 never refreshes it, and 0 refreshes it on every access.
+  # `weir fs sync-interval` and the mount option `syncIntervalMs` override this.
   syncIntervalMs: 60000
-  # Longest wait for that, or for checking a name before it is created or modified; then the cached state is used.
+  # Maximum wait for a UFS metadata refresh before cached metadata is used.
   syncWaitMs: 5000
-  # A file that changes again within this time is written back once it has been quiet for as long, and after six
-  # times as long at the latest. 0: every change is written back at once.
+  # Delays write-back of a file that keeps changing until it has been idle this long, but by at most
+  # six times this value. 0 writes every change back at once.
   writebackDelayMs: 5000
-  rootUri: file:///var/lib/weir/root # under storage of "/"; all workers must see it
-  rootOptions: {} # for s3://: endpoint, region, accessKey, secretKey, pathStyle
-  jobAttempts: 3 # failures after which a lineage is given up
-  recoveryTimeMaxMs: 120000 # what jobs make goes to its store where making it again would take longer
-  checkpointBytesPerSecond: 67108864 # how fast, at most, what nobody asked to be there
+  # UFS that a new cluster mounts at "/". All workers must be able to reach it.
+  rootUri: file:///var/lib/weir/root
+  # Root UFS options. For S3: endpoint, region, accessKey, secretKey, pathStyle.
+  rootOptions: {}
+  # Consecutive failed attempts after which a job's lineage is marked failed.
+  jobAttempts: 3
+  # Target for the time to recompute a lost job output, estimated from past runs. Files are
+  # checkpointed to the UFS to meet it. Keep it at or below `recoveryWaitMs`.
+  recoveryTimeMaxMs: 120000
+  # Rate limit for automatic checkpoints of job outputs to the UFS.
+  checkpointBytesPerSecond: 67108864
 
+# Settings for workers, which cache blocks, access the UFS and run lineage jobs.
 worker:
+  # Host name or IP address at which other processes reach this worker.
   host: 127.0.0.1
-  port: 0 # 0: the system chooses
-  tiers: # fastest first; a MEM quota should leave half of its file system free
+  # TCP port for control requests. 0 selects a free port.
+  port: 0
+  # Cache tiers, fastest first.
+  tiers:
     - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 1073741824 }
     - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }
-  blockSizeBytes: 67108864 # fixed for ever when a cluster starts empty
+  # Block size. It cannot be changed after the cluster's first start.
+  blockSizeBytes: 67108864
+  # Controls when and in which order cached data is evicted from a tier.
+  eviction: { order: LRFU, halfLifeMs: 3600000, highWatermark: 0.95, lowWatermark: 0.85 }
+  # Interval between the worker's heartbeats.
   heartbeatMs: 1000
-  shutdownTimeoutMs: 60000 # how long a stopping worker waits for write-back; remaining dirty data moves to disk
+  # How long a stopping worker waits for write-back. Remaining dirty data moves to disk.
+  shutdownTimeoutMs: 60000
+  # Duration of a client's lease on a block file for short-circuit access.
   blockLeaseMs: 30000
-  diskTimeoutMs: 30000 # a tier directory is out of service while a call to its disk takes longer (a sync: ten times as long)
-  scrubBytesPerSecond: 8388608 # to find damage, all copies are read once a day, no faster than this; 0: never
-  jobs: true # whether lineage jobs may run here
+  # A tier directory is out of service while a disk call takes longer than this. An fsync may take
+  # ten times as long.
+  diskTimeoutMs: 30000
+  # Rate limit for the daily checksum scan of all replicas. 0 disables it.
+  scrubBytesPerSecond: 8388608
+  # Whether this worker runs lineage jobs.
+  jobs: true
+  # Maximum number of concurrent jobs on this worker.
   jobSlots: 2
+  # Directory for the temporary files of jobs.
   scratchDir: /var/tmp/weir
-  # jobUser: nobody # by default jobs run as the worker does; with a user, and a worker that root runs, they see little of the machine
-  jobPaths: [/usr, /bin, /sbin, /lib, /lib32, /lib64, /libx32, /etc, /opt] # what they see then, and cannot change
-  jobNetwork: false # whether they reach the network then
-  # jobPrograms: [/usr/bin/sort, /opt/tools/*] # what jobs may name; a shell or an interpreter runs all others. Default: any
-  jobCgroup: /sys/fs/cgroup/weir # where jobs with limits are held to them; cgroups of version 2 alone
-  # One of these has jobs run on other machines, which share scratchDir with the worker: see "Jobs on Slurm, Dask or Kubernetes" in operating.md
+  # User name or uid to run jobs as, in a sandbox that exposes only their own files and `jobPaths`.
+  # The worker must run as root. By default jobs run as the worker, unsandboxed.
+  # jobUser: nobody
+  # Directories that sandboxed jobs can read but not modify.
+  jobPaths: [/usr, /bin, /sbin, /lib, /lib32, /lib64, /libx32, /etc, /opt]
+  # Whether sandboxed jobs can access the network.
+  jobNetwork: false
+  # Programs that jobs may run, as absolute paths or glob patterns. Allowing a shell or an
+  # interpreter allows everything. Default: any program.
+  # jobPrograms: [/usr/bin/sort, /opt/tools/*]
+  # Parent cgroup (v2) for jobs with resource limits. Created if permitted.
+  jobCgroup: /sys/fs/cgroup/weir
+  # Runs jobs on Slurm, Dask or Kubernetes nodes that share `scratchDir` with the worker. By default
+  # the worker runs jobs itself.
   # engine: { kind: slurm, options: [--partition=short] }
   # engine: { kind: dask, scheduler: "tcp://dask:8786", python: python3 }
   # engine: { kind: kubernetes, image: "debian:12", claim: weir-scratch }
 
+# Settings for the SDK, the CLI and FUSE mounts.
 client:
+  # Timeout of one operation, including retries.
   operationTimeoutMs: 30000
-  writeType: ASYNC_THROUGH # MUST_CACHE, ASYNC_THROUGH, CACHE_THROUGH, THROUGH: see docs/ARCHITECTURE.md
-  readType: CACHE # what reads leave in the tiers: copies; or CACHE_PROMOTE: in the fastest tier; or NO_CACHE: none
-  writeReplicas: 2 # copies of what is not persisted
-  strictWriteReplicas: false # whether fsync and close fail at their deadline rather than end with fewer
-  placement: local # workers that get what is written: here first; or room: with most of it; or hash; or turns
-  shortCircuit: true # read tier files directly where the storage is proved to be shared
-  reads: leader # or any: names and attributes from any master, as consistent, which spreads the load
-  atime: relatime # or noatime: what is read does not move access times
-  cacheEntries: 100000 # names that are remembered, and inodes with their attributes
-  readAheadBytes: 134217728 # what all open files together fetch ahead of their readers
+  # Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only caches,
+  # `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close returns, and
+  # `THROUGH` does so without keeping the data cached.
+  writeType: ASYNC_THROUGH
+  # Default read type. `CACHE` caches the data on a worker, `CACHE_PROMOTE` also moves it to the
+  # fastest tier, and `NO_CACHE` caches nothing.
+  readType: CACHE
+  # Number of replicas of unpersisted data, if there are enough workers.
+  writeReplicas: 2
+  # Makes fsync and close time out rather than succeed with fewer replicas.
+  strictWriteReplicas: false
+  # Selects workers for writes. `local` prefers a co-located worker, `space` the most free space,
+  # `hash` a capacity-weighted hash of the file, and `round-robin` rotates. Additional replicas go
+  # to other machines if possible.
+  placement: local
+  # Reads and writes a co-located worker's block files directly.
+  shortCircuit: true
+  # Masters that serve metadata reads. `any` spreads load and is equally consistent.
+  reads: leader
+  # Whether reads update access times, as with the mount(8) options of these names.
+  atime: relatime
+  # Maximum number of names, and of inodes, in the client's metadata cache.
+  cacheEntries: 100000
+  # Total read-ahead memory for all open files.
+  readAheadBytes: 134217728
 
-security: # the same on masters and clients, but for secretFile
-  # Masters and workers only: a file of mode 0600 with the same text of at least 32 bytes on each of them.
-  # secretFile: /etc/weir/secret   # without it, whoever reaches the masters is told the credentials of the stores
-  permissionChecks: true # false: whoever reaches the masters is the superuser
-  superusers: [0] # uids; the one that a master runs as is one too
-  # supergroup: 1000   # a gid whose members are the superuser too
-  groupMapping: client # or system: the masters' /etc/group; or static: as below
-  groupCacheMs: 60000 # how long a master goes by what it read of /etc/group
-  staticGroups: {} # uid: [gids], the first is the user's own
-  squash: none # or root: uid 0 counts as nobody; or all: everybody but the superuser
-  anonymousUid: 65534 # of nobody
+# Access control. Use the same values on masters and clients, except for `secretFile`.
+security:
+  # File with a secret shared only by masters and workers (mode 0600, at least 32 bytes). Without
+  # it, anyone who can reach the masters can pose as a worker and get UFS credentials.
+  # secretFile: /etc/weir/secret
+  # Enforces file permissions. If false, every caller is a superuser.
+  permissionChecks: true
+  # Uids of superusers. The user that a master runs as is also a superuser.
+  superusers: [0]
+  # Gid of a group whose members are superusers.
+  # supergroup: 1000
+  # Source of group memberships: the client, the master's /etc/group (`system`), or `staticGroups`
+  # (`static`).
+  groupMapping: client
+  # How long a master caches /etc/passwd and /etc/group.
+  groupCacheMs: 60000
+  # Maps each uid to its gids, with the primary group first.
+  staticGroups: {}
+  # Callers treated as the anonymous user: none, uid 0, or all except superusers.
+  squash: none
+  # Uid of the anonymous user.
+  anonymousUid: 65534
+  # Gid of the anonymous user.
   anonymousGid: 65534
 
+# Settings for FUSE mounts.
 fuse:
+  # Empty directory to mount on. It is created if missing.
   mountPoint: /mnt/weir
-  transport: auto # kernel (Linux, as root), native (libfuse 2), or auto: the first of them that works
+  # `kernel` uses /dev/fuse directly and requires root on Linux. `native` uses libfuse 2. `auto`
+  # tries them in that order.
+  transport: auto
+  # Lets users other than the one who mounted access the mount.
   allowOther: false
+  # Mounts read-only.
   readOnly: false
+  # How long the kernel caches names and directory attributes.
   kernelCacheMs: 1000
-  passthrough: auto # the kernel reads large immutable files by itself (Linux 6.9, as root); always: mutable ones too; off
-  subdirectory: / # of the namespace, as the root of the mount
-  rootSquash: false # root counts as security.anonymousUid on the mount
-  noExec: false # no program is started from it
-  source: weir # what df and mount show
-  # uid and gid: to whom all files belong there, and in whose name all is asked for
-  locks: cluster # flock and fcntl hold for the programs of all mounts, or with `mount` for those of this one, at no cost
+  # Lets the kernel read locally cached files directly (requires root and Linux 6.9). `auto` covers
+  # only read-only UFS mounts and immutable paths. `always` covers all files, but an open reader
+  # then misses later writes.
+  passthrough: auto
+  # Weir directory to use as the mount's root. Nothing outside it is reachable.
+  subdirectory: /
+  # Treats root as `security.anonymousUid` on this mount, as in exports(5).
+  rootSquash: false
+  # Forbids executing programs from the mount.
+  noExec: false
+  # Source name shown by df(1) and mount(8).
+  source: weir
+  # Shows this uid as the owner of all files, and runs all calls as this user.
+  # uid: 1000
+  # Shows this gid as the group of all files, and runs all calls with this group.
+  # gid: 1000
+  # Scope of flock and fcntl locks: all mounts (`cluster`), or only this one (`mount`), which is
+  # faster. The native transport always uses `mount`.
+  locks: cluster

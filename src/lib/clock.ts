@@ -1,9 +1,9 @@
-/** Time and chance, as seams: composition roots hand in the real ones, simulations their own. */
+/** Injectable clock and random number generator, so that simulations can replace them. */
 
 export interface Clock {
-  /** Milliseconds of a clock that never goes back, from an arbitrary start. */
+  /** Returns monotonic time in milliseconds from an arbitrary origin. */
   monotonicMs(): number;
-  /** Wall time in milliseconds since 1970, as the machine believes it. */
+  /** Returns wall-clock time in milliseconds since 1970. */
   wallMs(): number;
   /** Calls `callback` once after `delayMs`; the returned function cancels it. */
   after(delayMs: number, callback: () => void): () => void;
@@ -47,17 +47,18 @@ export function sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
 }
 
 /**
- * Is aborted after `delayMs`, with a `TimeoutError`; it keeps no process alive. Node 20 collects an `AbortSignal.timeout` as garbage
- * that only an `AbortSignal.any` depends on, and that time is then never over.
+ * Returns a signal that aborts with `TimeoutError` and does not keep the process alive. Node 20
+ * garbage-collects an `AbortSignal.timeout` that only `AbortSignal.any` references.
  */
 export function timeoutSignal(delayMs: number): AbortSignal {
   const controller = new AbortController();
-  const end = () => controller.abort(new DOMException(`${delayMs} ms are over`, "TimeoutError"));
+  const end = () =>
+    controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
   setTimeout(end, delayMs).unref();
   return controller.signal;
 }
 
-/** `sleep` by a given clock; with `signal` aborted it resolves at once. */
+/** Sleeps on the given clock. Unlike `sleep`, it resolves when `signal` is aborted. */
 export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     if (signal.aborted) {
@@ -76,7 +77,10 @@ export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Pro
   });
 }
 
-/** A deterministic generator (xorshift128, Marsaglia 2003) for simulations and tests: equal seeds, equal sequences. */
+/**
+ * A deterministic generator (xorshift128, Marsaglia 2003) for simulations and tests: equal seeds,
+ * equal sequences.
+ */
 export function seededRandom(seed: number): Random {
   let [x, y, z, w] = [seed >>> 0 || 1, 362436069, 521288629, 88675123];
   const next = () => {

@@ -1,9 +1,9 @@
 /**
- * The deadlines of many calls under one timer. A timer of their own, made and cleared, costs most calls more than what
- * they ask for; here a call costs a comparison, and a sweep over all that are open happens only when one may be late.
+ * Enforces many deadlines with one timer, which is cheaper than a timer per call. Pending calls are
+ * scanned only when the earliest deadline passes.
  */
 
-/** Sweeps are at least so far apart, so that many deadlines close together cost one sweep. */
+/** Minimum interval between sweeps, so that nearby deadlines share one sweep. */
 const sweepPauseMs = 5;
 
 export class DeadlineSweep<T> {
@@ -14,8 +14,8 @@ export class DeadlineSweep<T> {
   #armedForMs = Number.POSITIVE_INFINITY;
 
   /**
-   * `open` lists what is not over yet; `deadlineMs` on the clock of `performance.now`. `onLate` is called once for each
-   * item that is late, at most `sweepPauseMs` after its deadline; it has to take the item out of what is open.
+   * `open` lists the pending items, and `deadlineMs` uses the `performance.now` clock. `onLate` is
+   * called within `sweepPauseMs` of an item's deadline and must remove it from `open`.
    */
   constructor(options: {
     open: () => Iterable<T>;
@@ -27,7 +27,7 @@ export class DeadlineSweep<T> {
     this.#onLate = options.onLate;
   }
 
-  /** To be told of each new item's deadline. */
+  /** Must be called with the deadline of each new item. */
   watch(deadlineMs: number): void {
     if (deadlineMs < this.#armedForMs) this.#arm(deadlineMs, performance.now());
   }
@@ -41,7 +41,7 @@ export class DeadlineSweep<T> {
     clearTimeout(this.#timer);
     this.#armedForMs = deadlineMs;
     this.#timer = setTimeout(() => this.#sweep(), Math.max(1, Math.ceil(deadlineMs - nowMs)));
-    // What is waited for keeps the process alive by itself.
+    // The pending calls already keep the process alive.
     this.#timer.unref();
   }
 

@@ -1,8 +1,8 @@
 /**
- * Short texts that only who has the secret of the cluster can read: AES-256-GCM under a key of their own that HKDF-SHA256
- * derives from the secret. Each is sealed for a purpose, and opens for no other.
+ * Encrypts short strings with AES-256-GCM, using a key derived from the cluster secret with
+ * HKDF-SHA256. A purpose string is authenticated as associated data.
  *
- * `weir-sealed:1:` and, in base64, the nonce (12 bytes), the tag (16) and the text.
+ * Format: `weir-sealed:1:`, then base64 of the nonce (12 bytes), tag (16) and ciphertext.
  */
 import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
 import type { ClusterSecret } from "./config/cluster-secret.ts";
@@ -16,7 +16,7 @@ function keyOf(secret: ClusterSecret): Uint8Array {
   return new Uint8Array(hkdfSync("sha256", secret, "", "weir sealed text 1", 32));
 }
 
-/** Differs each time: the nonce is random. */
+/** Encrypts `text` with a random nonce. */
 export function sealText(secret: ClusterSecret, text: string, purpose: string): string {
   const nonce = randomBytes(nonceBytes);
   const sealing = createCipheriv(cipher, keyOf(secret), nonce, { authTagLength: tagBytes });
@@ -29,7 +29,7 @@ export function isSealed(text: string): boolean {
   return text.startsWith(prefix);
 }
 
-/** Undefined for what was sealed with another secret or for another purpose, or was changed since. */
+/** Decrypts a string. Returns undefined for a wrong secret or purpose, or modified data. */
 export function openText(
   secret: ClusterSecret,
   sealed: string,

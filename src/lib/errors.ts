@@ -1,11 +1,11 @@
 /**
- * The one error class of what fails in operation, and its closed list of codes. errno, HTTP status and
- * exit code are one exhaustive table each: a new code does not compile until it is mapped in all of them.
+ * `WeirError` and its codes. Exhaustive tables map each code to an errno, an HTTP status and an
+ * exit code, so a new code does not compile until it is in all three.
  *
- * Invariant: nobody recognises an error by its message; `code` and `outcome` decide.
+ * Invariant: errors are identified by `code` and `outcome`, never by their message.
  */
 
-/** Closed list of codes. The first group is decided by the replicated state machine, the second by operation. */
+/** Error codes: first the state machine's results, then operational failures. */
 export type ErrorCode =
   | "NotFound"
   | "AlreadyExists"
@@ -50,12 +50,12 @@ export type ErrorCode =
   | "Internal";
 
 /**
- * Whether the operation may have taken effect: `notApplied` is safe to retry anew; `unknown` may be retried only
- * under the same (session, sequence).
+ * Whether a failed operation may have taken effect. `notApplied` is always safe to retry. `unknown`
+ * may only be retried with the same session and sequence number.
  */
 export type Outcome = "notApplied" | "unknown";
 
-/** An operational failure. `message` follows `Cannot VERB "OBJECT": what is, what was wanted`. */
+/** An operational failure. `message` has the form `Cannot VERB "OBJECT": REASON`. */
 export class WeirError extends Error {
   readonly code: ErrorCode;
   readonly outcome: Outcome;
@@ -72,7 +72,7 @@ export class WeirError extends Error {
   }
 }
 
-/** Any thrown value as a WeirError: system errors keep their meaning, everything else is `Internal`. */
+/** Converts any thrown value. Known system errors get their code, and the rest `Internal`. */
 export function toWeirError(thrown: unknown, operation: string): WeirError {
   if (thrown instanceof WeirError) return thrown;
   const errno = (thrown as { code?: unknown } | null)?.code;
@@ -81,20 +81,20 @@ export function toWeirError(thrown: unknown, operation: string): WeirError {
   return new WeirError(code, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
 }
 
-/** Node's `ENOENT: no such file or directory, open '/a'` without code and call; with the path, if `operation` does not name it. */
+/** Strips the errno and system call from a Node error, and the path if `operation` has it. */
 function plainText(message: string, operation: string): string {
   const [, words, path] = /^E[A-Z0-9]+: (.+?), [a-z_]+(?: '(.*?)'.*)?$/.exec(message) ?? [];
   if (words === undefined) return message;
-  // A path by way of a descriptor says nothing to people; what is behind it is named in `operation`.
+  // A /proc/self/fd path means nothing to users. `operation` names the real file.
   const isNamed =
     path === undefined || operation.includes(path) || path.startsWith("/proc/self/fd/");
   return isNamed ? words : `${words} ("${path}")`;
 }
 
-/** A head `Cannot VERB …: ` with its quoted parts, in which a colon means nothing. */
+/** Matches `Cannot OPERATION: REASON`, ignoring colons inside quotes. */
 const head = /^Cannot ((?:"[^"]*"|[^":]|:(?! ))*): ([^]+)$/;
 
-/** A message `Cannot DOING: REASON` in its two parts; without such a head all of it is the reason. */
+/** Splits `Cannot OPERATION: REASON`. Any other message is returned whole as the reason. */
 export function partsOf(message: string): { readonly operation?: string; readonly reason: string } {
   const [, operation, reason] = head.exec(message) ?? [];
   return operation === undefined || reason === undefined
@@ -102,7 +102,7 @@ export function partsOf(message: string): { readonly operation?: string; readonl
     : { operation, reason };
 }
 
-/** The same failure, of something that may have taken effect nevertheless. */
+/** Returns a copy of the error that says the operation may have taken effect. */
 export function withOutcomeUnknown(error: WeirError): WeirError {
   return new WeirError(error.code, error.message, { cause: error, outcome: "unknown" });
 }
@@ -128,7 +128,7 @@ const codeOfErrno: Readonly<Record<string, ErrorCode>> = {
   ENODATA: "NoData",
   E2BIG: "TooLarge",
   EFBIG: "TooLarge",
-  // A quota of the machine's, not of a directory of ours: to whoever wrote there it is a full disk.
+  // A host quota is not a Weir quota. To the writer it is a full disk.
   EDQUOT: "NoSpace",
   EBUSY: "Busy",
   ETIMEDOUT: "DeadlineExceeded",
@@ -173,7 +173,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   DiskFull: -28,
   Unavailable: -5,
   DeadlineExceeded: -110,
-  // Not EINTR: programs take a close(2) that ends so for one that went well.
+  // Not EINTR, which programs treat as a successful close(2).
   Cancelled: -5,
   Corrupt: -5,
   ProtocolError: -71,
@@ -182,7 +182,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   Internal: -5,
 };
 
-/** Process exit status of the CLI (sysexits(3) where one fits; 1 is kept for "the answer is no"). */
+/** CLI exit status, following sysexits(3) where possible. 1 is reserved for negative results. */
 export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   NotFound: 2,
   AlreadyExists: 3,
@@ -272,7 +272,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
 
 const errorCodes: ReadonlySet<string> = new Set(Object.keys(errnoOf));
 
-/** The code that arrived as a text; "Internal" for one that only another version knows. */
+/** Parses a received error code. Unknown codes become `Internal`. */
 export function knownCode(code: string): ErrorCode {
   return errorCodes.has(code) ? (code as ErrorCode) : "Internal";
 }

@@ -1,6 +1,6 @@
 /**
- * Names of the namespace that stand for keys of a bucket which are no paths; see ufs/s3/names.ts for what they say. A
- * store that is listed in the order of its keys gives them in another order than that of the names.
+ * Prefix of names that represent S3 keys which are not valid paths (see ufs/s3/names.ts). A UFS
+ * lists them in key order, which differs from name order.
  */
 export const escapePrefix = "%S3%";
 
@@ -11,8 +11,8 @@ export function isEscaped(name: string): boolean {
 const utf8 = new TextDecoder("utf-8", { fatal: true });
 
 /**
- * Whether a store may list a name in another place than its own: an escaped one, or one that it keeps under another name, since it
- * is no text (buckets, HDFS) or has a ":" (HDFS).
+ * Returns whether a UFS may list a name out of order. That applies to escaped names, and to names
+ * stored encoded because they are not UTF-8 (S3, HDFS) or contain ":" (HDFS).
  */
 export function mayBeElsewhere(name: string): boolean {
   if (isEscaped(name) || name.includes(":")) return true;

@@ -1,15 +1,15 @@
 /**
- * Patterns of paths: `*` any part of a name, `**` any part of a path, `?` one character of a name, `[a-z]` and `[!a-z]` one of
- * a set, `\` makes the next character an ordinary one. A pattern without `/` is one of the last name. Time and memory grow
- * with pattern × path at most, whatever the pattern. Pure.
+ * Glob matching. `*` matches within a name, `**` across directories, `?` one character, and `[a-z]`
+ * or `[!a-z]` one of a set. `\` escapes a character. A pattern without `/` matches the base name.
+ * Matching takes O(pattern × path) for any pattern. Pure.
  *
- * Source: pattern matching notation in the Shell and Utilities volume of POSIX.1-2017, and `**` as shells have it.
+ * Source: POSIX.1-2017 Shell and Utilities, pattern matching notation, plus the shells' `**`.
  */
 import { WeirError } from "./errors.ts";
 
 type Token =
   | { readonly kind: "literal"; readonly character: string }
-  /** Any run of characters; with `deep` slashes too. */
+  /** Any sequence of characters, including slashes if `deep` is set. */
   | { readonly kind: "any"; readonly deep: boolean }
   | { readonly kind: "one"; readonly fits: (character: string) => boolean };
 
@@ -17,8 +17,9 @@ type Token =
 export const longestPattern = 1024;
 
 /**
- * Whether a path (without a slash at its start) fits; `isOfPaths`: as a whole, though the pattern has no `/`.
- * @throws WeirError `InvalidArgument` for what is no pattern
+ * Returns a matcher for paths without a leading slash. `isOfPaths` matches the whole path even if
+ * the pattern has no `/`.
+ * @throws WeirError `InvalidArgument` for an invalid pattern
  */
 export function compileGlob(
   pattern: string,
@@ -30,12 +31,12 @@ export function compileGlob(
 }
 
 /**
- * Whether something below a directory may fit a pattern of whole paths: false only where nothing can.
- * @throws WeirError `InvalidArgument` for what is no pattern
+ * Returns a predicate for pruning: it is false only if nothing under a directory can match.
+ * @throws WeirError `InvalidArgument` for an invalid pattern
  */
 export function compileGlobAbove(pattern: string): (directory: string) => boolean {
   tokensOf(pattern);
-  // A set or a backslash may have a slash behind it, which parts no names.
+  // A slash in a set or after a backslash is not a separator, so the pattern cannot be split.
   if (/[[\\]/.test(pattern)) return () => true;
   const parts = pattern.split("/");
   const deep = parts.findIndex((part) => part.includes("**"));
@@ -51,7 +52,7 @@ export function compileGlobAbove(pattern: string): (directory: string) => boolea
 
 function tokensOf(pattern: string): Token[] {
   if (pattern === "" || pattern.length > longestPattern) {
-    throw validationError(pattern, `it has ${String(pattern.length)} characters, wanted 1 to 1024`);
+    throw validationError(pattern, `it has ${String(pattern.length)} characters, expected 1 to 1024`);
   }
   const tokens: Token[] = [];
   let at = 0;
@@ -60,7 +61,7 @@ function tokensOf(pattern: string): Token[] {
     if (character === "*") {
       const deep = pattern[at] === "*";
       while (pattern[at] === "*") at++;
-      // What stands before a name may be nothing at all: `**/a` is also `a`.
+      // A leading globstar also matches zero directories.
       if (deep && pattern[at] === "/" && isStart(tokens)) {
         at++;
         tokens.push({ kind: "any", deep: true }, { kind: "one", fits: never });
@@ -83,7 +84,7 @@ function tokensOf(pattern: string): Token[] {
   return tokens;
 }
 
-/** Marks the end of `**` + `/`: it fits nothing, and `fits` passes it at the start of a name. */
+/** Marks the slash after `**`. It matches no character and is skipped at the start of a name. */
 const never = () => false;
 
 function isStart(tokens: readonly Token[]): boolean {
@@ -92,13 +93,13 @@ function isStart(tokens: readonly Token[]): boolean {
   return last === undefined || (last.kind === "literal" && last.character === "/");
 }
 
-/** The set behind a `[` and the place behind its `]`. */
+/** Parses the set after a `[`. Returns its matcher and the index after the `]`. */
 function setAt(pattern: string, from: number): [(character: string) => boolean, number] {
   let at = from;
   const isNegated = pattern[at] === "!" || pattern[at] === "^";
   if (isNegated) at++;
   const ranges: [string, string][] = [];
-  // A bracket that comes first is one of the set.
+  // A leading `]` is a member of the set.
   for (let first = true; first || pattern[at] !== "]"; first = false) {
     const low = pattern[at++];
     if (low === undefined) throw validationError(pattern, 'a "[" has no "]"');
@@ -113,12 +114,12 @@ function setAt(pattern: string, from: number): [(character: string) => boolean, 
   return [(each) => each !== "/" && has(each) !== isNegated, at + 1];
 }
 
-function validationError(pattern: string, why: string): WeirError {
+function validationError(pattern: string, reason: string): WeirError {
   const shown = pattern.length > 80 ? `${pattern.slice(0, 80)}…` : pattern;
-  return new WeirError("InvalidArgument", `Cannot use the pattern "${shown}": ${why}`);
+  return new WeirError("InvalidArgument", `Cannot use the pattern "${shown}": ${reason}`);
 }
 
-/** Steps through the path with the set of places in the pattern that fit so far. */
+/** Matches by NFA simulation, tracking all reachable positions in the pattern. */
 function fits(tokens: readonly Token[], path: string): boolean {
   let open = new Uint8Array(tokens.length + 1);
   open[0] = 1;
@@ -141,7 +142,7 @@ function fits(tokens: readonly Token[], path: string): boolean {
   return open[tokens.length] === 1;
 }
 
-/** Adds the places that need no character. */
+/** Adds the positions that are reachable without consuming a character. */
 function pass(tokens: readonly Token[], open: Uint8Array, isStartOfName: boolean): void {
   for (let at = 0; at < tokens.length; at++) {
     if (open[at] === 0) continue;

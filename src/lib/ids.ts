@@ -1,10 +1,9 @@
 /**
- * Identifiers of the field, as branded numbers: all are plain integers below 2^53, the brand only keeps one from
- * being passed for another.
+ * Id types. All are integers below 2^53, branded so that the compiler tells them apart.
  *
  * Invariants
- * 1. Ids come from the replicated state: a position in the log, or a counter in the state. None comes from a machine.
- * 2. No id is used twice.
+ * 1. Ids come only from the replicated state: a log position or a counter.
+ * 2. Ids are never reused.
  */
 
 declare const brand: unique symbol;
@@ -14,7 +13,7 @@ type Branded<Name extends string> = number & { readonly [brand]: Name };
 export type InodeId = Branded<"InodeId">;
 /** A client session: the position of the command that opened it. */
 export type SessionId = Branded<"SessionId">;
-/** One opening of a file's content for writing: the position of the command that opened it. Names a block file. */
+/** Identifies a write and its block file: the position of the command that began the write. */
 export type WriteId = Branded<"WriteId">;
 /** A registered worker; a counter in the state, bound to the worker's uuid. */
 export type WorkerId = Branded<"WorkerId">;
@@ -22,16 +21,16 @@ export type WorkerId = Branded<"WorkerId">;
 export type MountId = Branded<"MountId">;
 /** A recorded lineage; a counter in the state. */
 export type LineageId = Branded<"LineageId">;
-/** A pending side effect on a store (`ufsop`); a counter in the state, in the order of the commands. */
+/** A pending write-back operation; a counter in the state, in command order. */
 export type WritebackOpId = Branded<"WritebackOpId">;
 /** An operation on a whole tree, done in the background; a counter in the state. */
 export type TreeOpId = Branded<"TreeOpId">;
 /** A data policy; a counter in the state. */
 export type DataPolicyId = Branded<"DataPolicyId">;
-/** Where a command stands in the log: entry index × 1,024 + place in the entry (0 … 1,023). */
+/** A command's log position: entry index × 1,024 + index within the entry (0 … 1,023). */
 export type Position = Branded<"Position">;
 
-/** Most commands that one log entry may carry: what a position leaves room for. */
+/** Limited by the encoding of `Position`. */
 export const maxCommandsPerEntry = 1024;
 
 /** The position of the command at `place` (0 … 1,023) of the entry at log index `index`. */
@@ -39,7 +38,7 @@ export function positionOf(index: number, place: number): Position {
   return (index * maxCommandsPerEntry + place) as Position;
 }
 
-/** The log index of a position, or of an id that is one (session, write). */
+/** Returns the log index of a position. Session and write ids are positions too. */
 export function indexOfPosition(position: Position | SessionId | WriteId): number {
   return Math.floor(position / maxCommandsPerEntry);
 }

@@ -1,4 +1,4 @@
-/** Logging as a seam: pino behind a small interface, so that pure parts need not know of it. */
+/** A small logging interface over pino, so that pure modules do not depend on pino. */
 import { pino } from "pino";
 import { LineOutput } from "./os/output.ts";
 
@@ -10,9 +10,8 @@ export interface Logger {
 }
 
 /**
- * A logger that writes JSON lines to standard output; `component` is in every line. Lines that nobody takes are lost, and
- * counted in a line when one is taken again. (pino's own output ends the process on a full disk, or rather not even that:
- * at its exit it tries again without end.)
+ * Returns a logger that writes JSON lines, tagged with `component`, to standard output. Lines that
+ * cannot be written are dropped and counted. pino's own destination hangs on a full disk.
  */
 export function createLogger(component: string, level = "info"): Logger {
   const output = new LineOutput(process.stdout, (lines) =>
@@ -27,7 +26,6 @@ export function createLogger(component: string, level = "info"): Logger {
   return logger;
 }
 
-/** A logger that keeps quiet. */
 export const silentLogger: Logger = {
   debug: () => undefined,
   info: () => undefined,

@@ -1,13 +1,13 @@
-/** Names in stores that are ours: hidden from listings, and refused as names of files. */
+/** UFS names reserved for Weir. They are hidden from listings and rejected as file names. */
 import type { InodeId, WritebackOpId } from "./ids.ts";
 
-/** Names that a write in progress uses, and all other names of ours. */
+/** Prefix of uploads in progress and other internal objects. */
 export const temporaryPrefix = ".weir-tmp-";
 
-/** In the root of a mount: objects that no name leads to any more, while somebody may read them. */
+/** Directory in a mount's root for objects that are unlinked but may still be open. */
 export const unlinkedDirectory = `${temporaryPrefix}unlinked`;
 
-/** Where the object of a file lies that has no name any more. */
+/** Returns the UFS path of an unlinked file's object. */
 export function unlinkedPath(inode: InodeId): string {
   return `${unlinkedDirectory}/${inode}`;
 }
@@ -21,7 +21,7 @@ export function isUnlinkedPath(path: string): boolean {
 
 const exchangePrefix = `${temporaryPrefix}exchange-`;
 
-/** Where an object lies while it and another one change places: beside its own place `path`, by the operation `op`. */
+/** Returns the temporary path, next to `path`, that operation `op` uses to swap two objects. */
 export function exchangePath(path: string, op: WritebackOpId): string {
   return `${path.slice(0, path.lastIndexOf("/") + 1)}${exchangePrefix}${op}`;
 }
@@ -33,7 +33,7 @@ export function isExchangePath(path: string): boolean {
   return exchanged.test(path);
 }
 
-/** In the root of a mount: unpersisted data that was spilled from full tiers. */
+/** Directory in a mount's root for unpersisted data spilled from full tiers. */
 export const stagingDirectory = `${temporaryPrefix}staging`;
 
 /** Returns the path of the staging object with this UUID. */
@@ -48,10 +48,9 @@ export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }
 
-/** No `exchangePath` ends in a longer name. */
 export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as WritebackOpId);
 
-/** Begins the names of a union's own objects; see ufs/union/whiteouts.ts. */
+/** Prefix of a union UFS's marker objects; see ufs/union/whiteouts.ts. */
 export const markPrefix = ".weir-layer-";
-/** The length of those names: the prefix, a kind and a digest. */
+/** Length of a marker's name: the prefix, a kind and a digest. */
 export const markNameBytes = markPrefix.length + "mask-".length + 32;

@@ -3,13 +3,13 @@ import { isUtf8 } from "node:buffer";
 
 export const maxKeyBytes = 1024;
 export const maxObjectBytes = 5 * 2 ** 40;
-/** Of an encoded link target. It is stored in user metadata, of which S3 allows 2 KiB. */
+/** Limit for an encoded symlink target, which must fit in S3's 2 KiB of user metadata. */
 export const maxTargetBytes = 1600;
 
-/** Begins the part of a key that stands for a name which is not UTF-8; see ufs/s3/names.ts. */
+/** Prefix of a key component that encodes a non-UTF-8 name; see ufs/s3/names.ts. */
 export const bytesPrefix = "%B%";
 
-/** Returns the part of a key (text) that stores a name (latin1) which is not escaped. */
+/** Converts an unescaped name (latin1) to a component of an S3 key. */
 export function partOf(name: string): string {
   const bytes = Buffer.from(name, "latin1");
   if (!name.startsWith(bytesPrefix) && isUtf8(bytes)) return bytes.toString("utf8");

@@ -1,9 +1,9 @@
-/** Text for people, cut where what it quotes was long. Pure. */
+/** Shortens long values for display in messages. Pure. */
 
-/** Characters that a quoted path or value keeps: enough to tell which it was. */
+/** Maximum length of a quoted path or value, in characters. */
 export const longestQuote = 256;
 
-/** `text` of at most `length` characters: its beginning, its end, and between them how many were left out. */
+/** Shortens `text` to `length` characters, replacing its middle with the original length. */
 export function shortened(text: string, length = longestQuote): string {
   if (text.length <= length) return text;
   const gap = `[… ${String(text.length)} characters …]`;
@@ -12,7 +12,7 @@ export function shortened(text: string, length = longestQuote): string {
   return text.slice(0, kept - tail) + gap + text.slice(text.length - tail);
 }
 
-/** A name or path of bytes, quoted: as UTF-8 where it is UTF-8, and cut where it is long. */
+/** Shortens a latin1 name or path, decodes it as UTF-8 and quotes it. */
 export function quoted(path: string): string {
   return JSON.stringify(Buffer.from(shortened(path, longestQuote), "latin1").toString("utf8"));
 }

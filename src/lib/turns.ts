@@ -1,30 +1,27 @@
-/** Turns of the event loop of this process, shared by work that takes milliseconds. */
+/** Spreads CPU-heavy work over event loop iterations. */
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 let last: Promise<unknown> = Promise.resolve();
 
-/**
- * Resolves in a turn that nobody else gets from here: however many ask at once for work that takes a while, heartbeats and
- * small calls go on between them.
- */
+/** Resolves for one caller per event loop iteration, so that heartbeats can run in between. */
 export async function ownTurn(): Promise<void> {
   last = last.then(() => nextTurn());
   await last;
 }
 
-/** Those who waited for the same thing take some 20 to 40 µs each when they go on. */
-const callsPerTurn = 200;
+/** Keeps an iteration at a few milliseconds, given 20 to 40 µs per resumed waiter. */
+const callsPerIteration = 200;
 
 /**
- * Makes so many calls in one turn of the event loop, and the others in the next ones, in order. For calls that let somebody go on: what
- * that one does next is part of the same turn.
+ * Runs callbacks in order, a limited number per event loop iteration. Intended for waking many
+ * waiters, whose continuations run in the same iteration.
  */
 export class RateLimitedCalls {
   #waiting: (() => void)[] = [];
-  /** Calls that may still be made in this turn. */
-  #left = callsPerTurn;
+  /** Remaining budget of this iteration. */
+  #left = callsPerIteration;
 
-  /** Some are made at once, if none wait. They must not throw. */
+  /** Queues callbacks, some of which may run synchronously. They must not throw. */
   add(calls: Iterable<() => void>): void {
     for (const call of calls) this.#waiting.push(call);
     this.#callSome();
@@ -33,13 +30,13 @@ export class RateLimitedCalls {
   #callSome(): void {
     const some = this.#waiting.splice(0, this.#left);
     if (some.length === 0) return;
-    if (this.#left === callsPerTurn) setImmediate(() => this.#beginTurn());
+    if (this.#left === callsPerIteration) setImmediate(() => this.#beginIteration());
     this.#left -= some.length;
     for (const call of some) call();
   }
 
-  #beginTurn(): void {
-    this.#left = callsPerTurn;
+  #beginIteration(): void {
+    this.#left = callsPerIteration;
     this.#callSome();
   }
 }

@@ -1,28 +1,31 @@
 /**
- * Sums of bytes. Where the library has a binary for this machine, the processor's own instructions compute them, in an eighth of
- * the time that Node's zlib takes for the same crc32; a call of it costs more, which few bytes do not make good. Pure.
+ * CRC-32 checksums. Uses a hardware-accelerated library if available, except for small inputs,
+ * where its call overhead makes zlib faster. Pure.
  */
 import { createRequire } from "node:module";
 import { crc32 as zlibs } from "node:zlib";
 
-type Sum = (bytes: Uint8Array, before?: number) => number;
+type Checksum = (bytes: Uint8Array, before?: number) => number;
 
 const native = load();
 const fewBytes = native === undefined ? Number.POSITIVE_INFINITY : 512;
 const fast = native?.crc32 ?? zlibs;
 
-/** As zlib has it; `before` is the sum of what precedes the bytes. */
+/** Returns the zlib CRC-32. `before` is the checksum of the preceding data. */
 export function crc32(bytes: Uint8Array, before = 0): number {
   return bytes.length < fewBytes ? zlibs(bytes, before) : fast(bytes, before);
 }
 
-/** The sum that LevelDB writes, of another polynomial (Castagnoli). */
-export const crc32c: Sum = native?.crc32c ?? portableCrc32c;
+/** CRC-32C (Castagnoli), as used by LevelDB. */
+export const crc32c: Checksum = native?.crc32c ?? portableCrc32c;
 
-/** Undefined on machines for which there is no binary, and where optional packages were left out. */
-function load(): { crc32: Sum; crc32c: Sum } | undefined {
+/** Returns undefined if the optional package or its binary is missing. */
+function load(): { crc32: Checksum; crc32c: Checksum } | undefined {
   try {
-    return createRequire(import.meta.url)("@node-rs/crc32") as { crc32: Sum; crc32c: Sum };
+    return createRequire(import.meta.url)("@node-rs/crc32") as {
+      crc32: Checksum;
+      crc32c: Checksum;
+    };
   } catch {
     return undefined;
   }
@@ -30,14 +33,14 @@ function load(): { crc32: Sum; crc32c: Sum } | undefined {
 
 export function portableCrc32c(bytes: Uint8Array, before = 0): number {
   castagnoli ??= Int32Array.from({ length: 256 }, (_, byte) => {
-    let sum = byte;
-    for (let bit = 0; bit < 8; bit++) sum = (sum >>> 1) ^ (sum & 1 ? 0x82f63b78 : 0);
-    return sum;
+    let checksum = byte;
+    for (let bit = 0; bit < 8; bit++) checksum = (checksum >>> 1) ^ (checksum & 1 ? 0x82f63b78 : 0);
+    return checksum;
   });
-  let sum = ~before;
-  for (const byte of bytes) sum = (sum >>> 8) ^ castagnoli[(sum ^ byte) & 255]!;
-  return ~sum >>> 0;
+  let checksum = ~before;
+  for (const byte of bytes) checksum = (checksum >>> 8) ^ castagnoli[(checksum ^ byte) & 255]!;
+  return ~checksum >>> 0;
 }
 
-/** For each byte, what it adds. */
+/** Lookup table, indexed by byte. */
 let castagnoli: Int32Array | undefined;

@@ -23,7 +23,7 @@ export function needFormatVersion(found: number, subject: string): void {
 
 const mark = `weir-${formatVersion}`;
 
-function needMark(found: unknown): undefined {
+function requireMark(found: unknown): undefined {
   if (found === mark) return undefined;
   throw new WeirError(
     "NotSupported",
@@ -35,8 +35,8 @@ const markSchema: Schema<undefined> = {
   ...(text as Schema<never>),
   toWire: () => mark,
   write: (writer) => text.write(writer, mark),
-  fromWire: needMark,
-  read: (reader) => needMark(text.read(reader)),
+  fromWire: requireMark,
+  read: (reader) => requireMark(text.read(reader)),
 };
 
 /**

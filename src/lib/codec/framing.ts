@@ -1,6 +1,6 @@
 /**
- * Frames on a byte stream: length (u32, big-endian, of what follows) | crc32 (u32) | payload. Both the RPC and the
- * Raft connections speak it; a frame that is too long or whose crc is wrong ends the connection.
+ * Framing for RPC and Raft connections: payload length (u32, big-endian) | crc32 (u32) | payload.
+ * An oversized or corrupt frame closes the connection.
  */
 import { crc32 } from "./crc32.ts";
 import { WeirError } from "../errors.ts";
@@ -8,15 +8,15 @@ import { WeirError } from "../errors.ts";
 export const frameHeaderBytes = 8;
 /** Largest payload of one frame, in bytes. */
 export const maxFrameBytes = 64 * 1024 * 1024;
-/** Largest payload of a frame from somebody who has not shown yet that it speaks the protocol. */
+/** Largest payload accepted from a peer that has not yet sent a valid frame or handshake. */
 export const strangerFrameBytes = 64 * 1024;
 
 /** Small frames are gathered in blocks of this size. */
 const blockBytes = 64 * 1024;
-/** A larger payload goes its own way: copying it costs more than another piece of the write. */
+/** Larger payloads are written as separate buffers, which is cheaper than copying them. */
 const copiedBytes = 16 * 1024;
 
-/** What the heap keeps for each piece of a frame, besides its bytes. */
+/** Estimated heap overhead of each buffered fragment. */
 const pieceBytes = 256;
 
 const noBlock = Buffer.alloc(0);
@@ -29,16 +29,16 @@ export function frameHeader(payload: Uint8Array): Buffer {
   return header;
 }
 
-/** What is left of a block that nobody gathers in: a connection that is quiet holds none. */
+/** The unused rest of a block, shared so that idle connections hold no memory. */
 let spare: { readonly block: Buffer; readonly from: number } | undefined;
 
 /**
- * Gathers frames, so that all of one turn of the event loop leave in one write of few pieces. Memory that was handed out
- * is never written again: the kernel may not have taken it yet.
+ * Batches the frames of one event loop iteration into one vectored write. Returned memory is never
+ * overwritten, because the write may still be pending.
  */
 export class FrameGatherer {
   #block: Buffer = noBlock;
-  /** What is gathered lies in `#pieces` and behind them in [#from, #to) of the block. */
+  /** The batch consists of `#pieces`, followed by [#from, #to) of the block. */
   #pieces: Uint8Array[] = [];
   #from = 0;
   #to = 0;
@@ -49,7 +49,7 @@ export class FrameGatherer {
     return this.#bytes;
   }
 
-  /** Adds the frame whose payload is `head` and `body`, one after the other. A large body must not change any more. */
+  /** Adds a frame with the payload `head` + `body`. A large body must not change afterwards. */
   add(head: Uint8Array, headBytes: number, body: Uint8Array): void {
     const length = headBytes + body.length;
     const isCopied = body.length <= copiedBytes;
@@ -72,7 +72,7 @@ export class FrameGatherer {
     }
   }
 
-  /** The pieces to write, in order. */
+  /** Returns the buffers to write, in order, and starts a new batch. */
   take(): readonly Uint8Array[] {
     this.#closePiece();
     const pieces = this.#pieces;
@@ -107,33 +107,33 @@ export class FrameGatherer {
 }
 
 /**
- * Cuts a byte stream into payloads. The payloads are views of what was pushed where they lie in one chunk.
- * @throws WeirError `ProtocolError` from `push` for a frame that is too long or damaged
+ * Splits a byte stream into payloads. A payload within one chunk is a view of that chunk.
+ * @throws WeirError `ProtocolError` from `push` for an oversized or corrupt frame
  */
 export class FrameReader {
   readonly #maxBytes: number;
-  /** Frames to come that are a stranger's. */
-  #strangerFrames: number;
+  /** Number of upcoming frames that are limited to `strangerFrameBytes`. */
+  #untrustedFrames: number;
   /** The beginning of a frame that is not complete. */
   #chunks: Buffer[] = [];
   #buffered = 0;
-  /** Bytes, its header included, of the frame that is not complete; the header's own as long as that is not there. */
+  /** Total size of the incomplete frame, or the header size until the header has arrived. */
   #wanted = frameHeaderBytes;
 
-  /** The first `strangerFrames` frames may have `strangerFrameBytes` at most, unless `trust` is called before. */
-  constructor(maxBytes = maxFrameBytes, strangerFrames = 0) {
+  /** Limits the first `untrustedFrames` frames to `strangerFrameBytes`, until `trust` is called. */
+  constructor(maxBytes = maxFrameBytes, untrustedFrames = 0) {
     this.#maxBytes = maxBytes;
-    this.#strangerFrames = strangerFrames;
+    this.#untrustedFrames = untrustedFrames;
   }
 
-  /** What the beginning of a frame whose end has not come takes, in bytes of memory; 0 between frames. */
+  /** Memory held for an incomplete frame; 0 between frames. */
   get heldBytes(): number {
     return this.#buffered + this.#chunks.length * pieceBytes;
   }
 
-  /** From the next frame on all may be of the full size. */
+  /** Allows full-size frames from now on. */
   trust(): void {
-    this.#strangerFrames = 0;
+    this.#untrustedFrames = 0;
   }
 
   /** Takes the next bytes of the stream and returns the payloads that they complete, in order. */
@@ -141,7 +141,7 @@ export class FrameReader {
     const payloads: Buffer[] = [];
     let at = 0;
     while (this.#buffered > 0) {
-      // Only what the frame that was begun still needs: what follows it stays in the chunk, and is not copied.
+      // Take only the rest of the incomplete frame, so that later frames are not copied.
       const taken = chunk.subarray(at, at + this.#wanted - this.#buffered);
       this.#chunks.push(taken);
       this.#buffered += taken.length;
@@ -156,7 +156,7 @@ export class FrameReader {
         continue;
       }
       payloads.push(payloadAt(begun, 0, wanted));
-      if (this.#strangerFrames > 0) this.#strangerFrames--;
+      if (this.#untrustedFrames > 0) this.#untrustedFrames--;
       this.#chunks = [];
       this.#buffered = 0;
       this.#wanted = frameHeaderBytes;
@@ -168,7 +168,7 @@ export class FrameReader {
         break;
       }
       payloads.push(payloadAt(chunk, at, end));
-      if (this.#strangerFrames > 0) this.#strangerFrames--;
+      if (this.#untrustedFrames > 0) this.#untrustedFrames--;
       at = end;
     }
     if (at < chunk.length) {
@@ -180,13 +180,13 @@ export class FrameReader {
 
   #lengthAt(bytes: Buffer, at: number): number {
     const length = readUInt32(bytes, at);
-    const isStrangers = this.#strangerFrames > 0;
-    const maxBytes = isStrangers ? Math.min(strangerFrameBytes, this.#maxBytes) : this.#maxBytes;
+    const isUntrusted = this.#untrustedFrames > 0;
+    const maxBytes = isUntrusted ? Math.min(strangerFrameBytes, this.#maxBytes) : this.#maxBytes;
     if (length > maxBytes) {
-      const first = isStrangers ? " before it is known who sends it" : "";
+      const first = isUntrusted ? " from an unidentified peer" : "";
       throw new WeirError(
         "ProtocolError",
-        `Cannot read a frame: it announces ${String(length)} bytes, wanted at most ${String(maxBytes)}${first}`,
+        `Cannot read a frame: it announces ${String(length)} bytes, expected at most ${String(maxBytes)}${first}`,
       );
     }
     return length;

@@ -1,48 +1,47 @@
 /**
- * msgpack straight between bytes and values, for the schemas: no plain value lies between. Both ends do only what nearly
- * every message needs; at anything else they throw `unfit`, and the schema goes the long way over msgpackr, whose bytes
- * these are exactly.
+ * A msgpack fast path for schemas, without intermediate values. It handles only common cases and
+ * otherwise throws `unfit`. The schema then falls back to msgpackr, which gives the same bytes.
  */
 
-/** Says: not this way. Thrown as a constant, it costs no stack trace. */
+/** Requests the fallback codec. A constant, so that throwing captures no stack trace. */
 export const unfit = new Error("This message needs the general codec");
 
-/** Whether each character is a byte, as in names of the namespace. */
+/** Returns whether every character fits in one byte, as required for file names. */
 export function isLatin1(value: string): boolean {
   return !/[\u0100-\uffff]/.test(value);
 }
 
 const chunkBytes = 64 * 1024;
-/** No number and no header is longer. */
+/** Enough space for any number or header. */
 const slackBytes = 16;
 
-/** Bytes [start, end) of a chunk that others share. */
+/** Bytes [start, end) of a shared chunk. */
 export interface Span {
   chunk: Buffer | undefined;
   start: number;
   end: number;
 }
 
-/** Writes messages one after the other into chunks of memory; what was handed out is never written to again. */
+/** Writes consecutive messages into shared chunks. Returned bytes are never overwritten. */
 export class Writer {
   #chunk: Buffer = Buffer.allocUnsafeSlow(chunkBytes);
   #limit = chunkBytes - slackBytes;
   #start = 0;
   #at = 0;
 
-  /** Forgets what was written since the last `take`. */
+  /** Starts a message, discarding any output since the last `take`. */
   begin(): void {
     this.#at = this.#start;
   }
 
-  /** The bytes since `begin`; they are the caller's. */
+  /** Returns the bytes written since `begin`. The caller owns them. */
   take(): Buffer {
     const taken = this.#chunk.subarray(this.#start, this.#at);
     this.#start = this.#at;
     return taken;
   }
 
-  /** As `take`, told as a place in a chunk: many small messages then cost no object each. */
+  /** Like `take`, but fills in `span` to avoid an allocation per message. */
   takeSpan(span: Span): void {
     span.chunk = this.#chunk;
     span.start = this.#start;
@@ -65,7 +64,7 @@ export class Writer {
     this.#chunk[this.#at++] = 0xc0;
   }
 
-  /** Types may lie here: what is neither is not for this codec. */
+  /** Throws `unfit` if the runtime value is not a boolean. */
   boolean(value: unknown): void {
     if (this.#at > this.#limit) this.#grow(0);
     if (value === true) this.#chunk[this.#at++] = 0xc3;
@@ -73,7 +72,7 @@ export class Writer {
     else throw unfit;
   }
 
-  /** The header of a list of `length` values. */
+  /** Writes the header of a list of `length` values. */
   list(length: number): void {
     if (this.#at > this.#limit) this.#grow(0);
     const chunk = this.#chunk;
@@ -89,7 +88,7 @@ export class Writer {
     }
   }
 
-  /** An integer of at most 53 bits; those of 32 in their shortest form. */
+  /** Writes an integer of up to 53 bits. 32-bit values use the shortest encoding. */
   number(value: number): void {
     if (this.#at > this.#limit) this.#grow(0);
     if (value >>> 0 !== value) {
@@ -118,16 +117,15 @@ export class Writer {
   }
 
   #otherNumber(value: number): void {
-    // Negative numbers may be wrong where they stand; what is no integer is, and nobody could read it again.
+    // Leave negative and non-integer values to the fallback, which validates them.
     if (!Number.isSafeInteger(value) || value < 0) throw unfit;
     this.#double(value);
   }
 
-  /** Any number. */
   float(value: number): void {
     if (this.#at > this.#limit) this.#grow(0);
     if (value >>> 0 === value) this.number(value);
-    // Small negative integers have forms of their own.
+    // msgpack has separate encodings for small negative integers.
     else if (typeof value !== "number" || value >> 0 === value) throw unfit;
     else this.#double(value);
   }
@@ -138,7 +136,7 @@ export class Writer {
     this.#at += 9;
   }
 
-  /** Text of ASCII. */
+  /** Writes an ASCII string. */
   text(value: string): void {
     if (typeof value !== "string") throw unfit;
     const { length } = value;
@@ -165,7 +163,7 @@ export class Writer {
     this.#at = at + length;
   }
 
-  /** A latin1 string as bytes, one per character: cut to a byte, any other character would make it another name. */
+  /** Writes a latin1 string as bytes. Rejects wider characters rather than truncating them. */
   name(value: string): void {
     if (typeof value !== "string") throw unfit;
     const { length } = value;
@@ -228,7 +226,7 @@ export class Reader {
     this.#end = end;
   }
 
-  /** Keeps no message alive. */
+  /** Releases the message for garbage collection. */
   end(): void {
     this.#bytes = nothing;
   }
@@ -237,7 +235,7 @@ export class Reader {
     return this.#at === this.#end;
   }
 
-  /** Takes a nil, if one is next. */
+  /** Consumes a nil if one is next, and returns whether it did. */
   nil(): boolean {
     if (this.#bytes[this.#at] !== 0xc0) return false;
     this.#at++;
@@ -251,7 +249,7 @@ export class Reader {
     throw unfit;
   }
 
-  /** The length of the list that is next. */
+  /** Reads a list header and returns the length. */
   list(): number {
     const bytes = this.#bytes;
     const head = bytes[this.#at++]!;
@@ -259,12 +257,12 @@ export class Reader {
     if (head !== 0xdc) throw unfit;
     const length = (bytes[this.#at]! << 8) | bytes[this.#at + 1]!;
     this.#at += 2;
-    // Each value has a byte at least: hostile lengths allocate nothing.
+    // Each value takes at least one byte, so a hostile length is rejected before allocating.
     if (this.#at + length > this.#end) throw unfit;
     return length;
   }
 
-  /** An integer from 0 to 2^53 - 1. */
+  /** Reads an integer from 0 to 2^53 - 1. */
   unsigned(): number {
     const head = this.#bytes[this.#at]!;
     if (head < 0x80) {
@@ -276,7 +274,7 @@ export class Reader {
     throw unfit;
   }
 
-  /** An integer of at most 53 bits. */
+  /** Reads an integer of up to 53 bits. */
   signed(): number {
     const head = this.#bytes[this.#at]!;
     if (head < 0x80) {
@@ -288,7 +286,7 @@ export class Reader {
     throw unfit;
   }
 
-  /** Any finite number. */
+  /** Reads a finite number. */
   float(): number {
     const head = this.#bytes[this.#at]!;
     if (head < 0x80) {
@@ -324,7 +322,7 @@ export class Reader {
     return value;
   }
 
-  /** Text of ASCII. */
+  /** Reads an ASCII string. */
   text(): string {
     const length = this.#textLength();
     const at = this.#at;
@@ -351,7 +349,7 @@ export class Reader {
     return (bytes[this.#at - 2]! << 8) | bytes[this.#at - 1]!;
   }
 
-  /** Bytes as a latin1 string. */
+  /** Reads bytes as a latin1 string. */
   name(): string {
     const length = this.#bytesLength();
     const at = this.#at;
@@ -359,7 +357,7 @@ export class Reader {
     return this.#bytes.toString("latin1", at, at + length);
   }
 
-  /** A view of the message. */
+  /** Reads bytes as a view of the message. */
   bytes(): Uint8Array {
     const length = this.#bytesLength();
     const at = this.#at;
@@ -384,12 +382,12 @@ export class Reader {
     } else {
       throw unfit;
     }
-    // Also refuses what is no number, past the end.
+    // The negation also rejects NaN, which results from reading past the end.
     if (!(this.#at + length <= this.#end)) throw unfit;
     return length;
   }
 
-  /** The place in its list of the word that is next, without making a string of it. */
+  /** Reads a word and returns its index in `words`, without allocating a string. */
   word(words: Words): number {
     const length = this.#textLength();
     const found = words.find(this.#bytes, this.#at, length);
@@ -401,23 +399,23 @@ export class Reader {
 
 const nothing = Buffer.alloc(0);
 
-/** A closed list of words, found by their bytes. */
+/** A fixed list of words that can be looked up by their bytes. */
 export class Words {
   readonly #encoded: readonly Buffer[];
-  readonly #places: number[][] = Array.from({ length: 256 }, () => []);
+  readonly #buckets: number[][] = Array.from({ length: 256 }, () => []);
 
   constructor(words: readonly string[]) {
     this.#encoded = words.map((word) => Buffer.from(word));
-    for (const [place, word] of this.#encoded.entries()) {
-      this.#places[slotOf(word, 0, word.length)]!.push(place);
+    for (const [index, word] of this.#encoded.entries()) {
+      this.#buckets[slotOf(word, 0, word.length)]!.push(index);
     }
   }
 
-  /** The place of the word in `bytes[at, at + length)`, or -1. */
+  /** Returns the index of the word in `bytes[at, at + length)`, or -1. */
   find(bytes: Uint8Array, at: number, length: number): number {
-    for (const place of this.#places[slotOf(bytes, at, length)]!) {
-      const word = this.#encoded[place]!;
-      if (word.length === length && isAt(word, bytes, at)) return place;
+    for (const index of this.#buckets[slotOf(bytes, at, length)]!) {
+      const word = this.#encoded[index]!;
+      if (word.length === length && isAt(word, bytes, at)) return index;
     }
     return -1;
   }

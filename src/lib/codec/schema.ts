@@ -1,14 +1,12 @@
 /**
- * Schemas of what goes on a wire or to a disk: each is a pair of functions between a TypeScript value and plain
- * msgpack values (numbers, strings, byte strings, arrays, nil). A struct becomes an array of its fields, so messages are
- * small, and decoding checks every field: hostile bytes end in a `ProtocolError` that names the place, never in a
- * value of the wrong type.
+ * Schemas that encode network messages and stored records as msgpack. A struct becomes an array of
+ * its fields. Decoding validates every field, so malformed input causes a `ProtocolError` naming
+ * the field, never a value of the wrong type.
  *
  * Invariants
- * 1. A reader takes missing `optional` fields at the end as `undefined`, and ignores extra fields.
- * 2. `write` and `read` go straight between values and bytes and agree with `toWire` and `fromWire` in all that they do.
- *    What they do not do they refuse with `unfit`; `encode` and `decode` then go the long way, which also finds the words
- *    for what is wrong.
+ * 1. A reader treats missing trailing `optional` fields as `undefined`, and ignores extra fields.
+ * 2. The fast path (`write`, `read`) either agrees with the general path (`toWire`, `fromWire`) or
+ *    throws `unfit`. The general path then takes over and produces any error message.
  */
 import { compileFunction } from "node:vm";
 import { Packr } from "msgpackr";
@@ -16,27 +14,26 @@ import { WeirError } from "../errors.ts";
 import { isLatin1, Reader, type Span, unfit, Words, Writer } from "./msgpack.ts";
 import { shortened } from "../truncate-text.ts";
 
-/** Both directions between a value and its msgpack form. `at` names the place in error messages. */
+/** Converts a value to and from msgpack. `at` is the field path for error messages. */
 export interface Schema<T> {
   toWire(value: T): unknown;
   fromWire(wire: unknown, at: string): T;
   write(writer: Writer, value: T): void;
   read(reader: Reader): T;
-  /** Roughly what a value costs in the heap, in bytes. */
+  /** Estimates the heap size of a value in bytes. */
   weigh(value: T): number;
 }
 
-/** The schema of a struct. */
 export interface StructSchema<T> extends Schema<T> {
-  /** A copy of `value` with other values for some fields, of the same shape as all of its kind: far faster than a spread. */
+  /** Returns a patched copy of `value`. Keeps V8's object shape, so it is faster than a spread. */
   with(value: T, patch: Partial<T>): T;
 }
 
 /** The TypeScript type that a schema describes. */
 export type Infer<S> = S extends Schema<infer T> ? T : never;
 
-/** What does not fit, and where: the place is spelled out only once something failed. */
-class Misfit {
+/** A decoding failure. The full field path is only built as the error propagates. */
+class DecodeFailure {
   readonly place: string;
   readonly wanted: string;
   readonly got: string;
@@ -48,37 +45,37 @@ class Misfit {
   }
 
   get error(): WeirError {
-    const message = `Cannot decode "${this.place}": got ${this.got}, wanted ${this.wanted}`;
+    const message = `Cannot decode "${this.place}": got ${this.got}, expected ${this.wanted}`;
     return new WeirError("ProtocolError", message, { cause: this });
   }
 }
 
 function fail(at: string, wanted: string, got: unknown): never {
-  throw new Misfit(at, wanted, shown(got)).error;
+  throw new DecodeFailure(at, wanted, describe(got)).error;
 }
 
-/** A stranger's value, in few words: it may be as long as a message may be, and JSON makes six bytes of one. */
-function shown(got: unknown): string {
+/** Describes an untrusted value briefly, since the value itself may be huge. */
+function describe(got: unknown): string {
   if (got instanceof Uint8Array) return `${String(got.length)} bytes`;
   if (Array.isArray(got)) return `a list of ${String(got.length)}`;
   if (got === undefined) return "nothing";
   if (got === null) return "null";
   if (typeof got === "string") return JSON.stringify(shortened(got));
-  // Integers of 64 bits are nothing that JSON knows.
+  // `JSON.stringify` throws on a bigint.
   if (typeof got === "bigint") return String(got);
   return typeof got === "object" ? "an object" : JSON.stringify(got);
 }
 
-/** The error of something below `at`, as seen from there. */
-function below(at: string, error: unknown): unknown {
-  if (!(error instanceof WeirError && error.cause instanceof Misfit)) return error;
+/** Prefixes the field path of a decoding error with `at`. */
+function withPathPrefix(at: string, error: unknown): unknown {
+  if (!(error instanceof WeirError && error.cause instanceof DecodeFailure)) return error;
   const { place, wanted, got } = error.cause;
   const separator = at === "" || place === "" || place.startsWith("[") ? "" : ".";
-  return new Misfit(`${at}${separator}${place}`, wanted, got).error;
+  return new DecodeFailure(`${at}${separator}${place}`, wanted, got).error;
 }
 
 const wordBytes = 8;
-/** Of an object or an array, beyond its fields. */
+/** Heap overhead of an object or array. */
 const objectBytes = 24;
 
 /** An unsigned integer below 2^53, as a branded or a plain number. */
@@ -86,9 +83,9 @@ export function unsigned<T extends number = number>(): Schema<T> {
   return anyUnsigned as Schema<T>;
 }
 
-/** Says that a value of ours is none: it is not written, since nobody could read it again. */
+/** Rejects a value that could not be decoded again. */
 function unwritable(value: unknown, wanted: string): never {
-  throw new WeirError("InvalidArgument", `Cannot encode "${String(value)}": wanted ${wanted}`);
+  throw new WeirError("InvalidArgument", `Cannot encode "${String(value)}": expected ${wanted}`);
 }
 
 const anyUnsigned: Schema<number> = {
@@ -133,7 +130,7 @@ export const boolean: Schema<boolean> = {
   weigh: () => wordBytes,
 };
 
-/** Text as it will be when it was written and read again: half a pair of surrogates has no UTF-8. */
+/** Replaces lone surrogates, as a round trip through UTF-8 would. */
 function wellFormed(value: string): string {
   return value.replace(/\p{Surrogate}/gu, "\ufffd");
 }
@@ -157,7 +154,10 @@ export const bytes: Schema<Uint8Array> = {
   weigh: (value) => 100 + value.length,
 };
 
-/** A name or path of the namespace: bytes on the wire, a latin1 string (one character per byte) in the heap. */
+/**
+ * A name or path of the namespace: bytes on the wire, a latin1 string (one character per byte) in
+ * the heap.
+ */
 export const name: Schema<string> = {
   toWire: (value) =>
     isLatin1(value)
@@ -188,10 +188,12 @@ export function word<const W extends readonly string[]>(...words: W): Schema<W[n
   };
 }
 
-/** Schemas made by `optional`, with what they make optional. */
+/** Maps each schema created by `optional` to its inner schema. */
 const optionals = new WeakMap<Schema<never>, Schema<unknown>>();
 
-/** A value that may be absent: `undefined` in the heap, nil (or a missing last field) on the wire. */
+/**
+ * A value that may be absent: `undefined` in the heap, nil (or a missing last field) on the wire.
+ */
 export function optional<T>(schema: Schema<T>): Schema<T | undefined> {
   const made: Schema<T | undefined> = {
     toWire: (value) => (value === undefined ? null : schema.toWire(value)),
@@ -229,7 +231,7 @@ export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
       try {
         for (; i < wire.length; i++) values[i] = schema.fromWire(wire[i], "");
       } catch (error) {
-        throw below(`${at}[${String(i)}]`, error);
+        throw withPathPrefix(`${at}[${String(i)}]`, error);
       }
       return values;
     },
@@ -292,10 +294,12 @@ type StructOf<F extends Fields> = {
 /** A fixed list of fields, in this order on the wire. */
 export function struct<F extends Fields>(fields: F): StructSchema<StructOf<F>> {
   const direct = compiled(Object.entries(fields), undefined) as Direct<StructOf<F>>;
-  return { ...longWay(fields), ...direct };
+  return { ...generalCodec(fields), ...direct };
 }
 
-function longWay<F extends Fields>(fields: F): Pick<Schema<StructOf<F>>, "toWire" | "fromWire"> {
+function generalCodec<F extends Fields>(
+  fields: F,
+): Pick<Schema<StructOf<F>>, "toWire" | "fromWire"> {
   const entries = Object.entries(fields);
   return {
     toWire: (value) => {
@@ -315,7 +319,7 @@ function longWay<F extends Fields>(fields: F): Pick<Schema<StructOf<F>>, "toWire
           value[key] = schema.fromWire(wire[i], key);
         }
       } catch (error) {
-        throw below(at, error);
+        throw withPathPrefix(at, error);
       }
       return value as StructOf<F>;
     },
@@ -324,7 +328,7 @@ function longWay<F extends Fields>(fields: F): Pick<Schema<StructOf<F>>, "toWire
 
 type Direct<T> = Pick<StructSchema<T>, "write" | "read" | "weigh" | "with">;
 
-/** How generated code writes and reads the plainest fields; all others ask their schema. */
+/** Writer and reader methods that generated code calls directly for primitive fields. */
 const plainFields = new Map<Schema<never>, { write: string; read: string }>([
   [anyUnsigned as Schema<never>, { write: "number", read: "unsigned" }],
   [signed as Schema<never>, { write: "number", read: "signed" }],
@@ -334,8 +338,8 @@ const plainFields = new Map<Schema<never>, { write: string; read: string }>([
 ]);
 
 /**
- * `write`, `read` and `weigh` of a struct as straight-line code, made once: objects of one shape, each field's code
- * seeing values of one type. `kind` is added to what is read, where it is given.
+ * Generates monomorphic `write`, `read`, `weigh` and `with` functions for a struct. If `kind` is
+ * given, decoded values include it.
  */
 function compiled(
   entries: readonly (readonly [string, Schema<unknown>])[],
@@ -352,10 +356,10 @@ function compiled(
   while (needed > 0 && optionals.has(entries[needed - 1]![1] as Schema<never>)) needed--;
   for (const [i, [key, schema]] of entries.entries()) {
     const inner = optionals.get(schema as Schema<never>);
-    const of = inner ?? schema;
-    const plain = plainFields.get(of as Schema<never>);
+    const field = inner ?? schema;
+    const plain = plainFields.get(field as Schema<never>);
     const at = String(i);
-    schemas.push(of);
+    schemas.push(field);
     const value = `value[${JSON.stringify(key)}]`;
     const write =
       plain === undefined
@@ -395,7 +399,7 @@ function compiled(
     },
   };`;
   const names = schemas.map((_, i) => `schema${String(i)}`);
-  const make = compileFunction(code, ["unfit", ...names]) as (...of: unknown[]) => unknown;
+  const make = compileFunction(code, ["unfit", ...names]) as (...field: unknown[]) => unknown;
   return make(unfit, ...schemas);
 }
 
@@ -403,12 +407,12 @@ type UnionOf<V extends Readonly<Record<string, Fields>>> = {
   [K in keyof V]: { readonly kind: K } & StructOf<V[K]>;
 }[keyof V];
 
-/** A discriminated union on `kind`: the word first, the fields of that kind after it. */
+/** A discriminated union, encoded as its `kind` followed by the variant's fields. */
 export function union<V extends Readonly<Record<string, Fields>>>(variants: V): Schema<UnionOf<V>> {
   const kinds = Object.keys(variants);
-  const schemas = new Map(kinds.map((kind) => [kind, longWay<Fields>(variants[kind]!)]));
+  const schemas = new Map(kinds.map((kind) => [kind, generalCodec<Fields>(variants[kind]!)]));
   const places = new Map(kinds.map((kind, place) => [kind, place]));
-  // Each at its first use: a process meets few of all the kinds that there are.
+  // Variants are compiled on first use, because a process needs only a few of them.
   const made = kinds.map((): Direct<UnionOf<V>> | undefined => undefined);
   const compile = (kind: string) =>
     compiled(Object.entries(variants[kind]!), kind) as Direct<UnionOf<V>>;
@@ -424,7 +428,7 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
         const fields = schema.fromWire((wire as unknown[])[1], kind as string);
         return { kind, ...fields } as UnionOf<V>;
       } catch (error) {
-        throw below(at, error);
+        throw withPathPrefix(at, error);
       }
     },
     write: (writer, value) => {
@@ -459,7 +463,7 @@ export function encode<T>(schema: Schema<T>, value: T, version = 1): Buffer {
   }
 }
 
-/** As `encode`, to where `into` writes; tells `span` where that is. */
+/** Like `encode`, but writes to `into` and stores the location in `span`. */
 export function encodeSpan<T>(into: Writer, schema: Schema<T>, value: T, span: Span): void {
   into.begin();
   try {
@@ -475,7 +479,7 @@ export function encodeSpan<T>(into: Writer, schema: Schema<T>, value: T, span: S
   }
 }
 
-/** The value of bytes [start, end) of `chunk`, as `decode`. */
+/** Like `decode`, for bytes [start, end) of `chunk`. */
 export function decodeSpan<T>(
   schema: Schema<T>,
   { chunk, start, end }: { readonly chunk: Buffer; readonly start: number; readonly end: number },
@@ -487,8 +491,8 @@ export function decodeSpan<T>(
 }
 
 /**
- * The value of bytes written by `encode`.
- * @throws WeirError `ProtocolError` for bytes that are no msgpack, a version from 2 on, or a field of the wrong type
+ * Decodes bytes written by `encode`.
+ * @throws WeirError `ProtocolError` for invalid msgpack, a newer version or a mistyped field
  */
 export function decode<T>(
   schema: Schema<T>,
@@ -502,7 +506,7 @@ export function decode<T>(
   );
 }
 
-/** Undefined where the long way has to decide. */
+/** Decodes on the fast path. Returns undefined if the general path is needed. */
 function readDirectly<T>(
   schema: Schema<T>,
   encoded: Uint8Array,
@@ -524,7 +528,7 @@ function readDirectly<T>(
   return undefined;
 }
 
-/** The long way, which knows all forms of msgpack and says what is wrong. */
+/** Decodes with msgpackr, which supports all encodings, and reports precise errors. */
 function decodeAny<T>(
   schema: Schema<T>,
   encoded: Uint8Array,
@@ -535,7 +539,7 @@ function decodeAny<T>(
   try {
     wire = packr.unpack(encoded);
   } catch (cause) {
-    throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are no msgpack`, {
+    throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
       cause,
     });
   }

@@ -1,8 +1,6 @@
 /**
- * Keeps a map within its capacity by taking out what was set longest ago, an eighth of it at once. One at a time would cost
- * more with each: a `Map` goes through the places of all that were taken out before it finds the first entry.
- *
- * `onDrop` is told of each entry.
+ * Evicts the oldest eighth of a map that exceeds `capacity`, calling `onDrop` for each entry.
+ * Single evictions would be slow, because a `Map` scans deleted slots to find its first entry.
  */
 export function dropOldest<K, V>(
   map: Map<K, V>,

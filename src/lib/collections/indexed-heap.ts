@@ -1,39 +1,38 @@
 /**
- * Items in the order of a number that each of them has: a binary heap that knows where its items are. To set or to remove
- * one takes O(log n), to look at the k lowest ones O(k log k), however many there are.
+ * An indexed binary min-heap. Setting or deleting an item takes O(log n), and iterating over the k
+ * lowest items takes O(k log k).
  */
 interface Node {
   rank: number;
-  /** Of two of one rank the earlier one comes first. */
+  /** Breaks ties between equal ranks: the earlier item comes first. */
   sequence: number;
-  /** Its place in the heap that it is in. */
+  /** Position in the heap array. */
   index: number;
 }
 
-interface Place<T> extends Node {
+interface Entry<T> extends Node {
   readonly item: T;
 }
 
-/** A place that is next behind all that was yielded. */
+/** A candidate for the next item of an iteration. */
 interface Next<T> extends Node {
-  readonly place: Place<T>;
+  readonly place: Entry<T>;
 }
 
 export class IndexedHeap<T> {
-  readonly #heap: Place<T>[] = [];
-  readonly #places = new Map<T, Place<T>>();
+  readonly #heap: Entry<T>[] = [];
+  readonly #places = new Map<T, Entry<T>>();
   #sequence = 0;
 
   get size(): number {
     return this.#heap.length;
   }
 
-  /** The rank of an item; `undefined` when it is not here. */
   rankOf(item: T): number | undefined {
     return this.#places.get(item)?.rank;
   }
 
-  /** Adds an item, or moves it: behind all others of that rank. */
+  /** Adds or updates an item. It sorts after existing items of the same rank. */
   set(item: T, rank: number): void {
     const sequence = ++this.#sequence;
     let place = this.#places.get(item);
@@ -44,7 +43,7 @@ export class IndexedHeap<T> {
     }
     place.rank = rank;
     place.sequence = sequence;
-    settle(this.#heap, place);
+    sift(this.#heap, place);
   }
 
   delete(item: T): void {
@@ -54,17 +53,17 @@ export class IndexedHeap<T> {
     const last = this.#heap.pop()!;
     if (last === place) return;
     last.index = place.index;
-    settle(this.#heap, last);
+    sift(this.#heap, last);
   }
 
-  /** The items, the lowest first. Nothing may be set or deleted while somebody goes through them. */
+  /** Yields items in ascending order. The heap must not change during iteration. */
   *[Symbol.iterator](): IterableIterator<T> {
     const nexts: Next<T>[] = [];
-    const add = (place: Place<T> | undefined): void => {
+    const add = (place: Entry<T> | undefined): void => {
       if (place === undefined) return;
       const next = { place, rank: place.rank, sequence: place.sequence, index: nexts.length };
       nexts.push(next);
-      settle(nexts, next);
+      sift(nexts, next);
     };
     add(this.#heap[0]);
     while (nexts.length > 0) {
@@ -72,7 +71,7 @@ export class IndexedHeap<T> {
       const last = nexts.pop()!;
       if (nexts.length > 0) {
         last.index = 0;
-        settle(nexts, last);
+        sift(nexts, last);
       }
       yield place.item;
       add(this.#heap[2 * place.index + 1]);
@@ -81,8 +80,8 @@ export class IndexedHeap<T> {
   }
 }
 
-/** Brings a node to where it belongs from `node.index`, the only place that may be wrong. */
-function settle<N extends Node>(heap: N[], node: N): void {
+/** Sifts a node up or down from `node.index` to restore heap order. */
+function sift<N extends Node>(heap: N[], node: N): void {
   let { index } = node;
   const put = (moved: N, to: number): void => {
     heap[to] = moved;

@@ -1,9 +1,8 @@
 /**
- * A map of values that come and go by the thousand, such as calls that are in flight: one that was deleted dies young.
+ * A map for short-lived values, such as calls in flight, that lets minor GCs free them.
  *
- * V8 gives a Map a new table whenever enough was deleted from it, and leaves the old one as it is. A Map that has lived for a while has its
- * tables in the old generation, where even a dead one counts as alive until the next full collection, and with it all that was in it. Here
- * the tables hold boxes, which are emptied.
+ * V8 rehashes a `Map` after deletions without clearing the old table. In the old generation, that
+ * table keeps its values alive until a full GC. This map stores boxes and empties them on delete.
  */
 export class PassingMap<K, V> {
   readonly #boxes = new Map<K, { value: V | undefined }>();
@@ -37,7 +36,7 @@ export class PassingMap<K, V> {
     for (const key of this.#boxes.keys()) this.delete(key);
   }
 
-  /** In the order in which they were set first; as with a Map, any may be deleted meanwhile. */
+  /** Yields entries in insertion order. Deleting during iteration is safe. */
   *entries(): Generator<[K, V], void, undefined> {
     for (const [key, { value }] of this.#boxes) yield [key, value as V];
   }

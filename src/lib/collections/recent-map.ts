@@ -1,24 +1,24 @@
 /**
- * A map of bounded size that forgets what was set longest ago, for keys of which some are set and deleted all the time. In a `Map` each
- * `delete` leaves a link in the chain of its key until the table is made anew: among 100,000 others, the directory that a program was
- * filling took 50 µs to be found. Here a key keeps its place until half of the capacity has come behind it. Pure.
+ * A bounded map that evicts the least recently set entries. Repeatedly deleting and setting one key
+ * in a `Map` lengthens its hash chain until the next rehash. Here a key keeps its slot until half
+ * the capacity has been inserted after it. Pure.
  */
 import { dropOldest } from "./drop-oldest.ts";
 
-interface Place<V> {
-  /** Undefined: it was deleted. */
+interface Slot<V> {
+  /** Undefined after a delete. */
   value: V | undefined;
-  /** So many places were taken before it. */
+  /** Insertion sequence number. */
   readonly number: number;
 }
 
 export class RecentMap<K, V> {
   readonly #capacity: number;
-  readonly #onDrop: (key: K, place: Place<V>) => void;
-  readonly #places = new Map<K, Place<V>>();
+  readonly #onDrop: (key: K, slot: Slot<V>) => void;
+  readonly #slots = new Map<K, Slot<V>>();
   #taken = 0;
 
-  /** `onDrop` is told of each value that has to go for the sake of others. */
+  /** `onDrop` is called for each evicted value. */
   constructor(capacity: number, onDrop?: (value: V) => void) {
     this.#capacity = capacity;
     this.#onDrop = (_, { value }) => {
@@ -27,26 +27,26 @@ export class RecentMap<K, V> {
   }
 
   get(key: K): V | undefined {
-    return this.#places.get(key)?.value;
+    return this.#slots.get(key)?.value;
   }
 
   set(key: K, value: V): void {
-    const place = this.#places.get(key);
-    if (place !== undefined && this.#taken - place.number < this.#capacity / 2) {
-      place.value = value;
+    const slot = this.#slots.get(key);
+    if (slot !== undefined && this.#taken - slot.number < this.#capacity / 2) {
+      slot.value = value;
       return;
     }
-    this.#places.delete(key);
-    this.#places.set(key, { value, number: this.#taken++ });
-    dropOldest(this.#places, this.#capacity, this.#onDrop);
+    this.#slots.delete(key);
+    this.#slots.set(key, { value, number: this.#taken++ });
+    dropOldest(this.#slots, this.#capacity, this.#onDrop);
   }
 
   delete(key: K): void {
-    const place = this.#places.get(key);
-    if (place !== undefined) place.value = undefined;
+    const slot = this.#slots.get(key);
+    if (slot !== undefined) slot.value = undefined;
   }
 
   clear(): void {
-    this.#places.clear();
+    this.#slots.clear();
   }
 }

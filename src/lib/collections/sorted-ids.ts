@@ -1,4 +1,6 @@
-/** An ordered set of numbers. It is kept in chunks, so a change stays cheap with millions of ids. */
+/**
+ * An ordered set of numbers. It is kept in chunks, so a change stays cheap with millions of ids.
+ */
 
 const maxChunkLength = 1024;
 

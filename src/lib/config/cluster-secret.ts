@@ -1,6 +1,6 @@
 /**
- * The secret that masters and workers of a cluster share, and nobody else has: by it a worker is told from who only speaks
- * as one. It is kept as a key object, which shows nothing of itself in logs and errors.
+ * The shared secret with which masters authenticate workers. It is held as a `KeyObject`, so it
+ * cannot leak into logs or errors.
  */
 import { createSecretKey, type KeyObject } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
@@ -9,12 +9,12 @@ import { toWeirError, WeirError } from "../errors.ts";
 export type ClusterSecret = KeyObject;
 
 const minBytes = 32;
-/** Longer ones are some other file. */
+/** A larger file was probably specified by mistake. */
 const maxBytes = 4096;
 
 /**
- * The secret in a file: its text without white space around it.
- * @throws WeirError `ConfigInvalid` when it cannot be read, others than its owner may read it, or it is too short or long
+ * Reads the secret from a file, ignoring surrounding white space.
+ * @throws WeirError `ConfigInvalid` if the file is unreadable, not private, too short or too long
  */
 export function readClusterSecret(path: string): ClusterSecret {
   const operation = `Cannot use "security.secretFile" "${path}"`;
@@ -30,14 +30,14 @@ export function readClusterSecret(path: string): ClusterSecret {
     const is = mode.toString(8).padStart(4, "0");
     throw new WeirError(
       "ConfigInvalid",
-      `${operation}: its mode is ${is}, wanted 0600: masters and workers alone may read it. Hint: chmod 600 "${path}"`,
+      `${operation}: its mode is ${is}, expected 0600: masters and workers alone may read it. Hint: chmod 600 "${path}"`,
     );
   }
   const bytes = Buffer.from(text);
   if (bytes.length < minBytes || bytes.length > maxBytes) {
     throw new WeirError(
       "ConfigInvalid",
-      `${operation}: it has ${bytes.length} bytes of text, wanted ${minBytes} to ${maxBytes}`,
+      `${operation}: it has ${bytes.length} bytes of text, expected ${minBytes} to ${maxBytes}`,
     );
   }
   return createSecretKey(bytes);

@@ -1,9 +1,8 @@
 /**
- * The one configuration: `weir.yaml`, overridden by `WEIR_*` variables, overridden by flags. One schema names every
- * default, its unit and the relations between values; a wrong key or value is refused with the key, the value and what
- * would be right.
+ * Loads and validates the configuration. Flags override `WEIR_*` environment variables, which
+ * override `weir.yaml`. The docstrings in the schema are written for operators.
  *
- * A variable is the path of a key in capitals with underscores between its parts: `WEIR_WORKER_BLOCK_SIZE_BYTES=1048576`
+ * A variable's name is the key's path in upper snake case: `WEIR_WORKER_BLOCK_SIZE_BYTES=1048576`
  * sets `worker.blockSizeBytes`. Lists and objects are given as JSON.
  */
 import { parse as parseYaml } from "yaml";
@@ -17,26 +16,32 @@ const milliseconds = z.number().int().min(1).max(86_400_000);
 const bytes = z.number().int().min(1).max(Number.MAX_SAFE_INTEGER);
 const part = z.number().gt(0).max(1);
 const host = z.string().min(1);
-/** A uid or gid; the largest 32-bit number means nobody to the kernel. */
+/** A uid or gid. The kernel reserves the largest 32-bit value. */
 const userId = z.number().int().min(0).max(0xffff_fffe);
 
 const masterAddress = z.strictObject({
-  /** Name of the master in this file; its identity is the random id in its journal. */
+  /** Unique name of the master, as passed to `weir master --name`. */
   name: z.string().regex(/^[a-z0-9-]{1,32}$/),
+  /** Host name or IP address of the master. */
   host: host.default("127.0.0.1"),
+  /** TCP port for requests from clients and workers. */
   rpcPort: port.default(19998),
+  /** TCP port for Raft traffic between masters. */
   raftPort: port.default(19200),
 });
 export type MasterAddress = z.infer<typeof masterAddress>;
 
 const tier = z.strictObject({
+  /** Storage medium of the tier. Data in a `MEM` tier does not survive a reboot. */
   medium: z.enum(["MEM", "SSD", "HDD"]),
+  /** Absolute paths of the directories that hold the tier's block files. */
   directories: z.array(z.string().startsWith("/")).min(1),
+  /** Capacity of the tier. For `MEM`, leave half of the file system free. */
   quotaBytes: bytes.default(1024 ** 3),
 });
 export type TierConfig = z.infer<typeof tier>;
 
-/** It may have a user and a password in it, escaped as URLs are. */
+/** Accepts an optional percent-encoded user and password. */
 function isNatsUrl(text: string): boolean {
   if (!/^(nats|tls):\/\/[^/?#]+\/?$/.test(text) || !URL.canParse(text)) return false;
   const { host: address, username, password } = new URL(text);
@@ -54,89 +59,118 @@ function isPattern(text: string): boolean {
 
 const schema = z
   .strictObject({
+    /** Name of the cluster. Use the same name on all masters, workers and clients. */
     clusterName: z
       .string()
       .regex(/^[a-z0-9-]{1,32}$/)
       .default("weir"),
+    /** Minimum severity of log messages. */
     logLevel: z.enum(["debug", "info", "warn", "error"]).default("info"),
-    /** An odd number begins a cluster; while members come and go it may be an even one. */
+    /**
+     * Addresses of the masters. A new cluster needs 1, 3, 5 or 7, and a majority must be running.
+     * Use `weir cluster` to change the members later.
+     */
     masters: z
       .array(masterAddress)
       .min(1)
       .max(8)
       .default([masterAddress.parse({ name: "master-1" })]),
+    /** Connection to NATS, which carries block data between clients and workers. */
     nats: z
       .strictObject({
+        /** Servers of one NATS cluster. A `tls://` URL makes TLS mandatory. */
         urls: z
-          .array(z.string().refine(isNatsUrl, "wanted nats://HOST:PORT or tls://HOST:PORT"))
+          .array(z.string().refine(isNatsUrl, "expected nats://HOST:PORT or tls://HOST:PORT"))
           .min(1)
           .default(["nats://127.0.0.1:4222"]),
+        /** User name for NATS authentication. */
         user: z.string().optional(),
+        /** Password for NATS authentication. */
         password: z.string().optional(),
-        /** Seed of an nkey, instead of user and password. */
+        /** File with an NKey seed, used instead of a user and password. */
         nkeyFile: z.string().startsWith("/").optional(),
-        /** PEM: who signed the servers' certificates, and our own certificate where they want one. */
+        /** PEM file of the CA that signed the server certificates, if it is private. */
         caFile: z.string().startsWith("/").optional(),
+        /** PEM client certificate, for servers that require mutual TLS. */
         certFile: z.string().startsWith("/").optional(),
+        /** PEM private key of the client certificate. */
         keyFile: z.string().startsWith("/").optional(),
       })
       .prefault({}),
+    /** Settings for masters, which store and replicate the metadata. */
     master: z
       .strictObject({
-        /** Directory of the journal and the metadata store of one master. */
+        /** Directory for the journal and metastore. Each master needs its own. */
         dataDir: z.string().startsWith("/").default("/var/lib/weir/master"),
-        /** Step of the consensus clock. */
+        /** Duration of one Raft tick. */
         tickMs: milliseconds.default(20),
+        /** Interval between the leader's heartbeats, in ticks. */
         heartbeatTicks: z.number().int().min(1).default(3),
-        /** Shortest silence before a pre-vote; the real one is drawn from [1, 2) times this. Twice it is below a second. */
+        /**
+         * Minimum election timeout in ticks. The actual timeout is random, up to twice this value.
+         * Must be at least 3 × `heartbeatTicks`.
+         */
         electionTicks: z.number().int().min(2).default(16),
-        /** Kept behind the flushed index for slow followers, whichever is less; in the heap as well as on disk. */
+        /** Maximum number of applied log entries retained for slow followers. */
         retainedEntries: z.number().int().min(1).default(50_000),
+        /** Maximum size of the retained log entries, which use both memory and disk. */
         retainedBytes: bytes.default(128 * 1024 ** 2),
+        /** Size of one journal segment file. */
         segmentBytes: bytes.default(64 * 1024 ** 2),
-        /** Proposals are refused with DiskFull below this much free space. */
+        /** Metadata writes fail with `DiskFull` when free disk space is below this. */
         reservedDiskBytes: bytes.default(64 * 1024 ** 2),
+        /** Time after which an unresponsive client loses its leases and locks. */
         sessionTimeoutMs: milliseconds.default(30_000),
-        /** Silence after which a worker's copies count no more. */
+        /**
+         * Time without heartbeats after which a worker and its replicas count as lost. Must be at
+         * least 2 × `worker.heartbeatMs`.
+         */
         workerTimeoutMs: milliseconds.default(10_000),
-        /** Grace before unlinked and replaced content is reclaimed; at most twice `sessionTimeoutMs` while tiers are crowded. */
+        /**
+         * How long deleted or overwritten content stays readable through open files. Limited to 2 ×
+         * `sessionTimeoutMs` while tiers are nearly full.
+         */
         retiredGraceMs: milliseconds.default(600_000),
-        /** Longest wait of a reader for the recovery of a lost file. */
+        /** Maximum time that a read waits for a lost file to be recomputed. */
         recoveryWaitMs: milliseconds.default(120_000),
         /**
-         * How old what is known of a store may get before it is asked again, where neither a path nor a mount says
-         * otherwise. -1: as old as it likes; 0: every time.
+         * Maximum age of cached UFS metadata. -1 never refreshes it, and 0 refreshes it on every
+         * access. `weir fs sync-interval` and the mount option `syncIntervalMs` override this.
          */
         syncIntervalMs: z.number().int().min(-1).max(3_155_760_000_000).default(60_000),
-        /** Longest wait for that, or for revalidating a name; then the cached state is used. */
+        /** Maximum wait for a UFS metadata refresh before cached metadata is used. */
         syncWaitMs: z.number().int().min(0).max(3_600_000).default(5000),
         /**
-         * A file that changes again within this time is written back once it has been quiet for as
-         * long, and after six times as long at the latest. 0: every change is written back at once.
+         * Delays write-back of a file that keeps changing until it has been idle this long, but by
+         * at most six times this value. 0 writes every change back at once.
          */
         writebackDelayMs: z.number().int().min(0).max(600_000).default(5000),
-        /** Under storage of "/". Required where masters start an empty cluster. */
+        /** UFS that a new cluster mounts at "/". All workers must be able to reach it. */
         rootUri: z
           .string()
           .regex(/^(file|s3):\/\//)
           .default("file:///var/lib/weir/root"),
+        /** Root UFS options. For S3: endpoint, region, accessKey, secretKey, pathStyle. */
         rootOptions: z.record(z.string(), z.string()).default({}),
-        /** Attempts of a job since its last success before its lineage is failed. */
+        /** Consecutive failed attempts after which a job's lineage is marked failed. */
         jobAttempts: z.number().int().min(1).max(100).default(3),
         /**
-         * Longest that outputs of jobs may take to be made again, by past durations: beyond that they, or what they are made of, go to
-         * their stores. As long as readers wait (`recoveryWaitMs`), so that none gives up.
+         * Target for the time to recompute a lost job output, estimated from past runs. Files are
+         * checkpointed to the UFS to meet it. Keep it at or below `recoveryWaitMs`.
          */
         recoveryTimeMaxMs: milliseconds.default(120_000),
-        /** How fast outputs go to their stores that nobody asked to be there. */
+        /** Rate limit for automatic checkpoints of job outputs to the UFS. */
         checkpointBytesPerSecond: bytes.default(64 * 1024 ** 2),
       })
       .prefault({}),
+    /** Settings for workers, which cache blocks, access the UFS and run lineage jobs. */
     worker: z
       .strictObject({
+        /** Host name or IP address at which other processes reach this worker. */
         host: host.default("127.0.0.1"),
-        /** Control port; 0 lets the system choose. */
+        /** TCP port for control requests. 0 selects a free port. */
         port: port.default(0),
+        /** Cache tiers, fastest first. */
         tiers: z
           .array(tier)
           .min(1)
@@ -144,40 +178,50 @@ const schema = z
             { medium: "MEM", directories: ["/dev/shm/weir"], quotaBytes: 1024 ** 3 },
             { medium: "SSD", directories: ["/var/lib/weir/blocks"], quotaBytes: 10 * 1024 ** 3 },
           ]),
+        /** Block size. It cannot be changed after the cluster's first start. */
         blockSizeBytes: bytes.default(64 * 1024 ** 2),
-        /** What goes when a tier is full, and when room is made ahead of need. */
+        /** Controls when and in which order cached data is evicted from a tier. */
         eviction: z
           .strictObject({
-            /** By the last use, or by all of them, of which each counts half as much after each half-life. */
+            /** `LRU` evicts by last access. `LRFU` also considers access frequency. */
             order: z.enum(["LRU", "LRFU"]).default("LRFU"),
+            /** For `LRFU`, the time after which an access counts half as much. */
             halfLifeMs: milliseconds.default(3_600_000),
-            /** Parts of a tier's quota: above the high one block files leave it until it is at the low one. */
+            /** Fraction of a tier's quota at which background eviction starts. */
             highWatermark: part.default(0.95),
+            /** Fraction of a tier's quota at which background eviction stops. */
             lowWatermark: part.default(0.85),
           })
           .prefault({}),
+        /** Interval between the worker's heartbeats. */
         heartbeatMs: milliseconds.default(1000),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
         shutdownTimeoutMs: milliseconds.default(60_000),
+        /** Duration of a client's lease on a block file for short-circuit access. */
         blockLeaseMs: milliseconds.default(30_000),
-        /** A tier directory is out of service while a call to its disk takes longer; one that syncs may take ten times as long. */
+        /**
+         * A tier directory is out of service while a disk call takes longer than this. An fsync may
+         * take ten times as long.
+         */
         diskTimeoutMs: milliseconds.default(30_000),
-        /** How fast all copies are read again and again, to find damage; 0: they are not. */
+        /** Rate limit for the daily checksum scan of all replicas. 0 disables it. */
         scrubBytesPerSecond: z
           .number()
           .int()
           .min(0)
           .default(8 * 1024 ** 2),
-        /** Whether lineage jobs may run here, how many at once, and where. */
+        /** Whether this worker runs lineage jobs. */
         jobs: z.boolean().default(true),
+        /** Maximum number of concurrent jobs on this worker. */
         jobSlots: z.number().int().min(1).max(1024).default(2),
+        /** Directory for the temporary files of jobs. */
         scratchDir: z.string().startsWith("/").default("/var/tmp/weir"),
         /**
-         * Whom jobs run as: a name or uid of this machine, for a worker that root runs. They see their own files and `jobPaths` then,
-         * and nothing else of the machine. Default: the worker's own user, who sees what it sees.
+         * User name or uid to run jobs as, in a sandbox that exposes only their own files and
+         * `jobPaths`. The worker must run as root. By default jobs run as the worker, unsandboxed.
          */
         jobUser: z.union([z.string().min(1), userId]).optional(),
-        /** Directories that jobs with a user of their own see besides, and cannot change. */
+        /** Directories that sandboxed jobs can read but not modify. */
         jobPaths: z
           .array(z.string().startsWith("/"))
           .default([
@@ -191,160 +235,184 @@ const schema = z
             "/etc",
             "/opt",
           ]),
-        /** Whether these reach the network. */
+        /** Whether sandboxed jobs can access the network. */
         jobNetwork: z.boolean().default(false),
-        /** Programs that jobs may name, as absolute paths or patterns of them. A shell or an interpreter runs all others. Default: any. */
+        /**
+         * Programs that jobs may run, as absolute paths or glob patterns. Allowing a shell or an
+         * interpreter allows everything. Default: any program.
+         */
         jobPrograms: z
           .array(
-            z.string().startsWith("/").refine(isPattern, "wanted a path or a pattern of paths"),
+            z.string().startsWith("/").refine(isPattern, "expected a path or a pattern of paths"),
           )
           .min(1)
           .optional(),
-        /** The cgroup (version 2) below which jobs with limits are held to them; made where root may do that. */
+        /** Parent cgroup (v2) for jobs with resource limits. Created if permitted. */
         jobCgroup: z.string().startsWith("/").default("/sys/fs/cgroup/weir"),
-        /** What runs the jobs, on nodes that share `scratchDir` with the worker. Default: the worker itself. */
+        /**
+         * Runs jobs on Slurm, Dask or Kubernetes nodes that share `scratchDir` with the worker. By
+         * default the worker runs jobs itself.
+         */
         engine: engineSchema.optional(),
       })
       .prefault({}),
+    /** Settings for the SDK, the CLI and FUSE mounts. */
     client: z
       .strictObject({
-        /** Deadline of one operation, retries included. */
+        /** Timeout of one operation, including retries. */
         operationTimeoutMs: milliseconds.default(30_000),
-        /** Of files that are made without saying one, where no policy of their path has another; so is the read type. */
+        /**
+         * Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only
+         * caches, `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close
+         * returns, and `THROUGH` does so without keeping the data cached.
+         */
         writeType: z
           .enum(["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"])
           .default("ASYNC_THROUGH"),
-        /** What reads leave in the tiers of workers: copies, copies in their fastest tiers, or none. */
+        /**
+         * Default read type. `CACHE` caches the data on a worker, `CACHE_PROMOTE` also moves it to
+         * the fastest tier, and `NO_CACHE` caches nothing.
+         */
         readType: z.enum(["CACHE", "CACHE_PROMOTE", "NO_CACHE"]).default("CACHE"),
-        /** Copies of data that is not persisted, where there are as many workers. */
+        /** Number of replicas of unpersisted data, if there are enough workers. */
         writeReplicas: z.number().int().min(1).max(8).default(2),
-        /** Whether fsync and close fail at their deadline rather than end with fewer copies than that. */
+        /** Makes fsync and close time out rather than succeed with fewer replicas. */
         strictWriteReplicas: z.boolean().default(false),
         /**
-         * Which workers get what is written: one on this machine first, those with most room, as a hash of the file says by
-         * their sizes, or each in its turn. Further copies lie on other machines where there are any.
+         * Selects workers for writes. `local` prefers a co-located worker, `space` the most free
+         * space, `hash` a capacity-weighted hash of the file, and `round-robin` rotates. Additional
+         * replicas go to other machines if possible.
          */
         placement: z.enum(["local", "space", "hash", "turns"]).default("local"),
-        /** Read and write the tier's files directly where the storage is proved to be shared. */
+        /** Reads and writes a co-located worker's block files directly. */
         shortCircuit: z.boolean().default(true),
-        /** Whom to ask for names and attributes: the leading master, or any, each client its own; equally consistent. */
+        /** Masters that serve metadata reads. `any` spreads load and is equally consistent. */
         reads: z.enum(["leader", "any"]).default("leader"),
-        /** Whether what this client reads moves access times: when they lag behind, as with `-o relatime`, or never. */
+        /** Whether reads update access times, as with the mount(8) options of these names. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
-        /** How many names are remembered, and of how many inodes the attributes. */
+        /** Maximum number of names, and of inodes, in the client's metadata cache. */
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
-        /** What all open files together fetch ahead of their readers. */
+        /** Total read-ahead memory for all open files. */
         readAheadBytes: bytes.default(128 * 1024 ** 2),
       })
       .prefault({}),
-    /** Who may do what. Masters and clients are to have the same here. */
+    /** Access control. Use the same values on masters and clients, except for `secretFile`. */
     security: z
       .strictObject({
         /**
-         * Of masters and workers alone: a file with a text that they share, by which workers are told from others. Without it
-         * whoever reaches the masters may call itself a worker, and is told the credentials of the stores.
+         * File with a secret shared only by masters and workers (mode 0600, at least 32 bytes).
+         * Without it, anyone who can reach the masters can pose as a worker and get UFS
+         * credentials.
          */
         secretFile: z.string().startsWith("/").optional(),
-        /** Off: whoever reaches the masters may do everything, as the superuser. */
+        /** Enforces file permissions. If false, every caller is a superuser. */
         permissionChecks: z.boolean().default(true),
-        /** The superuser, by any of these uids, and by the one that a master runs as. */
+        /** Uids of superusers. The user that a master runs as is also a superuser. */
         superusers: z.array(userId).default([0]),
-        /** The members of this group are the superuser too. */
+        /** Gid of a group whose members are superusers. */
         supergroup: userId.optional(),
-        /** Whose word counts on the groups of a user: the client's, the master's /etc/group, or that of `staticGroups`. */
+        /**
+         * Source of group memberships: the client, the master's /etc/group (`system`), or
+         * `staticGroups` (`static`).
+         */
         groupMapping: z.enum(["client", "system", "static"]).default("client"),
-        /** How long the master goes by what it has read of /etc/passwd and /etc/group. */
+        /** How long a master caches /etc/passwd and /etc/group. */
         groupCacheMs: milliseconds.default(60_000),
-        /** uid → gids, the first of which is the user's own. */
+        /** Maps each uid to its gids, with the primary group first. */
         staticGroups: z.record(z.string().regex(/^\d{1,10}$/), z.array(userId).min(1)).default({}),
-        /** Who counts as nobody: none, uid 0, or all but the superuser. */
+        /** Callers treated as the anonymous user: none, uid 0, or all except superusers. */
         squash: z.enum(["none", "root", "all"]).default("none"),
+        /** Uid of the anonymous user. */
         anonymousUid: userId.default(65_534),
+        /** Gid of the anonymous user. */
         anonymousGid: userId.default(65_534),
       })
       .prefault({}),
+    /** Settings for FUSE mounts. */
     fuse: z
       .strictObject({
+        /** Empty directory to mount on. It is created if missing. */
         mountPoint: z.string().startsWith("/").default("/mnt/weir"),
-        /** How the kernel is spoken to: by Weir itself, which takes root and Linux, by libfuse 2, or the first that works. */
+        /**
+         * `kernel` uses /dev/fuse directly and requires root on Linux. `native` uses libfuse 2.
+         * `auto` tries them in that order.
+         */
         transport: z.enum(["auto", "kernel", "native"]).default("auto"),
+        /** Lets users other than the one who mounted access the mount. */
         allowOther: z.boolean().default(false),
+        /** Mounts read-only. */
         readOnly: z.boolean().default(false),
-        /** Lifetime of attributes and names in the kernel's caches. */
+        /** How long the kernel caches names and directory attributes. */
         kernelCacheMs: z.number().int().min(0).max(3_600_000).default(1000),
         /**
-         * For whom the locks of programs hold (flock, fcntl): for those of all mounts, or of this one alone, which asks nobody.
-         * Through libfuse 2 always the latter.
+         * Scope of flock and fcntl locks: all mounts (`cluster`), or only this one (`mount`), which
+         * is faster. The native transport always uses `mount`.
          */
         locks: z.enum(["cluster", "mount"]).default("cluster"),
         /**
-         * Whether the kernel reads files by itself that lie on this machine as they are (as root, Linux 6.9 or later): at full
-         * speed, and at the version that they had when they were opened. `auto`: only files that
-         * cannot change through Weir (read-only UFS mounts, immutable paths). `always`: all files;
-         * an open reader then misses later writes.
+         * Lets the kernel read locally cached files directly (requires root and Linux 6.9). `auto`
+         * covers only read-only UFS mounts and immutable paths. `always` covers all files, but an
+         * open reader then misses later writes.
          */
         passthrough: z.enum(["auto", "always", "off"]).default("auto"),
-        /** The directory of the namespace that is the root of the mount: what is beside it or above cannot be reached there. */
+        /** Weir directory to use as the mount's root. Nothing outside it is reachable. */
         subdirectory: z.string().startsWith("/").default("/"),
-        /** To whom all files belong on the mount, and in whose name all is asked for; by default each has his own. */
+        /** Shows this uid as the owner of all files, and runs all calls as this user. */
         uid: userId.optional(),
+        /** Shows this gid as the group of all files, and runs all calls with this group. */
         gid: userId.optional(),
-        /** Root counts as `security.anonymousUid` there, as with exports(5). */
+        /** Treats root as `security.anonymousUid` on this mount, as in exports(5). */
         rootSquash: z.boolean().default(false),
-        /** No program is started from the mount. */
+        /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
-        /** What df(1) and mount(8) show as the source. */
+        /** Source name shown by df(1) and mount(8). */
         source: z.string().min(1).default("weir"),
       })
       .prefault({}),
   })
   .check((context) => {
     const { masters, master, worker, security } = context.value;
-    const complain = (path: (string | number)[], input: unknown, message: string) => {
+    const addIssue = (path: (string | number)[], input: unknown, message: string) => {
       context.issues.push({ code: "custom", path, input, message });
     };
     if (new Set(masters.map((each) => each.name)).size !== masters.length) {
-      complain(
-        ["masters"],
-        masters.map((each) => each.name).join(", "),
-        "wanted names that differ",
-      );
+      addIssue(["masters"], masters.map((each) => each.name).join(", "), "expected unique names");
     }
     if (master.electionTicks < 3 * master.heartbeatTicks) {
-      complain(
+      addIssue(
         ["master", "electionTicks"],
         master.electionTicks,
-        `wanted at least 3 × master.heartbeatTicks (${String(3 * master.heartbeatTicks)})`,
+        `expected at least 3 × master.heartbeatTicks (${String(3 * master.heartbeatTicks)})`,
       );
     }
     if (master.workerTimeoutMs < 2 * worker.heartbeatMs) {
-      complain(
+      addIssue(
         ["master", "workerTimeoutMs"],
         master.workerTimeoutMs,
-        `wanted at least 2 × worker.heartbeatMs (${String(2 * worker.heartbeatMs)})`,
+        `expected at least 2 × worker.heartbeatMs (${String(2 * worker.heartbeatMs)})`,
       );
     }
     const { highWatermark, lowWatermark } = worker.eviction;
     if (lowWatermark > highWatermark) {
-      complain(
+      addIssue(
         ["worker", "eviction", "lowWatermark"],
         lowWatermark,
-        `wanted at most worker.eviction.highWatermark (${String(highWatermark)})`,
+        `expected at most worker.eviction.highWatermark (${String(highWatermark)})`,
       );
     }
     if (worker.engine !== undefined && worker.jobUser !== undefined && !worker.jobNetwork) {
-      complain(
+      addIssue(
         ["worker", "jobNetwork"],
         false,
-        "wanted true with worker.engine: the engine decides what its jobs reach and see, whatever this and worker.jobPaths say",
+        "expected true with worker.engine: the engine controls network and file access, so this key and worker.jobPaths cannot be enforced",
       );
     }
     const { squash, superusers, supergroup } = security;
     if (squash === "root" && superusers.every((uid) => uid === 0) && supergroup === undefined) {
-      complain(
+      addIssue(
         ["security", "squash"],
         squash,
-        "wanted another superuser in security.superusers, or a security.supergroup: uid 0 is none then",
+        "expected another superuser in security.superusers, or a security.supergroup, because uid 0 is squashed",
       );
     }
   });
@@ -363,8 +431,8 @@ export interface ConfigSources {
 }
 
 /**
- * The validated configuration.
- * @throws WeirError `ConfigInvalid`: every wrong key with its value and what would be right, one line each
+ * Merges the sources and returns the validated configuration.
+ * @throws WeirError `ConfigInvalid`, with one line per invalid key
  */
 export function loadConfig(sources: ConfigSources): Config {
   const raw = parseConfigFile(sources.file);
@@ -381,7 +449,7 @@ export function loadConfig(sources: ConfigSources): Config {
   const lines = parsed.error.issues.map((issue) => {
     const key = issue.path.join(".") || "(top level)";
     if (issue.code === "unrecognized_keys") {
-      return `  "${[...issue.path, issue.keys[0]].join(".")}" is no key of the configuration`;
+      return `  "${[...issue.path, issue.keys[0]].join(".")}" is not a configuration key`;
     }
     return `  "${key}" is ${JSON.stringify(issue.input)}: ${issue.message}`;
   });
@@ -398,18 +466,18 @@ export function parseConfigFile(file: ConfigSources["file"]): Record<string, unk
     if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
   } catch (cause) {
     const detail = cause instanceof Error ? cause.message : String(cause);
-    // What was found there may be most of the file, and its first lines follow again behind that.
-    const said = detail
+    // The parser's message may quote most of the file. Keep only the reason and position.
+    const reason = detail
       .replace(/\n[^]*$/, "")
       .replace(/: ".*" at /, " at ")
       .replace(/:$/, "");
-    throw new WeirError("ConfigInvalid", `Cannot read "${file.path}" as YAML: ${said}`, {
+    throw new WeirError("ConfigInvalid", `Cannot read "${file.path}" as YAML: ${reason}`, {
       cause,
     });
   }
   throw new WeirError(
     "ConfigInvalid",
-    `Cannot use "${file.path}": wanted keys and values at the top level`,
+    `Cannot use "${file.path}": expected keys and values at the top level`,
   );
 }
 

@@ -1,63 +1,69 @@
-/** `worker.engine` of the configuration: what runs the jobs of a worker, if not the worker itself. */
+/** Schema of `worker.engine`, the external scheduler that runs a worker's lineage jobs. */
 import * as z from "zod";
 
 const path = z.string().startsWith("/");
 const dayMs = 86_400_000;
 const objectName = z
   .string()
-  .regex(/^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$/, "wanted a name of small letters, digits, - and .");
+  .regex(/^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$/, "expected a name of lowercase letters, digits, - and .");
 
 const common = {
-  /** How long a job may wait for a node; then its attempt is given up. */
+  /** Maximum time that a job waits for a node before the attempt is cancelled. */
   queueMs: z.number().int().min(1000).max(dayMs).default(3_600_000),
-  /** After so long without a sign of each other, a node ends the job and the worker gives up its attempt. */
+  /** Time without heartbeats between worker and node after which both abort the job. */
   silenceMs: z.number().int().min(5000).max(dayMs).default(120_000),
 };
 
 const slurm = z.strictObject({
+  /** Submits jobs to Slurm with sbatch. */
   kind: z.literal("slurm"),
   ...common,
-  /** slurm.conf, if it is not where Slurm looks by itself. */
+  /** Path of slurm.conf, if it is not in the default location. */
   configFile: path.optional(),
-  /** For sbatch: partition, account and the like. */
+  /** Additional sbatch options, such as `--partition=short`. */
   options: z
-    .array(z.string().regex(/^--[a-z-]+(=|$)/, "wanted --option or --option=value"))
+    .array(z.string().regex(/^--[a-z-]+(=|$)/, "expected --option or --option=value"))
     .default([]),
 });
 
 const dask = z.strictObject({
+  /** Submits jobs to a Dask cluster. */
   kind: z.literal("dask"),
   ...common,
+  /** Address of the Dask scheduler: `tcp://HOST:PORT` or `tls://HOST:PORT`. */
   scheduler: z
     .string()
-    .regex(/^(tcp|tls):\/\/[^/]+:\d+$/, "wanted tcp://HOST:PORT or tls://HOST:PORT"),
-  /** A Python of this machine that has Dask, both in the versions of the cluster. */
+    .regex(/^(tcp|tls):\/\/[^/]+:\d+$/, "expected tcp://HOST:PORT or tls://HOST:PORT"),
+  /** Local Python interpreter. Its Python and Dask versions must match the cluster's. */
   python: z.string().min(1).default("python3"),
-  /** What each job takes of the `--resources` of Dask's workers: it runs only on those that have it. */
+  /** Dask worker resources (`--resources`) that each job requires. */
   resources: z.record(z.string(), z.number().positive()).default({}),
 });
 
 const kubernetes = z.strictObject({
+  /** Runs each job as a Kubernetes Job. */
   kind: z.literal("kubernetes"),
   ...common,
-  /** Has the programs of the jobs. */
-  image: z.string("wanted the image that has the programs of the jobs").regex(/^\S+$/),
-  /** The PersistentVolumeClaim whose root the worker has at `worker.scratchDir`. */
+  /** Container image with the programs that jobs run. */
+  image: z.string("expected the image that has the programs of the jobs").regex(/^\S+$/),
+  /** PersistentVolumeClaim whose root the worker mounts at `worker.scratchDir`. */
   claim: z
-    .string("wanted the PersistentVolumeClaim that is mounted at worker.scratchDir")
+    .string("expected the PersistentVolumeClaim that is mounted at worker.scratchDir")
     .pipe(objectName),
+  /** Labels that a node must have to run jobs. */
   nodeSelector: z.record(z.string(), z.string()).default({}),
-  /** By default these three are those of the pod in which the worker runs. */
-  server: z.url({ protocol: /^https$/, error: "wanted https://HOST:PORT" }).optional(),
+  /** URL of the API server. Default: the cluster in which the worker's pod runs. */
+  server: z.url({ protocol: /^https$/, error: "expected https://HOST:PORT" }).optional(),
+  /** Namespace for jobs. Default: the namespace of the worker's pod. */
   namespace: objectName.optional(),
-  /** Has the files `token`, `ca.crt` and `namespace`. */
+  /** Service account directory with the files `token`, `ca.crt` and `namespace`. */
   accountDir: path.default("/var/run/secrets/kubernetes.io/serviceaccount"),
 });
 
 export const engineSchema = z.discriminatedUnion(
   "kind",
   [slurm, dask, kubernetes],
-  "wanted a kind of slurm, dask or kubernetes",
+  "expected a kind of slurm, dask or kubernetes",
 );
 
 type AnyEngine = z.infer<typeof engineSchema>;

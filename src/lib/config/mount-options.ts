@@ -1,7 +1,4 @@
-/**
- * Options of a mount as mount(8) has them (`-o ro,uid=1000`), as values of the configuration, which knows what is right for each.
- * Pure.
- */
+/** Translates mount(8) options (`-o ro,uid=1000`) to configuration values, unvalidated. Pure. */
 import { WeirError } from "../errors.ts";
 
 /** Key of the configuration → value. */
@@ -31,17 +28,17 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   nats: (text) => ({ "nats.urls": [withoutPassword(text)] }),
 };
 
-/** What is so anyway, and what of /etc/fstab is for mount(8) and systemd alone. */
-const passedOver = new Set([
+/** Ignored options: fixed behaviour, and /etc/fstab options meant for mount(8) or systemd. */
+const ignored = new Set([
   ...["defaults", "nosuid", "nodev", "async", "auto", "noauto", "nofail", "_netdev"],
   ...["user", "users", "nouser", "owner", "group", "noatime", "relatime"],
 ]);
-const passedOverValue = /^(x-|comment=|user=)/;
+const ignoredPrefix = /^(x-|comment=|user=)/;
 
 /**
- * The settings that options stand for; of two that contradict each other the later one counts. A value with commas stands in double
- * quotes. `isSloppy`: what is not known is passed over.
- * @throws WeirError `InvalidArgument` naming the option, and those that there are
+ * Parses comma-separated mount options. Later options win, and values with commas need double
+ * quotes. With `isSloppy`, unknown options are ignored.
+ * @throws WeirError `InvalidArgument` for an unknown option
  */
 export function settingsOfOptions(text: string, isSloppy = false): Settings {
   const settings: Record<string, unknown> = {};
@@ -49,22 +46,22 @@ export function settingsOfOptions(text: string, isSloppy = false): Settings {
     const [, name, value] = /^([^=]*)(?:=([^]*))?$/.exec(option.replaceAll('"', ""))!;
     const known = value === undefined ? ownOf(flags, name!) : ownOf(values, name!)?.(value);
     if (known !== undefined) Object.assign(settings, known);
-    else if (!isSloppy && !passedOver.has(option) && !passedOverValue.test(option)) {
-      const those = [...Object.keys(flags), ...Object.keys(values).map((each) => `${each}=…`)];
+    else if (!isSloppy && !ignored.has(option) && !ignoredPrefix.test(option)) {
+      const supported = [...Object.keys(flags), ...Object.keys(values).map((each) => `${each}=…`)];
       throw new WeirError(
         "InvalidArgument",
-        `Cannot mount with the option "${option}": there is none, but ${those.join(", ")}`,
+        `Cannot mount with the option "${option}": expected one of ${supported.join(", ")}`,
       );
     }
   }
   return settings;
 }
 
-function ownOf<T>(of: Readonly<Record<string, T>>, name: string): T | undefined {
-  return Object.hasOwn(of, name) ? of[name] : undefined;
+function ownOf<T>(table: Readonly<Record<string, T>>, name: string): T | undefined {
+  return Object.hasOwn(table, name) ? table[name] : undefined;
 }
 
-/** Options are seen by all users of the machine. */
+/** Rejects credentials, because mount options are visible to all local users. */
 function withoutPassword(url: string): string {
   if (!url.includes("@")) return url;
   const text =
@@ -72,26 +69,26 @@ function withoutPassword(url: string): string {
   throw new WeirError("InvalidArgument", text);
 }
 
-/** Text that is no number stays as it is, for the configuration to refuse it. */
+/** Returns non-numeric text unchanged, so that validation reports it. */
 function numberIn(text: string, scale = 1): number | string {
   return /^\d+(\.\d+)?$/.test(text) ? Math.round(Number(text) * scale) : text;
 }
 
 /**
- * The settings that reach a cluster by the addresses of its masters alone, `HOST[:PORT],…`, with a nats-server beside each.
+ * Converts a master list (`HOST[:PORT],…`) to settings, assuming a NATS server on each host.
  * @throws WeirError `InvalidArgument`
  */
 export function settingsOfMasters(text: string): Settings {
-  const masters = text.split(",").map((address, place) => {
+  const masters = text.split(",").map((address, index) => {
     const [, host, port] = /^([\w.-]+|\[[0-9a-f:.]+\])(?::(\d{1,5}))?$/i.exec(address) ?? [];
     if (host === undefined) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot mount from "${text}": wanted a configuration file or masters, as in host-1:19998,host-2`,
+        `Cannot mount from "${text}": expected a configuration file or masters, as in host-1:19998,host-2`,
       );
     }
     const rpcPort = port === undefined ? {} : { rpcPort: Number(port) };
-    return { name: `master-${String(place + 1)}`, host, ...rpcPort };
+    return { name: `master-${String(index + 1)}`, host, ...rpcPort };
   });
   return {
     masters: masters.map((master) => ({ ...master, host: master.host.replace(/^\[|\]$/g, "") })),

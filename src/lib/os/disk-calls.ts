@@ -1,28 +1,29 @@
 /**
- * Calls of the file system about one directory. Each holds a thread of the process until the disk answers, and there are few.
+ * Limits the duration and concurrency of file system calls on one directory. Each call occupies one
+ * of libuv's few threads until the disk responds.
  *
  * Invariants
- * 1. Every call has an end: when one takes too long the disk hangs, and all that are in flight are given up.
- * 2. What was given up may happen yet, and the memory that it was given is in use for ever. None begins before all of it has come
- *    back: so nothing of it comes behind what is done later.
- * 3. At most `maxAtOnce` are in flight, those included that were given up.
+ * 1. When a call times out, the disk counts as hung and all calls in flight are abandoned.
+ * 2. An abandoned call may still take effect and use its buffers. No new call starts until all
+ *    abandoned ones have returned, so they cannot overwrite later work.
+ * 3. At most `maxAtOnce` calls are in flight, including abandoned ones.
  */
 import { DeadlineSweep } from "../deadline-sweep.ts";
 import { WeirError } from "../errors.ts";
 
 export interface DiskLimits {
-  /** Of a call that does a bounded piece of work. */
+  /** Timeout for a call that does a bounded amount of work. */
   readonly callMs: number;
-  /** The disk gets no more calls at once. */
+  /** Maximum number of concurrent calls. */
   readonly maxAtOnce: number;
 }
 
 export const usualDiskLimits: DiskLimits = { callMs: 30_000, maxAtOnce: 3 };
 
-/** To sync may mean to write all that the system had put off. */
+/** Timeout multiplier for syncs, which may have to flush all dirty pages. */
 const syncFactor = 10;
-/** Where the process itself stood still, what came back meanwhile is heard of within this part of the limit. */
-const secondLookPart = 0.1;
+/** Grace period as a fraction of the timeout, in case this process stalled and not the disk. */
+const graceFraction = 0.1;
 
 interface Call {
   dueMs: number;
@@ -32,7 +33,7 @@ interface Call {
 
 interface CallOptions<T> {
   readonly syncs?: boolean;
-  /** Takes what comes back of a call that was given up. */
+  /** Cleans up the late result of an abandoned call. */
   readonly discard?: (late: T) => void;
 }
 
@@ -44,8 +45,8 @@ export class DiskCalls {
   readonly #waiting: { begin(): void; giveUp(error: WeirError): void }[] = [];
   /** Calls that have a thread, or are about to get it. */
   #count = 0;
-  /** How many were given up and did not come back. */
-  #lost = 0;
+  /** Number of abandoned calls that have not returned. */
+  #abandoned = 0;
   #whenAnswering: (() => void)[] = [];
 
   constructor(path: string, limits: DiskLimits) {
@@ -58,12 +59,12 @@ export class DiskCalls {
     });
   }
 
-  /** Whether a call was given up that did not come back yet. */
+  /** Whether an abandoned call is still outstanding. */
   get hangs(): boolean {
-    return this.#lost > 0;
+    return this.#abandoned > 0;
   }
 
-  /** @throws WeirError `Unavailable` when the disk hangs, and what the call says */
+  /** @throws WeirError `Unavailable` if the disk hangs; otherwise the call's own error */
   async run<T>(call: () => Promise<T>, options: CallOptions<T> = {}): Promise<T> {
     if (this.hangs) throw this.#refusal();
     if (this.#count >= this.#limits.maxAtOnce) {
@@ -76,7 +77,7 @@ export class DiskCalls {
     return await this.#run(call, options);
   }
 
-  /** Calls `action` when no call hangs any more; at once when none does. */
+  /** Calls `action` as soon as no call hangs, which may be immediately. */
   whenAnswering(action: () => void): void {
     if (this.hangs) this.#whenAnswering.push(action);
     else action();
@@ -102,10 +103,10 @@ export class DiskCalls {
     });
   }
 
-  /** Whether somebody waits for the call. */
+  /** Frees a finished call's slot. Returns false if the call had been abandoned. */
   #ended(call: Call): boolean {
     const isWaitedFor = this.#inFlight.delete(call);
-    if (!isWaitedFor) this.#lost -= 1;
+    if (!isWaitedFor) this.#abandoned -= 1;
     const next = this.#waiting.shift();
     if (next === undefined) this.#count -= 1;
     else next.begin();
@@ -118,15 +119,15 @@ export class DiskCalls {
   #late(call: Call): void {
     if (!call.wasLate) {
       call.wasLate = true;
-      call.dueMs = performance.now() + this.#limits.callMs * secondLookPart;
+      call.dueMs = performance.now() + this.#limits.callMs * graceFraction;
       this.#sweep.watch(call.dueMs);
       return;
     }
-    // The others are behind it, or would be soon.
+    // The other calls are stuck on the same disk, or soon will be.
     const error = this.#refusal();
     const given = [...this.#inFlight];
     this.#inFlight.clear();
-    this.#lost += given.length;
+    this.#abandoned += given.length;
     for (const each of [...given, ...this.#waiting.splice(0)]) each.giveUp(error);
   }
 

@@ -1,8 +1,8 @@
-/** An open file on a disk that may hang: its calls all have an end. */
+/** A file handle whose calls time out if the disk hangs. */
 import { type FileHandle, open } from "node:fs/promises";
 import type { DiskCalls } from "./disk-calls.ts";
 
-/** What is done with files of tiers; a `FileHandle` is one. */
+/** The subset of Node's `FileHandle` that tiers use. */
 export interface TierFile {
   readonly fd: number;
   read(
@@ -29,7 +29,7 @@ export interface TierFile {
 
 export type ReadableFile = Pick<TierFile, "fd" | "read" | "close">;
 
-/** @throws WeirError `Unavailable` when the disk hangs; what the system says */
+/** @throws WeirError `Unavailable` if the disk hangs; otherwise the system error */
 export async function openGuarded(
   calls: DiskCalls,
   path: string,
@@ -39,7 +39,7 @@ export async function openGuarded(
   return new GuardedFile(calls, await calls.run(() => open(path, flags, 0o600), { discard }));
 }
 
-/** Memory that calls have which were given up since the disk hangs, until the last of them comes back. */
+/** Buffers still used by abandoned calls → promise that resolves when the last one returns. */
 const held = new WeakMap<ArrayBufferLike, Promise<void>>();
 
 function noteHeld({ buffer }: Uint8Array, call: Promise<unknown>): void {
@@ -51,8 +51,8 @@ function noteHeld({ buffer }: Uint8Array, call: Promise<unknown>): void {
 }
 
 /**
- * Resolves when nothing comes from this memory to a file any more, or from a file to it, that was given up since the disk hangs.
- * Undefined as a rule: then it may be used for something else at once.
+ * Returns a promise that resolves when no abandoned call uses the buffer any more. Normally returns
+ * undefined, which means that the buffer can be reused now.
  */
 export function untilFree({ buffer }: Uint8Array): Promise<void> | undefined {
   return held.get(buffer);
@@ -106,7 +106,7 @@ class GuardedFile implements TierFile {
     }
   }
 
-  /** Of a disk that hangs, when it answers again: nobody waits for that. */
+  /** If the disk hangs, closes the file in the background once the disk recovers. */
   async close(): Promise<void> {
     try {
       await this.#calls.run(() => this.#file.close());

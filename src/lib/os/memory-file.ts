@@ -1,7 +1,7 @@
 /**
- * A file of a tier in memory. All is done at once: another thread would take longer to begin, on a busy machine some milliseconds, which
- * who waits for a first byte, or for a small file to be closed, would notice. Not for what reads or writes much in a row: nobody else
- * gets a turn. Only to give much memory back is left to another thread.
+ * A file in a memory tier. Calls are synchronous, because the thread pool would add more latency
+ * than the I/O itself. Only freeing large files is asynchronous. Long sequences of calls block the
+ * event loop, so do not use this class for bulk transfers.
  */
 import {
   close,
@@ -16,14 +16,14 @@ import {
 import { promisify } from "node:util";
 import type { TierFile } from "./guarded-file.ts";
 
-/** Who closes a file last that has no name any more waits until its memory is given back: for so much not long. */
+/** Largest file to close synchronously. The last close of an unlinked file frees its memory. */
 export const smallFileBytes = 1024 * 1024;
 
 export class MemoryFile implements TierFile {
-  /** -1 once it is closed: its number may be another file's by then. */
+  /** Set to -1 on close, because the descriptor number may be reused. */
   fd: number;
 
-  /** @throws what the system says */
+  /** @throws the system error from open(2) */
   constructor(path: string, flags: "r" | "r+" | "w+" = "r") {
     this.fd = openSync(path, flags, 0o600);
   }
@@ -44,13 +44,13 @@ export class MemoryFile implements TierFile {
     return fstatSync(this.fd);
   }
 
-  /** To be waited for before it is closed. */
+  /** Must complete before `close` is called. */
   truncate(length: number): Promise<void> {
     return promisify(ftruncate)(this.fd, length);
   }
 
   async datasync(): Promise<void> {
-    // There is no disk.
+    // Memory needs no sync.
   }
 
   async close(): Promise<void> {

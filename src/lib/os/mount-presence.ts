@@ -1,22 +1,21 @@
 /**
- * How the process of a mount is asked about it, without touching the mount, which might wait for ever. It listens on an abstract
- * socket (unix(7)) that has the mount's device and the process in its name: so the name alone tells who serves a mount, and
- * it is gone with the process, however that ends.
+ * Discovers mount processes without accessing the mounts, which could hang. Each process listens on
+ * an abstract socket (unix(7)) named after its device and pid. The socket disappears with it.
  */
 import { readdir, readFile, readlink, stat } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { hasCode, toWeirError, WeirError } from "../errors.ts";
 import type { Mounted } from "./mount-table.ts";
 
-/** What the process of a mount says of it. */
+/** Information that a serving process reports about its mount. */
 export interface MountPresence {
   readonly cluster: string;
   readonly transport: string;
-  /** When it was mounted, as ISO 8601 has it. */
+  /** Mount time in ISO 8601 format. */
   readonly since: string;
 }
 
-/** All that an abstract name has room for: versions of Node differ in what they make of a shorter one. */
+/** Names are padded to the maximum length, because Node versions treat shorter ones differently. */
 const nameBytes = 107;
 const maxPresenceBytes = 4096;
 
@@ -24,24 +23,24 @@ function socketName(device: string, pid: number): string {
   return `\0${`weir-mount-${device}-${String(pid)}.`.padEnd(nameBytes, ".")}`;
 }
 
-/** Answers whoever asks about the mount on `device`, until the process ends. @throws WeirError `Unavailable` */
+/** Serves `presence` until the process exits. @throws WeirError `Unavailable` */
 export function announceMount(device: string, presence: MountPresence): Promise<void> {
   const server = createServer((socket) => {
-    // Whoever asked may be gone.
+    // The client may have disconnected.
     socket.on("error", () => undefined);
     socket.end(JSON.stringify(presence));
   });
   server.unref();
   return new Promise((resolve, reject) => {
     server.on("error", (cause) => {
-      const text = `Cannot tell others of the mount: ${cause.message}`;
+      const text = `Cannot announce the mount: ${cause.message}`;
       reject(new WeirError("Unavailable", text, { cause }));
     });
     server.listen(socketName(device, process.pid), resolve);
   });
 }
 
-/** Device → the process that serves its mount, for those of `mounts` whose process lives and is seen here. */
+/** Maps the device of each mount to its serving pid, if that process is alive and visible. */
 export async function servedMounts(
   mounts: readonly Pick<Mounted, "device" | "user">[],
 ): Promise<ReadonlyMap<string, number>> {
@@ -58,8 +57,8 @@ export async function servedMounts(
 }
 
 /**
- * Anybody may listen by any name: whether a process is root's or that of the user who mounted, and has the socket itself, or this user
- * may not know.
+ * Guards against spoofed socket names. The process must belong to root or the mounting user, and
+ * must hold the socket, unless we lack permission to check that.
  */
 async function mayServe(pid: number, socket: string, user: number | undefined): Promise<boolean> {
   const directory = `/proc/${String(pid)}/fd`;
@@ -74,16 +73,16 @@ async function mayServe(pid: number, socket: string, user: number | undefined): 
   }
 }
 
-/** What the process says of its mount; undefined when it says nothing within `attemptTimeoutMs`. */
+/** Queries a serving process. Returns undefined if it does not respond in time. */
 export function askAboutMount(
   device: string,
   pid: number,
-  attemptTimeoutMs: number,
+  timeoutMs: number,
 ): Promise<MountPresence | undefined> {
   return new Promise((resolve) => {
     let text = "";
     const socket = connect(socketName(device, pid));
-    const timer = setTimeout(() => socket.destroy(), attemptTimeoutMs);
+    const timer = setTimeout(() => socket.destroy(), timeoutMs);
     socket.on("data", (chunk) => {
       text += chunk.toString();
       if (text.length > maxPresenceBytes) socket.destroy();
@@ -96,11 +95,11 @@ export function askAboutMount(
   });
 }
 
-/** What is no word, and what is not asked for, is left out: it goes to people, and into commands that they run. */
+/** Parses and sanitizes a response, which users see and may paste into commands. */
 function presenceIn(text: string): MountPresence | undefined {
   try {
-    const said = JSON.parse(text) as Partial<Record<string, unknown>>;
-    const word = (key: keyof MountPresence) => String(said[key]).replace(/[^\w.:-]/g, "?");
+    const fields = JSON.parse(text) as Partial<Record<string, unknown>>;
+    const word = (key: keyof MountPresence) => String(fields[key]).replace(/[^\w.:-]/g, "?");
     return { cluster: word("cluster"), transport: word("transport"), since: word("since") };
   } catch {
     return undefined;

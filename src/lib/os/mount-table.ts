@@ -1,4 +1,4 @@
-/** The mounts of this machine, from the kernel's table: who looks at a mount itself may wait for ever. */
+/** Reads the kernel's mount table. Unlike accessing a mount, this never hangs. */
 import { readFileSync } from "node:fs";
 
 /** A line of /proc/self/mountinfo. */
@@ -8,11 +8,11 @@ export interface Mounted {
   readonly device: string;
   readonly type: string;
   readonly source: string;
-  /** The user who mounted it, where the file system tells: FUSE does. */
+  /** Uid of the mounting user, which FUSE mounts report. */
   readonly user?: number;
 }
 
-/** All mounts, the later ones over the earlier ones. */
+/** Returns all mounts. Later entries cover earlier ones at the same path. */
 export function mountTable(): Mounted[] {
   return parseMountInfo(readFileSync("/proc/self/mountinfo", "latin1"));
 }
@@ -27,8 +27,8 @@ export function isOfWeir(mounted: Pick<Mounted, "type"> | undefined): boolean {
 }
 
 /**
- * proc(5): `36 35 98:0 /root /mount/point options … - type source superoptions`. Of a text that was read as latin1, one character
- * for each byte: blanks are octal escapes there, all else is as it is.
+ * Parses proc(5) lines: `36 35 98:0 /root /mount/point options … - type source superoptions`.
+ * `table` must be read as latin1. White space in fields appears as octal escapes.
  */
 export function parseMountInfo(table: string): Mounted[] {
   return table

@@ -1,31 +1,31 @@
 /**
- * Runs a program that may have to wait for a mount: for a limited time, and without this process's connection to the kernel.
+ * Runs a program that may block on a mount, with a timeout and without inheriting /dev/fuse.
  *
- * libfuse leaves /dev/fuse open to children, and a connection lasts as long as anybody has it. A child that asked the mount something
- * when this process was killed would wait for an answer for ever, and with it every program on the mount.
+ * libfuse leaks the device to children, which keeps the connection open. If this process were
+ * killed, a child waiting on the mount would hang forever, along with all other users of the mount.
  */
 import { spawn, type StdioOptions } from "node:child_process";
 import { readdirSync, readlinkSync } from "node:fs";
 import { timeoutSignal } from "../clock.ts";
 
-const attemptTimeoutMs = 5000;
+const timeoutMs = 5000;
 const ownDescriptors = "/proc/self/fd";
 
-/** Its exit status, 1 where it was killed; undefined when there is no such program. */
+/** Returns the exit status: 1 if the program was killed, undefined if it is not installed. */
 export function runMountTool(
   program: string,
   args: readonly string[],
 ): Promise<number | undefined> {
   return new Promise((resolve) => {
-    // Not `timeout`: where there is no such program, its timer would keep this process from ending.
-    const signal = timeoutSignal(attemptTimeoutMs);
+    // The `timeout` option's timer would keep this process alive if the program is missing.
+    const signal = timeoutSignal(timeoutMs);
     spawn(program, args, { stdio: coveringDevices(), signal, killSignal: "SIGKILL" })
       .on("error", ({ code }: NodeJS.ErrnoException) => resolve(code === "ENOENT" ? undefined : 1))
       .on("exit", (status) => resolve(status ?? 1));
   });
 }
 
-/** Node closes no descriptor for a child, but puts another one in its place. */
+/** Node cannot close a descriptor in the child, so this replaces it with a pipe. */
 function coveringDevices(): StdioOptions {
   const devices = descriptorsOfDevice();
   const length = Math.max(2, ...devices) + 1;
@@ -44,7 +44,7 @@ function descriptorsOfDevice(): number[] {
   try {
     return readdirSync(ownDescriptors).filter(isDevice).map(Number);
   } catch {
-    // Another system than Linux.
+    // Only Linux has /proc/self/fd.
     return [];
   }
 }

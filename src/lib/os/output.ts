@@ -1,28 +1,28 @@
 /**
- * What a long-lived process writes to its standard output and standard error. Where that goes is not in its hands: a full
- * disk, a pipe whose reader went or stalls.
+ * Standard output and error for daemons, tolerating full disks and closed or stalled pipes.
  *
- * 1. Nothing here throws, emits an error, or waits longer than `attemptTimeoutMs`: text that is not taken is lost.
- * 2. What waits to be written is bounded.
+ * Invariants
+ * 1. Nothing throws, emits an error or blocks longer than `timeoutMs`. Unwritable text is dropped.
+ * 2. The output queue is bounded.
  */
 import { write, writeSync } from "node:fs";
 
-/** What waits beyond that is lost. */
+/** Lines beyond this queue size are dropped. */
 const waitingLimitBytes = 1024 * 1024;
-/** How long an end of the process waits for a reader. */
-const attemptTimeoutMs = 200;
+/** How long a synchronous write waits for a stalled reader. */
+const timeoutMs = 200;
 const retryMs = 20;
 const newline = 0x0a;
 
 /**
- * `process.stdout` or `process.stderr`, of which only the descriptor is used: a write of theirs that fails is an uncaught
- * error. That they were looked at makes a pipe non-blocking, so that one nobody reads cannot stop the process.
+ * `process.stdout` or `process.stderr`. Only the descriptor is used, since stream errors would be
+ * uncaught. Accessing the stream makes a pipe non-blocking, so a stalled reader cannot block us.
  */
 interface Descriptor {
   readonly fd: number;
 }
 
-/** Writes at once, or as much of it as is taken soon; for what a process says at its start and its end. */
+/** Writes synchronously on a best-effort basis. For start-up and exit messages. */
 export function writeOrLose({ fd }: Descriptor, text: string): void {
   writeBytesOrLose(fd, Buffer.from(text));
 }
@@ -30,7 +30,7 @@ export function writeOrLose({ fd }: Descriptor, text: string): void {
 function writeBytesOrLose(fd: number, bytes: Buffer): void {
   const clock = new Int32Array(new SharedArrayBuffer(4));
   let rest = bytes;
-  for (let waitedMs = 0; rest.length > 0 && waitedMs < attemptTimeoutMs; ) {
+  for (let waitedMs = 0; rest.length > 0 && waitedMs < timeoutMs; ) {
     try {
       rest = rest.subarray(writeSync(fd, rest));
     } catch (error) {
@@ -45,27 +45,27 @@ function isBusy(error: unknown): boolean {
   return (error as NodeJS.ErrnoException).code === "EAGAIN";
 }
 
-/** Lines written one write after the other, without a wait of the process for any. */
+/** Writes lines asynchronously and in order. */
 export class LineOutput {
   readonly #fd: number;
   readonly #onLost: (lines: number) => void;
   #waiting: string[] = [];
   #waitingBytes = 0;
-  /** What the write in flight, or the next try, is to write. */
+  /** Data of the current write or its next retry. */
   #rest: Buffer = Buffer.alloc(0);
   #writing = false;
-  /** A line was begun and lost: the next one must not go on in it. */
+  /** A line was only partly written, so the next write must start with a newline. */
   #torn = false;
   #lost = 0;
 
-  /** @param onLost told how many lines were lost as soon as one is written again; it may write one itself */
+  /** @param onLost receives the number of dropped lines once output resumes; it may log */
   constructor({ fd }: Descriptor, onLost: (lines: number) => void) {
     this.#fd = fd;
     this.#onLost = onLost;
     process.on("exit", () => this.#writeLast());
   }
 
-  /** Takes a line with its end, and never throws. */
+  /** Queues a line that includes its newline. Never throws. */
   write(line: string): void {
     const bytes = Buffer.byteLength(line);
     if (this.#waitingBytes + bytes > waitingLimitBytes) {
@@ -109,7 +109,7 @@ export class LineOutput {
     const lost = this.#lost;
     this.#lost = 0;
     if (lost > 0) this.#onLost(lost);
-    // Unless that began a write already.
+    // The callback may already have started a write.
     if (this.#rest.length === 0) this.#next();
   }
 
@@ -118,7 +118,7 @@ export class LineOutput {
     this.#next();
   }
 
-  /** What is in flight is left to its write: it ends with the process. */
+  /** Flushes the queue at exit, without repeating a write that is in flight. */
   #writeLast(): void {
     const rest = this.#writing ? Buffer.alloc(0) : this.#rest;
     writeBytesOrLose(this.#fd, Buffer.concat([rest, this.#takeWaiting()]));

@@ -1,7 +1,4 @@
-/**
- * Which process a number stands for. A pid alone is recycled, so a process is known by its pid, the clock tick at which
- * it started and the boot it belongs to; a signal goes only to a process that still matches (Linux, proc(5)).
- */
+/** Identifies a process by pid, start time and boot id, because pids are reused (see proc(5)). */
 import { readFileSync } from "node:fs";
 
 export interface ProcessIdentity {
@@ -11,7 +8,7 @@ export interface ProcessIdentity {
   readonly bootId: string;
 }
 
-/** The process that has this pid now; undefined when there is none, or only a zombie. */
+/** Returns the identity of a running process, or undefined if it is gone or a zombie. */
 export function identify(pid: number): ProcessIdentity | undefined {
   let stat: string;
   let bootId: string;
@@ -24,7 +21,7 @@ export function identify(pid: number): ProcessIdentity | undefined {
   return parseStat(pid, stat, bootId);
 }
 
-/** Parses /proc/PID/stat; the command name may hold blanks and brackets, so fields are counted from the last one. */
+/** Parses /proc/PID/stat. Fields count from the last ")", since the name may contain anything. */
 export function parseStat(pid: number, stat: string, bootId: string): ProcessIdentity | undefined {
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
   const state = fields[0];
@@ -38,7 +35,7 @@ export function isAlive(identity: ProcessIdentity): boolean {
   return now?.startTicks === identity.startTicks && now.bootId === identity.bootId;
 }
 
-/** Sends a signal if the process is still the one that was meant; whether it was. */
+/** Sends a signal if the same process is still running. Returns whether it was sent. */
 export function signalProcess(identity: ProcessIdentity, signal: NodeJS.Signals): boolean {
   if (!isAlive(identity)) return false;
   try {

@@ -1,15 +1,15 @@
-/** What the composition roots of the long-lived processes share: their configuration, their end, their last words. */
+/** Start-up and shutdown code shared by the long-running processes. */
 import { readFile } from "node:fs/promises";
 import { type Config, loadConfig } from "../config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../errors.ts";
 import type { Logger } from "../logger.ts";
 import { writeOrLose } from "./output.ts";
 
-/** A clean stop that takes longer is cut short: what was acknowledged is safe without it. */
+/** Timeout of a graceful stop. Acknowledged data is safe even if the stop is cut short. */
 const stopLimitMs = 4500;
 
 /**
- * The configuration of a process: the file named on its command line, if any, and its environment.
+ * Loads the configuration from an optional file, the environment and `flags`.
  * @throws WeirError `ConfigInvalid`
  */
 export async function configOfProcess(
@@ -36,14 +36,14 @@ export function die(thrown: unknown, operation: string): never {
   process.exit(exitCodeOf[error.code]);
 }
 
-/** One line on standard error, if it takes it. */
+/** Writes one line to standard error, ignoring failures. */
 export function complain(message: string): void {
   writeOrLose(process.stderr, `${message}\n`);
 }
 
 /**
- * Ends the process by `stop` on SIGTERM and SIGINT, with status 0. The returned function does the same with another
- * status; only the first call counts.
+ * Runs `stop` and exits with status 0 on SIGTERM or SIGINT. Returns a function that does the same
+ * with a given status. Only the first trigger has an effect.
  */
 export function stopOnSignals(options: {
   /** Saves data before `stop`. It is never cut short, so it needs timeouts of its own. */
@@ -77,7 +77,7 @@ export function stopOnSignals(options: {
   return end;
 }
 
-/** Tells whoever started the process that it serves. */
+/** Prints the readiness line that the parent process waits for. */
 export function sayReady(details: Readonly<Record<string, unknown>>): void {
   writeOrLose(process.stdout, `READY ${JSON.stringify(details)}\n`);
 }

@@ -1,13 +1,10 @@
-/**
- * Users and groups as this machine's passwd(5) and group(5) have them. Those that come from elsewhere (LDAP and its like)
- * are not in these files.
- */
+/** Reads users and groups from passwd(5) and group(5). Other sources, such as LDAP, are ignored. */
 import { readFile } from "node:fs/promises";
 
 /** The groups of one user. */
 export interface UserGroups {
   readonly gid: number;
-  /** Further ones, in ascending order. */
+  /** Supplementary groups in ascending order. */
   readonly groups: readonly number[];
 }
 
@@ -24,7 +21,7 @@ export interface Users {
   readonly gidOfName: ReadonlyMap<string, number>;
 }
 
-/** @throws the system's error when one of them cannot be read */
+/** @throws the system error if either file cannot be read */
 export async function readUserFiles(): Promise<UserFiles> {
   const [passwd, group] = await Promise.all(
     ["/etc/passwd", "/etc/group"].map((file) => readFile(file, "utf8")),
@@ -32,7 +29,7 @@ export async function readUserFiles(): Promise<UserFiles> {
   return { passwd: passwd!, group: group! };
 }
 
-/** Lines that are none of a user or group are passed over, as getpwent(3) does; of two for one name or id the first counts. */
+/** Parses both files. Like getpwent(3), skips malformed lines. The first duplicate wins. */
 export function usersOf({ passwd, group }: UserFiles): Users {
   const gidOfName = new Map<string, number>();
   const gidsOfMember = new Map<string, number[]>();
@@ -53,9 +50,9 @@ export function usersOf({ passwd, group }: UserFiles): Users {
     if (uid === undefined || gid === undefined) continue;
     if (!uidOfName.has(name!)) uidOfName.set(name!, uid);
     if (groups.has(uid)) continue;
-    const further = new Set(gidsOfMember.get(name!));
-    further.delete(gid);
-    groups.set(uid, { gid, groups: [...further].sort((a, b) => a - b) });
+    const supplementary = new Set(gidsOfMember.get(name!));
+    supplementary.delete(gid);
+    groups.set(uid, { gid, groups: [...supplementary].sort((a, b) => a - b) });
   }
   return { groups, uidOfName, gidOfName };
 }

@@ -357,7 +357,7 @@ export class PosixOperations {
     const wanted = Math.min(length, copyBytes);
     let done = 0;
     while (done < wanted) {
-      const step = Math.min(copyStepBytes, expected - done);
+      const step = Math.min(copyStepBytes, wanted - done);
       const bytes = await source.read(from.offset + done, step);
       if (bytes.length === 0) break;
       await target.write(to.offset + done, bytes);

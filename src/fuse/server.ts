@@ -202,7 +202,7 @@ async function mount(
   // The binding does not identify callers, so all calls run as this process's user.
   const operations = operationsBy("native");
   await mountNative(operations.as(processCaller()), options, { activity, logger });
-  logger.info({ transport: "native", why: reason }, "mounted through libfuse");
+  logger.info({ transport: "native", reason }, "mounted through libfuse");
   return { transport: "native", operations };
 }
 

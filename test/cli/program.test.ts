@@ -217,7 +217,7 @@ describe("the weir command", () => {
       await writeFile(join(directory, "weir.yaml"), "masterz: []\n");
       const { status, stderr } = await weir(["fs", "ls", "/"], { cwd: directory });
       assert.equal(status, 78);
-      assert.match(stderr, /"masterz" is no key of the configuration/);
+      assert.match(stderr, /"masterz" is not a configuration key/);
     });
   });
 

@@ -14,7 +14,7 @@ import { AttemptDirectory, type AttemptOptions, testRunner } from "./runner.ts";
 
 /** Its user is `nobody`: Slurm takes none that the machine does not know. */
 export const owner: EngineOwner = { name: "weir-test", user: { uid: 65_534, gid: 65_534 } };
-export const times = { beatMs: 100, killGraceMs: 300, silenceMs: 60_000, queueMs: 60_000 };
+export const times = { beatMs: 100, killGraceMs: 300, heartbeatTimeoutMs: 60_000, queueTimeoutMs: 60_000 };
 
 /** `settings`: as in `worker.engine`. */
 export function engineWith(settings: object, name = owner.name): Engine {

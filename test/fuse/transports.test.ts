@@ -320,7 +320,7 @@ for (const { transport, needs } of transports) {
         );
         assert.match(
           await refused(join(full, "precious")),
-          /^Cannot mount at ".*": it is no directory, .*\n$/,
+          /^Cannot mount at ".*": it is not a directory; .*\n$/,
         );
       });
   });

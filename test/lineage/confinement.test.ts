@@ -45,7 +45,7 @@ describe("the confinement of a job", () => {
 
   it("refuses a variable that no shell could set", () => {
     const odd = { ...job, environment: { "a-b;id": "x" } };
-    assert.throws(() => confined(odd, "/scratch/7", { user }), /variable "a-b;id".*wanted letters/);
+    assert.throws(() => confined(odd, "/scratch/7", { user }), /variable "a-b;id".*expected letters/);
   });
 
   it("has a job be in its group before it begins", () => {

@@ -51,7 +51,7 @@ describe("the control groups of jobs", () => {
       const wanted = { cpuMillis: 10 };
       const without = await JobGroups.open(join(directory, "weir"), "worker-1");
       assert(!without.isAble);
-      await assert.rejects(without.make(wanted), /is no cgroup of version 2; wanted .*jobCgroup/);
+      await assert.rejects(without.make(wanted), /is not a cgroup of version 2; expected .*jobCgroup/);
       const half = await JobGroups.open(await madeUp(directory, "memory pids\n"), "worker-1");
       await assert.rejects(half.make(wanted), /does not control cpu/);
     }));

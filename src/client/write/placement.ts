@@ -4,9 +4,9 @@ import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 
 /**
  * `local`: first one whose storage this process shares, then those with most room. `space`: those with most room. `hash`: as the
- * number of the file says, more of them where a worker is larger, so that equal clients choose alike. `turns`: one after the other.
+ * number of the file says, more of them where a worker is larger, so that equal clients choose alike. `round-robin`: one after the other.
  */
-export type Placement = "local" | "space" | "hash" | "turns";
+export type Placement = "local" | "space" | "hash" | "round-robin";
 
 export interface Candidate {
   readonly worker: WorkerInfo;
@@ -37,7 +37,7 @@ export function inOrder(
       return bySpace();
     case "hash":
       return byId.toSorted((a, b) => lotOf(inode, a.worker) - lotOf(inode, b.worker));
-    case "turns":
+    case "round-robin":
       return turned(byId, turn);
   }
 }

@@ -165,7 +165,7 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
     return await loadCLibrary();
   } catch (error) {
     const { message: reason } = toWeirError(error, "");
-    logger.info({ why: reason }, "passthrough and splice are unavailable");
+    logger.info({ reason }, "passthrough and splice are unavailable");
     return undefined;
   }
 }

@@ -283,7 +283,7 @@ const schema = z
          * space, `hash` a capacity-weighted hash of the file, and `round-robin` rotates. Additional
          * replicas go to other machines if possible.
          */
-        placement: z.enum(["local", "space", "hash", "turns"]).default("local"),
+        placement: z.enum(["local", "space", "hash", "round-robin"]).default("local"),
         /** Reads and writes a co-located worker's block files directly. */
         shortCircuit: z.boolean().default(true),
         /** Masters that serve metadata reads. `any` spreads load and is equally consistent. */

@@ -9,9 +9,9 @@ const objectName = z
 
 const common = {
   /** Maximum time that a job waits for a node before the attempt is cancelled. */
-  queueMs: z.number().int().min(1000).max(dayMs).default(3_600_000),
+  queueTimeoutMs: z.number().int().min(1000).max(dayMs).default(3_600_000),
   /** Time without heartbeats between worker and node after which both abort the job. */
-  silenceMs: z.number().int().min(5000).max(dayMs).default(120_000),
+  heartbeatTimeoutMs: z.number().int().min(5000).max(dayMs).default(120_000),
 };
 
 const slurm = z.strictObject({

@@ -101,7 +101,7 @@ export class EngineRunner implements JobRunner {
   ): Promise<EngineEnd> {
     const { engine, owner, times, logger } = this.#options;
     const command = nodeCommand(mailbox.scriptPath, owner.user.uid);
-    const lifetimeMs = Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.silenceMs;
+    const lifetimeMs = Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
     // Renew on a separate timer, because engine calls can be slow.
     const renewing = setInterval(() => {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());

@@ -120,7 +120,7 @@ function because({ reason, message }: Reasoned = {}): string {
 
 function manifestOf(
   { name, command, root, limits: { cpuMillis, memoryBytes }, lifetimeMs }: EngineJob,
-  { image, claim, claimDir, nodeSelector, queueMs, silenceMs }: KubernetesSettings,
+  { image, claim, claimDir, nodeSelector, queueTimeoutMs, heartbeatTimeoutMs }: KubernetesSettings,
   { name: owner, user }: EngineOwner,
 ): object {
   const labels = { [ownerLabel]: owner, [jobLabel]: name };
@@ -157,8 +157,8 @@ function manifestOf(
     // The Weir leader handles retries.
     backoffLimit: 0,
     // These two fields clean up the Jobs of a worker that never returns.
-    activeDeadlineSeconds: Math.ceil((queueMs + lifetimeMs) / 1000),
-    ttlSecondsAfterFinished: Math.ceil((2 * silenceMs) / 1000),
+    activeDeadlineSeconds: Math.ceil((queueTimeoutMs + lifetimeMs) / 1000),
+    ttlSecondsAfterFinished: Math.ceil((2 * heartbeatTimeoutMs) / 1000),
   };
   return { apiVersion: "batch/v1", kind: "Job", metadata: { name, labels }, spec };
 }

@@ -28,7 +28,7 @@ export interface NodeTimes {
   /** Heartbeat interval between worker and node. */
   readonly beatMs: number;
   /** Time without heartbeats after which either side aborts the job. */
-  readonly silenceMs: number;
+  readonly heartbeatTimeoutMs: number;
   /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs: number;
 }
@@ -99,7 +99,7 @@ end() {
 # Counts beats: the clocks of two machines need not agree.
 hold_lease() {
   beat=0 renewed=0 last=
-  while [ -e lease ] && [ $((beat - renewed)) -le ${Math.ceil(order.silenceMs / order.beatMs)} ]; do
+  while [ -e lease ] && [ $((beat - renewed)) -le ${Math.ceil(order.heartbeatTimeoutMs / order.beatMs)} ]; do
     beat=$((beat + 1))
     echo $beat 1<>pulse
     read -r lease <lease

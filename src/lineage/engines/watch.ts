@@ -10,7 +10,7 @@ import type { NodeTimes } from "./node-script.ts";
 
 export interface EngineTimes extends NodeTimes {
   /** How long a job may wait for a node. */
-  readonly queueMs: number;
+  readonly queueTimeoutMs: number;
 }
 
 export type EngineEnd = Exclude<EngineState, { kind: "inFlight" }>;
@@ -30,7 +30,7 @@ const longestPauseMs = 10_000;
 /** Waits for the job's final state. Returns `lost` after a timeout or cancellation too. */
 export async function untilEnd(
   { mailbox, stateOf, lifetimeMs, signal }: Watched,
-  { beatMs, silenceMs, queueMs }: EngineTimes,
+  { beatMs, heartbeatTimeoutMs, queueTimeoutMs }: EngineTimes,
 ): Promise<EngineEnd> {
   const [phase, pulse] = [new Unchanged(), new Unchanged()];
   let askedMs = performance.now();
@@ -48,10 +48,10 @@ export async function untilEnd(
       [askedMs, detail] = [performance.now(), state.detail];
     }
     if (!hasBegun) {
-      if (phaseMs > queueMs)
-        return lost(`it has not begun within ${queueMs} ms (worker.engine.queueMs)`);
-    } else if (silentMs > silenceMs) {
-      return lost(`it sent no heartbeat for ${silenceMs} ms (worker.engine.silenceMs)`);
+      if (phaseMs > queueTimeoutMs)
+        return lost(`it has not begun within ${queueTimeoutMs} ms (worker.engine.queueTimeoutMs)`);
+    } else if (silentMs > heartbeatTimeoutMs) {
+      return lost(`it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`);
     } else if (phaseMs > lifetimeMs) {
       return lost("it goes on long after its timeout");
     }

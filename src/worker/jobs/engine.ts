@@ -46,8 +46,8 @@ export async function openEngine(
     { engine: settings.kind, jobNames: `${owner.name}-*` },
     "jobs run on an engine, and see what it lets them see",
   );
-  const { queueMs, silenceMs } = settings;
-  const times = { queueMs, silenceMs, beatMs: 1000, killGraceMs: 2000 };
+  const { queueTimeoutMs, heartbeatTimeoutMs } = settings;
+  const times = { queueTimeoutMs, heartbeatTimeoutMs, beatMs: 1000, killGraceMs: 2000 };
   return { runner: new EngineRunner({ engine, owner, programs, times, logger }), limitsJobs };
 }
 

@@ -72,7 +72,7 @@ describe("the chain of a new block file", () => {
 
   it("begins with each worker in its turn, or with most room, if that is asked for", () => {
     const workers = [candidate(1, 10, { shared: true }), candidate(2, 30), candidate(3, 20)];
-    const turns = [0, 1, 2, 3].map((turn) => chosen(workers, 1, { placement: "turns", turn })[0]);
+    const turns = [0, 1, 2, 3].map((turn) => chosen(workers, 1, { placement: "round-robin", turn })[0]);
     assert.deepEqual(turns, [1, 2, 3, 1]);
     assert.deepEqual(chosen(workers, 2, { placement: "space" }), [2, 3]);
   });

@@ -85,7 +85,7 @@ describe("A master under late and long calls", function () {
       const made = mutate(requestOf(await open(), 0, createCommand(rootInodeId, name)));
       await assert.rejects(
         made,
-        /^WeirError: Cannot encode ".*": wanted a name with one character/,
+        /^WeirError: Cannot encode ".*": expected a name with one character/,
       );
     }
     // Another program may send text, with any characters, or other things than bytes.

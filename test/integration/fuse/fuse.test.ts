@@ -284,7 +284,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     own.start();
     try {
       await own.ready(60_000);
-      assert.match(await own.log(), /"transport":"native","why":"it takes root to mount so"/);
+      assert.match(await own.log(), /"transport":"native","reason":"it requires root"/);
       const there = `nsenter --target ${String(own.pid)} --mount --setuid ${nobody} --setgid ${nobody}`;
       const said = await sh(
         `${there} sh -euc 'cd ${home}/mnt; echo mine > for-all/f; cat for-all/f; ! touch roots'`,
@@ -474,7 +474,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
         await assert.rejects(sh(`echo 1 > ${at}/new`), /Read-only file system/);
         await assert.rejects(
           sh(`mount -t ${type} -o nonsense ${cluster.configPath} ${directory}/root`),
-          /the option "nonsense": there is none, but ro, /,
+          /the option "nonsense": expected one of ro, /,
         );
         const bound = place("bound");
         await sh(`mkdir ${bound}; mount --bind ${at} ${bound}; umount ${at}; ls ${bound}`);

@@ -174,6 +174,6 @@ describe("users of a cluster [needs: root]", function () {
       ...{ inputs: [], outputs: ["/limited"] },
       job: { ...job, argv: ["true"], memoryBytes: 2 ** 30, attempts: 1 },
     });
-    await assert.rejects(client.lineages.run(limited), /no cgroup of version 2; wanted a worker/);
+    await assert.rejects(client.lineages.run(limited), /not a cgroup of version 2; expected a worker/);
   });
 });

@@ -38,7 +38,7 @@ describe("framing", () => {
   });
 
   it("refuses a length above the limit before it buffers anything of it", () => {
-    assert.throws(() => new FrameReader(16).push(framed([Buffer.alloc(17)])), /wanted at most 16/);
+    assert.throws(() => new FrameReader(16).push(framed([Buffer.alloc(17)])), /expected at most 16/);
   });
 
   it("gathers the frames of several connections, large ones too, without mixing them", () => {

@@ -224,7 +224,7 @@ describe("schema", () => {
     const wrong = encode(struct({ inner: struct({ a: text }) }), { inner: { a: "no number" } });
     assert.throws(
       () => decode(struct({ inner: struct({ a: unsigned() }) }), wrong, "request"),
-      /Cannot decode "request\.inner\.a": got "no number", wanted an integer/,
+      /Cannot decode "request\.inner\.a": got "no number", expected an integer/,
     );
     const commands = (of: typeof text | ReturnType<typeof unsigned>) =>
       struct({ commands: list(union({ make: { size: of as typeof text } })) });
@@ -302,7 +302,7 @@ describe("schema", () => {
   });
 
   it("refuses a version that it does not know", () => {
-    assert.throws(() => decode(text, encode(text, "x", 2), "value"), /wanted version 1 or older/);
+    assert.throws(() => decode(text, encode(text, "x", 2), "value"), /expected version 1 or older/);
   });
 
   it("tells the variants of a union apart", () => {
@@ -313,7 +313,7 @@ describe("schema", () => {
     });
     assert.throws(
       () => decode(union({ point: {} }), encode(shape, { kind: "circle", radius: 3 }), "shape"),
-      /wanted one of point/,
+      /expected one of point/,
     );
   });
 });

@@ -35,11 +35,11 @@ describe("The secret of a cluster", () => {
       await writeSecret(path);
       for (const mode of [0o640, 0o604, 0o620]) {
         await chmod(path, mode);
-        refused(path, /its mode is 06\d\d, wanted 0600.*Hint: chmod 600/);
+        refused(path, /its mode is 06\d\d, expected 0600.*Hint: chmod 600/);
       }
       await chmod(path, 0o600);
       await writeFile(path, ` ${"x".repeat(31)}\n\n`);
-      refused(path, /has 31 bytes of text, wanted 32 to 4096/);
+      refused(path, /has 31 bytes of text, expected 32 to 4096/);
       await writeFile(path, "x".repeat(4097));
       refused(path, /has 4097 bytes of text/);
     }));

@@ -17,24 +17,24 @@ describe("config", () => {
   });
 
   it("names an unknown key", () => {
-    assert.throws(() => load("masterz: []"), /"masterz" is no key of the configuration/);
-    assert.throws(() => load("master: { tikMs: 1 }"), /"master.tikMs" is no key/);
+    assert.throws(() => load("masterz: []"), /"masterz" is not a configuration key/);
+    assert.throws(() => load("master: { tikMs: 1 }"), /"master.tikMs" is not a configuration key/);
   });
 
   it("names the key, the value and what would be right", () => {
     assert.throws(() => load("master: { tickMs: 0 }"), /"master.tickMs" is 0: .*>=1/);
-    assert.throws(() => load("master: { electionTicks: 4 }"), /wanted at least 3 × master.heart/);
+    assert.throws(() => load("master: { electionTicks: 4 }"), /expected at least 3 × master.heart/);
     for (const url of ["nats://", "host:4222", "nats://a b:1", "tls://u:%zz@host"]) {
       assert.throws(
         () => load(`nats: { urls: ["${url}"] }`),
-        /"nats.urls.*wanted nats:\/\/HOST:PORT/,
+        /"nats.urls.*expected nats:\/\/HOST:PORT/,
       );
     }
     assert.equal(load('nats: { urls: ["tls://u:a%2Fb@[::1]:4222"] }').nats.urls.length, 1);
   });
 
   it("wants a superuser where uid 0 is none", () => {
-    assert.throws(() => load("security: { squash: root }"), /wanted another superuser/);
+    assert.throws(() => load("security: { squash: root }"), /expected another superuser/);
     assert.equal(load("security: { squash: root, supergroup: 4 }").security.supergroup, 4);
     assert.equal(load("security: { squash: root, superusers: [0, 7] }").security.squash, "root");
     const environment = { WEIR_SECURITY_SUPERGROUP: "27", WEIR_SECURITY_SQUASH: "all" };
@@ -45,6 +45,6 @@ describe("config", () => {
 
   it("says where YAML is broken", () => {
     assert.throws(() => load("master: ["), /Cannot read "weir.yaml" as YAML/);
-    assert.throws(() => load("- a\n- b"), /wanted keys and values at the top level/);
+    assert.throws(() => load("- a\n- b"), /expected keys and values at the top level/);
   });
 });

@@ -60,6 +60,6 @@ describe("masters as the source of a mount", () => {
   });
 
   it("are told from a mistyped path", () => {
-    assert.throws(() => settingsOfMasters("a/b"), /wanted a configuration file or masters/);
+    assert.throws(() => settingsOfMasters("a/b"), /expected a configuration file or masters/);
   });
 });

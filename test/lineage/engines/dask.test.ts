@@ -43,7 +43,7 @@ describe("jobs on Dask [needs: dask] [needs: root]", function () {
       const without = engineWith({ kind: "dask", scheduler: cluster.address, python: "/none" });
       await assert.rejects(without.open(), {
         code: "ConfigInvalid",
-        message: /wanted a Python with Dask/,
+        message: /expected a Python with Dask/,
       });
     }),
   );

@@ -30,7 +30,7 @@ function blockingEngine(runCount = 1): Engine {
 describe("jobs on any engine", () => {
   const runner = (options: Partial<EngineRunnerOptions> = {}) =>
     runnerOn(blockingEngine(), { owner, ...options });
-  const impatient = { ...times, silenceMs: 200 };
+  const impatient = { ...times, heartbeatTimeoutMs: 200 };
 
   it(
     "end by themselves when their worker is silent",
@@ -52,7 +52,7 @@ describe("jobs on any engine", () => {
         stateOf: () => Promise.resolve({ kind: "inFlight", detail: "it runs" }),
       };
       const running = attempt.run(runner({ engine, times: impatient }), ["true"]);
-      await assert.rejects(running, { code: "Unavailable", message: /nothing was heard of it/ });
+      await assert.rejects(running, { code: "Unavailable", message: /it sent no heartbeat/ });
     }),
   );
 
@@ -62,7 +62,7 @@ describe("jobs on any engine", () => {
       const running = attempt.run(runner({ engine: blockingEngine(2) }), ["echo run >>runs"], {
         shell: true,
       });
-      await assert.rejects(running, { code: "Unavailable", message: /begun it again/ });
+      await assert.rejects(running, { code: "Unavailable", message: /restarted it/ });
       assert.equal(await attempt.note("runs"), "run");
     }),
   );
@@ -102,11 +102,11 @@ describe("jobs on any engine", () => {
 
   it("have their settings checked, also for what no engine would hold", () => {
     const load = (worker: object) => () => loadConfig({ flags: { worker } });
-    assert.throws(load({ engine: { kind: "pbs" } }), /wanted a kind of slurm, dask or kubernetes/);
-    assert.throws(load({ engine: { kind: "dask", scheduler: "host" } }), /wanted tcp:/);
-    assert.throws(load({ engine: { kind: "kubernetes" } }), /wanted the image[^]*VolumeClaim/);
+    assert.throws(load({ engine: { kind: "pbs" } }), /expected a kind of slurm, dask or kubernetes/);
+    assert.throws(load({ engine: { kind: "dask", scheduler: "host" } }), /expected tcp:/);
+    assert.throws(load({ engine: { kind: "kubernetes" } }), /expected the image[^]*VolumeClaim/);
     const confined = { engine: { kind: "slurm" }, jobUser: "nobody" };
-    assert.throws(load(confined), /"worker.jobNetwork" is false: wanted true/);
+    assert.throws(load(confined), /"worker.jobNetwork" is false: expected true/);
     assert.doesNotThrow(load({ ...confined, jobNetwork: true }));
   });
 });

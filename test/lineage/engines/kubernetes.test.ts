@@ -122,16 +122,16 @@ describe("jobs on Kubernetes [needs: root]", function () {
     "says the cure for a volume that is not the worker's, and why a pod does not begin",
     withAttempt(async (attempt) => {
       const impatient = runnerOn(kubernetes({ claim: "other" }), {
-        times: { ...times, queueMs: 200 },
+        times: { ...times, queueTimeoutMs: 200 },
       });
       await assert.rejects(attempt.run(impatient, ["true"]), {
         code: "Unavailable",
-        message: /queueMs.*"other" not found/,
+        message: /queueTimeoutMs.*"other" not found/,
       });
       claims["other"] = join(attempt.path, "other");
       await assert.rejects(attempt.run(runnerOn(kubernetes({ claim: "other" })), ["true"]), {
         code: "NotSupported",
-        message: /wanted worker.scratchDir on a file system that all nodes share/,
+        message: /expected worker.scratchDir on a file system that all nodes share/,
       });
     }),
   );
@@ -140,21 +140,21 @@ describe("jobs on Kubernetes [needs: root]", function () {
     withTempDir(async (accountDir) => {
       const refuses = (settings: object, message: RegExp) =>
         assert.rejects(kubernetes(settings).open(), { code: "ConfigInvalid", message });
-      await refuses({ namespace: "other" }, /forbidden; wanted an account that may/);
+      await refuses({ namespace: "other" }, /forbidden; expected an account that may/);
       await refuses({ nodeSelector: { disk: "very fast" } }, /invalid: .*nodeSelector/);
       await refuses({ accountDir }, /cannot be read there/);
       await cp(api.accountDir, accountDir, { recursive: true });
       await api.replaceToken();
-      await refuses({ accountDir }, /wanted a valid token/);
+      await refuses({ accountDir }, /expected a valid token/);
       await writeFile(join(accountDir, "ca.crt"), rootCertificates[0]!);
-      await refuses({ accountDir }, /wanted its ca.crt/);
+      await refuses({ accountDir }, /expected its ca.crt/);
     }));
 
   it("finds the API by itself in a pod", async () => {
     const { env } = process;
     try {
       process.env = {};
-      await assert.rejects(kubernetes({ server: undefined }).open(), /runs in no pod/);
+      await assert.rejects(kubernetes({ server: undefined }).open(), /is not in a pod/);
       process.env = {
         KUBERNETES_SERVICE_HOST: "127.0.0.1",
         KUBERNETES_SERVICE_PORT: String(api.port),

@@ -117,7 +117,7 @@ describe("raft transport among strangers", function () {
       await eventually("the connection to end", () => one.isClosed);
       assert.equal(said.length, 1);
       assert.match(said[0]!, /^closed a connection: it is no master's: Cannot read a frame/);
-      assert(said[0]!.includes(`it announces ${announced} bytes, wanted at most 65536`));
+      assert(said[0]!.includes(`it announces ${announced} bytes, expected at most 65536`));
     }
   });
 

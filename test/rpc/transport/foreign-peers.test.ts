@@ -76,7 +76,7 @@ describe("RPC server among strangers", function () {
       const one = stranger();
       one.socket.write(announcing(announced));
       await eventually("the connection to end", () => one.isClosed);
-      const wanted = `wanted at most ${String(maxMessageBytes)}`;
+      const wanted = `expected at most ${String(maxMessageBytes)}`;
       assert.deepEqual(said, [
         `closed a connection: Cannot read a frame: it announces ${String(announced)} bytes, ${wanted}`,
       ]);

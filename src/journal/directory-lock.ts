@@ -1,9 +1,7 @@
 /**
- * One process per directory: a lock file that names its holder. A holder that was killed left its file behind; it is
- * recognised by its process id together with the start time of that process and the boot of the machine, since ids are
- * used again (in a block file the same few, always).
- *
- * It guards processes that see each other: one machine, one PID namespace.
+ * A lock file that limits a directory to one process. A stale lock is detected by its owner's PID,
+ * process start time and boot id, because PIDs are reused (especially in containers). The lock only
+ * works within one machine and one PID namespace.
  */
 import { link, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -19,8 +17,8 @@ export interface DirectoryLock {
 }
 
 /**
- * Takes the lock of a directory that exists.
- * @throws WeirError `Busy` while another process, or another opening in this one, holds it
+ * Locks an existing directory.
+ * @throws WeirError `Busy` if this or another process already holds the lock
  */
 export async function lockDirectory(directory: string): Promise<DirectoryLock> {
   const path = join(directory, lockName);
@@ -28,13 +26,13 @@ export async function lockDirectory(directory: string): Promise<DirectoryLock> {
   const own = `${path}.${process.pid}.${lockCount}`;
   await writeFile(own, token);
   try {
-    // A second round for a stale lock, more for one that others take and leave at the same time.
+    // Retry after removing a stale lock or racing with another process.
     for (let round = 0; round < 10; round++) {
       if (await linkNew(own, path)) {
         held.add(token);
         return {
           release: async () => {
-            // Once released it may be another's.
+            // A second release must not remove a lock that another process has since taken.
             if (held.delete(token)) await rm(path, { force: true });
           },
         };
@@ -47,19 +45,19 @@ export async function lockDirectory(directory: string): Promise<DirectoryLock> {
       }
       await removeStale(path, holder, `${own}.stale`);
     }
-    throw new WeirError("Busy", `Cannot open "${directory}": others are opening it`);
+    throw new WeirError("Busy", `Cannot open "${directory}": other processes are opening it`);
   } finally {
     await rm(own, { force: true });
   }
 }
 
-/** The process that has a directory open, as far as its lock tells; nothing is changed. */
+/** Returns the PID of the live process that holds the directory's lock, if any. Read-only. */
 export async function holderOf(directory: string): Promise<number | undefined> {
   const holder = await readFile(join(directory, lockName), "utf8").catch(() => undefined);
   return holder !== undefined && (await isAlive(holder)) ? Number(holder.split(" ")[0]) : undefined;
 }
 
-/** Removes the lock of a dead holder, and puts back one that another process took meanwhile. */
+/** Removes a stale lock. Restores the file if another process took the lock in the meantime. */
 async function removeStale(path: string, holder: string, aside: string): Promise<void> {
   try {
     await rename(path, aside);
@@ -82,19 +80,19 @@ async function linkNew(from: string, to: string): Promise<boolean> {
 
 async function isAlive(token: string): Promise<boolean> {
   const [pid = "", ...rest] = token.split(" ");
-  // A loss of power may leave the name of a lock and nothing in it. No process that lives has such a one: it is written first.
+  // A power loss can leave an empty lock file. A live owner writes the file before linking it.
   if (!/^[1-9]\d*$/.test(pid)) return false;
   if (Number(pid) === process.pid) return held.has(token);
   try {
     process.kill(Number(pid), 0);
   } catch (thrown) {
-    // EPERM: it lives, under another user.
+    // EPERM means that the process exists but belongs to another user.
     if ((thrown as NodeJS.ErrnoException).code !== "EPERM") return false;
   }
   return (await startOf(Number(pid))) === rest.slice(0, -1).join(" ");
 }
 
-/** Boot of the machine and start time of a process (field 22 of proc_pid_stat(5)), empty where there is no /proc. */
+/** Returns the boot id and process start time (proc_pid_stat(5) field 22), or "" without /proc. */
 async function startOf(pid: number): Promise<string> {
   try {
     const boot = await readFile("/proc/sys/kernel/random/boot_id", "utf8");

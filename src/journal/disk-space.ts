@@ -1,4 +1,4 @@
-/** How much of a disk is free, asked now and then: early enough to refuse work, seldom enough to cost nothing. */
+/** Caches a disk's free space, so that checking it before every write is cheap. */
 import type { Clock } from "../lib/clock.ts";
 import type { JournalFiles } from "./files.ts";
 
@@ -15,10 +15,10 @@ export class DiskSpace {
     this.#clock = clock;
   }
 
-  /** Bytes free to this process at the last check; a stale answer starts a new check in the background. */
+  /** Free bytes at the last check. Reading a stale value starts a background refresh. */
   get freeBytes(): number {
     if (this.#clock.monotonicMs() - this.#checkedAtMs >= checkEveryMs) {
-      // A disk that does not answer keeps its last figure: the journal's writes tell what is wrong with it.
+      // Keep the last value on failure. Journal writes will report the disk error.
       this.check().catch(() => undefined);
     }
     return this.#freeBytes;

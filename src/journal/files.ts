@@ -1,12 +1,12 @@
 /**
- * What the journal does to its directory, as one interface: the real one is here, a simulated disk is another.
+ * The journal's file system interface and its real implementation. Tests use a simulated disk.
  *
  * Invariants of every implementation
- * 1. A resolved `write`, `create` or `syncDirectory` is durable; a pending or failed one may be so in any part, in whole
- *    sectors of 512 bytes, in any order. `rename` and `remove` are durable once a later `syncDirectory` resolved, and
- *    may be so before; the result of a rename is the old name or the new one.
- * 2. `read`, `list` and `rename` see what was written, durable or not.
- * 3. Bytes given to `write` are the caller's again once it resolved; writers of one directory write one at a time.
+ * 1. A resolved `write`, `create` or `syncDirectory` is durable. A pending or failed one may have
+ *    persisted any subset of its 512-byte sectors. `rename` and `remove` are durable at the latest
+ *    when a later `syncDirectory` resolves. Renames are atomic.
+ * 2. `read`, `list` and `rename` see all earlier writes, durable or not.
+ * 3. A buffer may be reused once `write` resolves. Only one write per directory is in flight.
  */
 import { constants, type FileHandle } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, statfs } from "node:fs/promises";
@@ -15,44 +15,44 @@ import { lockDirectory } from "./directory-lock.ts";
 import { syncDirectory, syncParents } from "./sync-directory.ts";
 import { WriteThread } from "./write-thread.ts";
 
-/** Where frames go: `write` resolves when the bytes are durable. */
+/** Writes frames to a segment file. `write` resolves when the bytes are durable. */
 export interface SegmentWriter {
   write(bytes: Uint8Array, position: number): Promise<void>;
   close(): Promise<void>;
 }
 
-/** The part that looking at a journal needs. */
+/** The read-only operations needed to inspect a journal. */
 export interface ReadableFiles {
-  /** For messages, and where the names below live. */
+  /** The directory that file names are relative to. */
   readonly directory: string;
-  /** Names in the directory, in any order. */
+  /** Lists the directory's file names in any order. */
   list(): Promise<readonly string[]>;
   read(name: string): Promise<Buffer>;
 }
 
 export interface JournalFiles extends ReadableFiles {
-  /** Makes or replaces a file of `sizeBytes`: `head`, then written zeros; nothing is left of it when that fails. */
+  /** Creates or replaces a file with `head`, zero-filled to `sizeBytes`. Removes it on failure. */
   create(name: string, sizeBytes: number, head: Uint8Array): Promise<void>;
-  /** For durable writes within the size of a file that `create` made. */
+  /** Opens a file from `create` for durable writes within its preallocated size. */
   openWriter(name: string): Promise<SegmentWriter>;
   rename(from: string, to: string): Promise<void>;
   remove(name: string): Promise<void>;
-  /** Makes durable which names there are. */
+  /** Makes the directory's entries durable. */
   syncDirectory(): Promise<void>;
-  /** Bytes that this process may still take on this disk. */
+  /** Returns the disk space available to this process. */
   freeBytes(): Promise<number>;
-  /** Lets others open the directory. */
+  /** Releases the directory lock. */
   close(): Promise<void>;
 }
 
 /**
- * Makes the directory, with its parents, where it is missing, and takes its lock.
+ * Creates the directory and its parents if needed, and locks it.
  * @throws WeirError `Busy`: another process has it open
  */
 export async function openJournalFiles(path: string): Promise<JournalFiles> {
   const directory = resolve(path);
-  const firstMade = await mkdir(directory, { recursive: true });
-  if (firstMade !== undefined) await syncParents(directory, firstMade);
+  const firstCreated = await mkdir(directory, { recursive: true });
+  if (firstCreated !== undefined) await syncParents(directory, firstCreated);
   const lock = await lockDirectory(directory);
   const at = (name: string) => join(directory, name);
   return {
@@ -76,7 +76,7 @@ export async function openJournalFiles(path: string): Promise<JournalFiles> {
   };
 }
 
-/** The same, but for a thread of its own that frames are written by: for a process that does other things as well. */
+/** Like `openJournalFiles`, but writes frames on a dedicated thread instead of libuv's pool. */
 export async function openThreadedFiles(path: string): Promise<JournalFiles> {
   const files = await openJournalFiles(path);
   const thread = await WriteThread.start();
@@ -96,7 +96,7 @@ export async function openThreadedFiles(path: string): Promise<JournalFiles> {
   };
 }
 
-/** A directory that is only looked at: nothing in it is made, changed or locked. */
+/** Opens a directory read-only, without locking it. */
 export function readJournalFiles(directory: string): ReadableFiles {
   return {
     directory,

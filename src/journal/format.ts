@@ -1,28 +1,24 @@
 /**
- * The bytes of the journal. A journal is a row of segment files in one space of offsets; a segment is a header sector
- * and then frames; a frame is what one write and one sync made durable, and holds records.
+ * The journal's on-disk format. A journal is a sequence of segment files in one offset space. A
+ * segment is a header sector followed by frames. A frame holds the records of one synced write.
  *
- *     segment: magic 8 | version 2 | headerCrc 4 | salt 4 | startOffset 6 | sizeBytes 6 | zeros to 512
- *     frame:   length 4 | headerCrc 4 | syncedOffset 6 | recordCount 4 | blankSectors 4 | bodyCrc 4 | zeros to 32
- *              | records | zeros | mark 8 (the end of the last sector)
- *     record:  length 4 | type 1 | kind 1 | term 6 | index 6 | payload
+ *   segment: magic 8 | version 2 | headerCrc 4 | salt 4 | startOffset 6 | sizeBytes 6
+ *            | zeros to 512
+ *   frame:   length 4 | headerCrc 4 | syncedOffset 6 | recordCount 4 | blankSectors 4 | bodyCrc 4
+ *            | zeros to 32 | records | zeros | mark 8 (the end of the last sector)
+ *   record:  length 4 | type 1 | kind 1 | term 6 | index 6 | payload
  *
- * All numbers are big-endian; lengths of frames include the header but not the padding, lengths of records only the
- * payload. Pure.
+ * Numbers are big-endian. A frame's length includes its header but not its padding. A record's
+ * length covers only its payload. Segments are chained by `link` and `next` records. Pure.
  *
  * Invariants
- * 1. A frame starts on a sector of 512 bytes and is padded with zeros to the next: no write touches a sector of an
- *    earlier frame, and the header never straddles two.
- * 2. A frame's syncedOffset is its own offset: one write is in flight at a time, so when a frame is written all before
- *    it is durable. One frame's header therefore attests everything before it, whatever number of records it carries.
- *    (With a crc and an attestation per record, as the tempting layout has it, the inner records of the last
- *    acknowledged group would be attested by nobody, and a flipped bit there would pass for a torn tail.)
- * 3. blankSectors counts the sectors of the frame that are all zero by content, so that zeros left by a torn write are
- *    told from zeros in a payload. The mark keeps the last sector, of which a record may fill one byte, from becoming
- *    zero by one flipped bit.
- *
- * Files are named ahead of their use:
- * the first frame links to the segment before it (`link`), and a frame of that one says that this one exists (`next`).
+ * 1. Frames are aligned and padded to 512-byte sectors, so a write never touches an earlier frame's
+ *    sector and a header never spans two sectors.
+ * 2. A frame's syncedOffset is its own offset. Only one write is in flight, so a frame header
+ *    proves that everything before it was durable. With per-record checksums instead, a flipped
+ *    bit inside the last acknowledged group would look like a torn tail.
+ * 3. blankSectors counts the frame's all-zero sectors, to distinguish zeros in a payload from a
+ *    torn write. The mark prevents one flipped bit from making the last sector all zero.
  */
 import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
@@ -37,9 +33,9 @@ const mark = Buffer.from("~frame~\n", "latin1");
 const magic = Buffer.from("WEIRJRNL", "latin1");
 
 /**
- * `base` forgets entries at and below its index; `reset` forgets all and starts behind its index. `link`, in the first
- * frame of a segment, says where the frames of the segment before it end, and its salt; `next` says that the segment
- * that starts at an offset has its name.
+ * A journal record. `base` drops entries up to its index. `reset` drops all entries and restarts
+ * the log after its index. `link`, in a segment's first frame, holds the previous segment's end
+ * offset and salt. `next` announces that the segment file starting at an offset exists.
  */
 export type JournalRecord =
   | { readonly type: "identity"; readonly identity: JournalIdentity }
@@ -51,21 +47,21 @@ export type JournalRecord =
 
 export interface SegmentHeader {
   readonly version: number;
-  /** Seeds every crc of the segment: nothing that a payload can spell is taken for a frame. */
+  /** Seeds the segment's frame CRCs, so that payload bytes cannot be mistaken for a frame. */
   readonly salt: number;
   /** Journal offset of the segment's first byte. */
   readonly startOffset: number;
   readonly sizeBytes: number;
 }
 
-/** Where a frame is to be written. */
+/** The position at which a frame will be written. */
 export interface FramePlace {
   /** Journal offset, a multiple of 512. */
   readonly offset: number;
   readonly salt: number;
 }
 
-/** What lies at an offset of a segment. `torn`: some sectors of the frame were never written. */
+/** The result of decoding a frame. `torn` means that some of its sectors were never written. */
 export type FrameAt =
   | { readonly kind: "blank" }
   | { readonly kind: "valid"; readonly bytes: number; readonly records: readonly JournalRecord[] }
@@ -83,7 +79,7 @@ const typeCodes = {
 const kindCodes: Readonly<Record<EntryKind, number>> = { command: 0, noop: 1, configuration: 2 };
 const kinds: readonly EntryKind[] = ["command", "noop", "configuration"];
 
-/** Bytes on disk of a frame with `bodyBytes` of records: whole sectors. */
+/** Returns the on-disk size of a frame with `bodyBytes` of records, rounded up to sectors. */
 export function frameBytes(bodyBytes: number): number {
   const length = frameHeaderBytes + bodyBytes + mark.length;
   return Math.ceil(length / sectorBytes) * sectorBytes;
@@ -105,14 +101,15 @@ function segmentCrcOf(sector: Buffer): number {
 }
 
 /**
- * The header of a segment, or why its first sector is none.
- * @throws WeirError `NotSupported`: it has another format version
+ * Returns the decoded segment header, or a string that explains why it is invalid.
+ * @throws WeirError `NotSupported`: the segment has a different format version
  */
 export function decodeSegmentHeader(sector: Buffer): SegmentHeader | string {
-  if (sector.length < sectorBytes) return `it has ${sector.length} bytes, wanted ${sectorBytes}`;
-  if (!sector.subarray(0, 8).equals(magic)) return "it does not begin like a segment";
+  if (sector.length < sectorBytes)
+    return `the segment header has ${sector.length} bytes, expected ${sectorBytes}`;
+  if (!sector.subarray(0, 8).equals(magic)) return "the segment's magic number is missing";
   const version = sector.readUInt16BE(8);
-  if (sector.readUInt32BE(10) !== segmentCrcOf(sector)) return "the crc of its header is wrong";
+  if (sector.readUInt32BE(10) !== segmentCrcOf(sector)) return "segment header checksum mismatch";
   needFormatVersion(version, "the journal");
   return {
     version,
@@ -124,7 +121,7 @@ export function decodeSegmentHeader(sector: Buffer): SegmentHeader | string {
 
 const noBytes = new Uint8Array(0);
 
-/** The encoded form of a record's payload; entries come encoded. */
+/** Encodes a record's payload. Entry payloads are already encoded. */
 function payloadOf(record: JournalRecord): Uint8Array {
   switch (record.type) {
     case "entry":
@@ -141,12 +138,12 @@ function payloadOf(record: JournalRecord): Uint8Array {
   }
 }
 
-/** Bytes of a record within a frame. */
+/** Returns the encoded size of a record. */
 export function recordBytes(record: JournalRecord): number {
   return recordHeaderBytes + payloadOf(record).length;
 }
 
-/** A frame of `records`, padded to whole sectors; in `scratch`, where that is long enough. */
+/** Encodes `records` as a frame padded to whole sectors, reusing `scratch` if it fits. */
 export function encodeFrame(
   records: readonly JournalRecord[],
   place: FramePlace,
@@ -183,13 +180,13 @@ function encodeRecord(frame: Buffer, at: number, record: JournalRecord): number 
   return at + recordHeaderBytes + payload.length;
 }
 
-/** Three times as fast as `writeUIntBE(value, at, 6)`. */
+/** A faster equivalent of `writeUIntBE(value, at, 6)`. */
 function writeUint48(bytes: Buffer, value: number, at: number): void {
   bytes.writeUInt16BE(Math.floor(value / 2 ** 32), at);
   bytes.writeUInt32BE(value >>> 0, at + 2);
 }
 
-/** What the term of a record's header holds. */
+/** Returns the value stored in the record header's term field. */
 function termOf(record: JournalRecord): number {
   switch (record.type) {
     case "entry":
@@ -206,7 +203,7 @@ function termOf(record: JournalRecord): number {
   }
 }
 
-/** What the index of a record's header holds. */
+/** Returns the value stored in the record header's index field. */
 function indexOf(record: JournalRecord): number {
   switch (record.type) {
     case "entry":
@@ -241,7 +238,7 @@ function blankSectorsOf(bytes: Buffer): number {
   return blank;
 }
 
-/** What lies at byte `at` (a multiple of 512) of the segment file `bytes`. Payloads are copies. */
+/** Decodes the frame at offset `at` (a multiple of 512) of a segment. Payloads are copied. */
 export function decodeFrame(
   bytes: Buffer,
   at: number,
@@ -249,23 +246,27 @@ export function decodeFrame(
 ): FrameAt {
   if (isBlank(bytes, at)) return { kind: "blank" };
   if (bytes.readUInt32BE(at + 4) !== headerCrcOf(bytes, at, header.salt)) {
-    return { kind: "invalid", torn: false, reason: "the crc of a header is wrong" };
+    return { kind: "invalid", torn: false, reason: "frame header checksum mismatch" };
   }
   const length = bytes.readUInt32BE(at);
   const padded = frameBytes(length - frameHeaderBytes);
   const syncedOffset = bytes.readUIntBE(at + 8, 6);
   if (syncedOffset !== header.startOffset + at || at + padded > bytes.length) {
-    return { kind: "invalid", torn: false, reason: "a header belongs elsewhere" };
+    return {
+      kind: "invalid",
+      torn: false,
+      reason: "the frame header belongs at a different offset",
+    };
   }
   const frame = bytes.subarray(at, at + padded);
   const body = frame.subarray(frameHeaderBytes, length);
-  const isWhole =
+  const isIntact =
     frame.readUInt32BE(22) === crc32(body, header.salt) &&
     isZero(frame.subarray(length, padded - mark.length)) &&
     frame.subarray(padded - mark.length).equals(mark);
-  if (!isWhole) {
+  if (!isIntact) {
     const torn = blankSectorsOf(frame) > frame.readUInt32BE(18);
-    return { kind: "invalid", torn, reason: "what it holds is not as it was written" };
+    return { kind: "invalid", torn, reason: "the frame body is corrupt" };
   }
   return { kind: "valid", bytes: padded, records: decodeRecords(body) };
 }
@@ -275,8 +276,9 @@ function isZero(bytes: Buffer): boolean {
 }
 
 /**
- * The first header of a frame in [from, end of `bytes`): at its own place it attests, even if the frame is torn, that
- * all before it was durable; at another it was misdirected on its way to the disk.
+ * Finds the first valid frame header at or after `from`. A header at its recorded offset proves
+ * that all earlier frames were durable, even if its own frame is torn. A header at any other offset
+ * indicates a misdirected write.
  */
 export function findFrame(
   bytes: Buffer,
@@ -292,7 +294,7 @@ export function findFrame(
   return undefined;
 }
 
-/** Offset behind the last byte of `bytes` that is not in a blank sector, at least `from`. */
+/** Returns the end offset of the last non-zero sector, but at least `from`. */
 export function endOfWritten(bytes: Buffer, from: number): number {
   let end = bytes.length;
   while (end > from && isBlank(bytes, end - sectorBytes)) end -= sectorBytes;
@@ -300,8 +302,8 @@ export function endOfWritten(bytes: Buffer, from: number): number {
 }
 
 /**
- * Records of a body whose crc was right: what does not decode is of a newer format.
- * @throws WeirError `NotSupported`
+ * Decodes the records of a frame body whose checksum has been verified.
+ * @throws WeirError `NotSupported`: a record type or entry kind comes from a newer format
  */
 function decodeRecords(body: Buffer): JournalRecord[] {
   const records: JournalRecord[] = [];
@@ -330,7 +332,7 @@ function decodeRecords(body: Buffer): JournalRecord[] {
         });
         break;
       case typeCodes.entry:
-        if (kind === undefined) throw newer(`an entry of kind ${kindCode}`);
+        if (kind === undefined) throw newerFormatError(`an entry of kind ${kindCode}`);
         records.push({
           type: "entry",
           entry: { index, term, kind, payload: new Uint8Array(payload) },
@@ -349,12 +351,12 @@ function decodeRecords(body: Buffer): JournalRecord[] {
         records.push({ type: "next", startOffset: index });
         break;
       default:
-        throw newer(`a record of type ${type}`);
+        throw newerFormatError(`a record of type ${type}`);
     }
   }
   return records;
 }
 
-function newer(what: string): WeirError {
+function newerFormatError(what: string): WeirError {
   return new WeirError("NotSupported", `Cannot read the journal: a newer version wrote ${what}`);
 }

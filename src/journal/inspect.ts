@@ -1,6 +1,6 @@
 /**
- * Looks at a stopped journal, for people who have to find out what happened to it. It changes nothing, and reads what
- * can be read: an invalid frame is told with its place, and the listing goes on behind it.
+ * Read-only inspection of a stopped master's journal, for troubleshooting. An invalid frame is
+ * reported with its offset, and the listing continues after it.
  */
 import { readdir } from "node:fs/promises";
 import { join, resolve } from "node:path";
@@ -19,13 +19,13 @@ import { readOpening } from "./opening.ts";
 import { segmentsAmong } from "./recovery.ts";
 import type { JournalState } from "./types.ts";
 
-/** What is found, in order; `offset` is a byte of the file `segment`. */
+/** One item of a journal listing. `offset` is a byte offset in the file `segment`. */
 export type Inspected =
   | {
       readonly kind: "segment";
       readonly segment: string;
       readonly sizeBytes: number;
-      /** Undefined when its first sector is none. */
+      /** Undefined if the header is invalid. */
       readonly header: SegmentHeader | undefined;
     }
   | {
@@ -41,12 +41,12 @@ export type Inspected =
       readonly problem: string;
     };
 
-/** What opening would decide. */
+/** The result that opening the journal would have. */
 export interface Verdict {
   readonly state: JournalState;
   readonly segmentCount: number;
   readonly frameCount: number;
-  /** Bytes [from, to) of the file `path` that opening will cut: a write that nobody was told of. */
+  /** Byte ranges [from, to) of unacknowledged torn writes, which opening will discard. */
   readonly tornTails: readonly {
     readonly path: string;
     readonly from: number;
@@ -55,7 +55,7 @@ export interface Verdict {
 }
 
 /**
- * The files of a stopped master's journal. `path` is its data directory, or the folder `journal` in it.
+ * Opens a stopped master's journal, given its data directory or the `journal` folder inside.
  * @throws WeirError `Busy`: a running master has it open
  * @throws WeirError `NotFound`: there are no segments
  */
@@ -74,11 +74,11 @@ export async function openStoppedJournal(path: string): Promise<ReadableFiles> {
   }
   throw new WeirError(
     "NotFound",
-    `Cannot read a journal in "${resolve(path)}": there are no segments, wanted the data directory of a master`,
+    `Cannot read a journal in "${resolve(path)}": there are no segments, expected the data directory of a master`,
   );
 }
 
-/** The segments, their records in order, and the places where there are none but should be. */
+/** Yields the segments, their records and any unreadable regions, in order. */
 export async function* inspectJournal(files: ReadableFiles): AsyncGenerator<Inspected> {
   for (const segment of segmentsAmong(await files.list())) {
     yield* inspectSegment(segment, await files.read(segment));
@@ -86,9 +86,9 @@ export async function* inspectJournal(files: ReadableFiles): AsyncGenerator<Insp
 }
 
 /**
- * What opening would decide.
- * @throws WeirError `Corrupt`: where it is damaged, and the ways back
- * @throws WeirError `NotSupported`: it has another format version
+ * Runs the recovery checks without modifying the journal.
+ * @throws WeirError `Corrupt`: the message gives the location and the recovery options
+ * @throws WeirError `NotSupported`: the journal has a different format version
  */
 export async function verifyJournal(files: ReadableFiles): Promise<Verdict> {
   const { state, sealed, active, unused, frameCount } = await readOpening(files);
@@ -121,7 +121,7 @@ function* inspectSegment(segment: string, bytes: Buffer): Generator<Inspected> {
     return;
   }
   if (bytes.length !== header.sizeBytes) {
-    const problem = `it ends here, wanted ${header.sizeBytes} bytes`;
+    const problem = `the file ends here, expected ${header.sizeBytes} bytes`;
     yield { kind: "problem", segment, offset: bytes.length, problem };
   }
   const whole = bytes.subarray(0, Math.floor(bytes.length / sectorBytes) * sectorBytes);
@@ -140,14 +140,14 @@ function* inspectSegment(segment: string, bytes: Buffer): Generator<Inspected> {
       const problem = frame.torn ? "a torn write" : frame.reason;
       yield { kind: "problem", segment, offset: at, problem };
     } else if (next !== undefined) {
-      yield { kind: "problem", segment, offset: at, problem: "zeros where a frame was" };
+      yield { kind: "problem", segment, offset: at, problem: "found zeros, expected a frame" };
     }
     if (next === undefined) return;
     at = next.at;
   }
 }
 
-/** What `read` returns, or its refusal of what a newer version wrote. */
+/** Returns the result of `read`, or its error message if the format is unsupported. */
 function attempt<T>(read: () => T): T | string {
   try {
     return read();

@@ -1,13 +1,14 @@
 /**
- * The journal of one master: the consensus log and the hard state, durable before anything depends on them.
+ * A master's write-ahead log, which durably stores the Raft log and hard state.
  *
  * Invariants
- * 1. One write is in flight at a time; what arrives meanwhile goes out together as the next one (group commit).
- * 2. A failed write is never retried, nor is anything written behind it: the kernel may have dropped the dirty pages
- *    and would report the next fsync as good. Every later call rejects.
- * 3. Each segment begins with the identity, the hard state and the base, so that older ones can go.
- * 4. What was acknowledged is soon attested by a frame behind it: the next write, or an empty frame once none has come
- *    for a while, and at closing. So even a last frame that a disk loses whole, later, is missed at opening.
+ * 1. One write is in flight at a time. Appends that arrive meanwhile form the next (group commit).
+ * 2. After a failed write, every call rejects. Retrying is unsafe: the kernel may have dropped the
+ *    dirty pages and would report the next fsync as successful.
+ * 3. Each segment repeats the identity, hard state and base, so older segments can be deleted.
+ * 4. Every acknowledged frame is soon followed by another that attests (proves) it was durable: the
+ *    next write, or an empty frame when idle or closing. Recovery can therefore detect even the
+ *    complete loss of the last acknowledged frame.
  */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -23,30 +24,30 @@ import { readOpening } from "./opening.ts";
 import { Segments } from "./segments.ts";
 import type { Journal, JournalBatch, JournalIdentity, JournalState } from "./types.ts";
 
-/** Most bytes that appends of different callers are gathered into. */
+/** Size limit for batching appends into one group commit. */
 const maxGroupBytes = 8 * 1024 * 1024;
-/** Pause after which the last write is attested by an empty frame. */
+/** Idle time after which an empty frame is written (invariant 4). */
 const attestAfterMs = 100;
 
 export interface JournalOptions {
-  /** Made with its parents when it is missing. */
+  /** Created, with its parents, if missing. */
   readonly directory: string;
-  /** Length of a segment file; the first ones are shorter. */
+  /** Size of a segment file. The first few segments are smaller. */
   readonly segmentBytes: number;
-  /** Entries are refused with `DiskFull` while less is free. */
+  /** Appending entries fails with `DiskFull` while free space is below this value. */
   readonly reservedDiskBytes: number;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** The directory's operations, with its lock taken; those of the disk by default. */
+  /** Opens and locks the directory. Defaults to the real file system. */
   readonly openFiles?: (directory: string) => Promise<JournalFiles>;
-  /** Random numbers below 2^32, one for each segment. */
+  /** Returns a random 32-bit checksum salt for a new segment. */
   readonly newSalt?: () => number;
 }
 
 /**
- * Opens a directory's journal, cutting the torn tail of a write that was not acknowledged.
- * @throws WeirError `Corrupt`: acknowledged records are damaged or missing; the message says where and the ways back
- * @throws WeirError `NotSupported`: it has another format version
+ * Opens the journal in a directory and discards any unacknowledged torn write at its end.
+ * @throws WeirError `Corrupt`: acknowledged records are corrupt or missing
+ * @throws WeirError `NotSupported`: the journal has a different format version
  * @throws WeirError `Busy`: another process has it open
  */
 export async function openJournal(options: JournalOptions): Promise<Journal> {
@@ -80,11 +81,11 @@ async function recover(
     if (tail === undefined || tail.tornEnd <= tail.segment.end) continue;
     logger.warn(
       { path: join(files.directory, tail.segment.name), from: tail.segment.end, to: tail.tornEnd },
-      "cutting the torn tail of a write that was not acknowledged",
+      "discarding the torn tail of an unacknowledged write",
     );
   }
-  // A process that was killed may have left in the page cache, or in the directory, what no disk has: what was read is
-  // made durable before anything is built on it.
+  // A killed process may have left data or directory entries only in the page cache. Make the
+  // recovered state durable before relying on it.
   await segments.adopt(opening);
   await files.syncDirectory();
   if (active !== undefined) {
@@ -100,11 +101,11 @@ async function recover(
   return state;
 }
 
-/** Something to be written, in order. */
+/** A queued write. */
 interface Job {
   readonly records: readonly JournalRecord[];
   readonly bytes: number;
-  /** Begins a new segment: `always`, or where that frees more than it takes. */
+  /** Whether to start a new segment: `always`, or `toFree` only if that frees disk space. */
   readonly rolls: "always" | "toFree" | undefined;
   readonly resolve: () => void;
   readonly reject: (error: Error) => void;
@@ -119,20 +120,20 @@ class FileJournal implements Journal {
   readonly #segments: Segments;
   #state: JournalState;
   #identity: JournalIdentity | undefined;
-  /** Of what was handed to the disk: what a new segment begins with. */
+  /** The hard state and base last submitted to disk. Each new segment repeats them. */
   #hardState: HardState;
   #baseIndex: Index;
   #baseTerm: Term;
-  /** Of what was asked for, so that a hole is refused before it is written. */
+  /** Includes queued entries, so that a gap is rejected before it is written. */
   #lastIndex: number;
   #jobs: Job[] = [];
   #draining: Promise<void> | undefined;
   #writingSinceMs: number | undefined;
   #lastWriteMs = 0;
-  /** Whether nothing but attestations lies at the end. */
+  /** True if the last acknowledged frame is followed by another frame (invariant 4). */
   #isAttested = true;
   #cancelAttestation: (() => void) | undefined;
-  /** Why nothing can be written any more. */
+  /** Set once the journal has failed or closed. Later writes reject with this error. */
   #failure: WeirError | undefined;
 
   constructor(
@@ -211,14 +212,14 @@ class FileJournal implements Journal {
     assert(index <= this.#lastIndex, `compaction at ${index} passes the last entry`);
     if (index <= this.#state.baseIndex) return;
     const { entries } = this.#state;
-    const kept = entries.findIndex((entry) => entry.index > index);
+    const firstRetained = entries.findIndex((entry) => entry.index > index);
     this.#state = {
       ...this.#state,
-      entries: kept < 0 ? [] : entries.slice(kept),
+      entries: firstRetained < 0 ? [] : entries.slice(firstRetained),
       baseIndex: index,
       baseTerm: term,
     };
-    // A segment is removed only once it is left: on a full disk that is worth doing when nothing in it is needed any more.
+    // The active segment cannot be deleted. On a full disk, roll over if all of it is obsolete.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
     this.#segments.removeBehind(index);
@@ -255,7 +256,7 @@ class FileJournal implements Journal {
     });
   }
 
-  /** Resolves when all that was asked for is durable. */
+  /** Resolves when all queued writes are durable. */
   async #idle(): Promise<void> {
     while (this.#draining !== undefined) await this.#draining;
     if (this.#failure !== undefined) throw this.#failure;
@@ -279,14 +280,14 @@ class FileJournal implements Journal {
     if (!this.#isAttested && this.#failure === undefined) this.#attestLater(attestAfterMs);
   }
 
-  /** One timer for any number of writes. */
+  /** Schedules the empty frame of invariant 4. All writes share one timer. */
   #attestLater(delayMs: number): void {
     this.#cancelAttestation ??= this.#clock.after(delayMs, () => {
       this.#cancelAttestation = undefined;
       if (this.#isAttested || this.#draining !== undefined || this.#failure !== undefined) return;
       const restMs = this.#lastWriteMs + attestAfterMs - this.#clock.monotonicMs();
       if (restMs > 0) this.#attestLater(Math.ceil(restMs));
-      // A failure shows at the next append.
+      // The next append reports any failure.
       else this.#enqueue([]).catch(() => undefined);
     });
   }
@@ -307,7 +308,7 @@ class FileJournal implements Journal {
     const records = group.length === 1 ? group[0]!.records : group.flatMap((job) => job.records);
     const { rolls } = group[0]!;
     if (rolls === "always" || (rolls === "toFree" && this.#segments.isWorthLeaving)) {
-      this.#note(records);
+      this.#track(records);
       await this.#segments.roll(this.#head(records), [], 0);
       this.#segments.forgetEntries();
     } else {
@@ -317,20 +318,20 @@ class FileJournal implements Journal {
       for (const job of group) bytes += job.bytes;
       if (this.#segments.fits(frameBytes(bytes))) {
         const all = announcement.length === 0 ? records : [...records, ...announcement];
-        await this.#segments.write(all, this.#note(records));
+        await this.#segments.write(all, this.#track(records));
       } else if (records.length > 0 || this.#segments.hasNext) {
-        // What it repeats is of before.
+        // Build the head first: it must hold the state from before these records.
         const head = this.#head([]);
-        await this.#segments.roll(head, records, this.#note(records));
+        await this.#segments.roll(head, records, this.#track(records));
       } else {
-        // No segment is made for an attestation alone, on a disk that may be full: it is tried again.
+        // The disk may be full, so do not create a segment just for an empty frame. Retry later.
         return;
       }
     }
     this.#isAttested = records.length === 0;
   }
 
-  /** First frame of a segment: what the segments before it said, without their entries. */
+  /** Returns the records that start a segment: identity, hard state and base. */
   #head(extra: readonly JournalRecord[]): JournalRecord[] {
     const head: JournalRecord[] = [{ type: "identity", identity: this.#identity! }];
     const { term } = this.#hardState;
@@ -342,8 +343,8 @@ class FileJournal implements Journal {
     return head;
   }
 
-  /** Remembers what later heads repeat; the highest index among `records`. */
-  #note(records: readonly JournalRecord[]): number {
+  /** Tracks the hard state and base in `records`, and returns their highest entry index. */
+  #track(records: readonly JournalRecord[]): number {
     let maxIndex = 0;
     for (const record of records) {
       if (record.type === "entry") maxIndex = Math.max(maxIndex, record.entry.index);
@@ -359,11 +360,11 @@ class FileJournal implements Journal {
   #fail(thrown: unknown, group: readonly Job[]): void {
     this.#failure = new WeirError(
       "Unavailable",
-      `Cannot write to the journal in "${this.#files.directory}": ${String(thrown)}; it takes no more`,
+      `Cannot write to the journal in "${this.#files.directory}": ${String(thrown)}; further writes are disabled`,
       { cause: thrown, outcome: "unknown" },
     );
     this.#logger.error({ error: String(thrown) }, "the journal failed");
-    // No write is in flight any more, or the host would take the disk for a slow one and keep still for ever.
+    // Otherwise the Raft host would treat the disk as stalled and wait forever.
     this.#writingSinceMs = undefined;
     for (const job of [...group, ...this.#jobs.splice(0)]) job.reject(this.#failure);
   }

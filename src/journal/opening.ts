@@ -1,4 +1,4 @@
-/** What a stopped journal amounts to: its segments by the rule of recovery, and the state that their records make. */
+/** Recovers the segments of a journal and replays their records into the initial state. */
 import { join } from "node:path";
 import type { ReadableFiles } from "./files.ts";
 import { damage, recoverSegments } from "./recovery.ts";
@@ -6,30 +6,30 @@ import { Replay } from "./replay.ts";
 import type { Segment } from "./segments.ts";
 import type { JournalState } from "./types.ts";
 
-/** The end of a segment, and what a torn write left behind it. */
+/** The end of a segment, including the remains of any torn write. */
 export interface Tail {
   readonly segment: Segment;
-  /** Its last frame (see `RecoveredSegment`). */
+  /** The segment's last frame (see `RecoveredSegment`). */
   readonly lastFrame: Uint8Array;
-  /** Byte of the file up to which a torn write left something; the segment's end when there is nothing to cut. */
+  /** File offset at which the torn write ends. Equals `segment.end` if there is none. */
   readonly tornEnd: number;
 }
 
 export interface Opening {
   readonly state: JournalState;
-  /** Oldest first, those before the active one. */
+  /** The segments before the active one, oldest first. */
   readonly sealed: readonly Segment[];
   /** The last segment with frames; undefined for an empty journal. */
   readonly active: Tail | undefined;
-  /** A segment behind it that was prepared and never used. */
+  /** A preallocated, empty segment after the active one. */
   readonly unused: Tail | undefined;
   readonly frameCount: number;
 }
 
 /**
- * Reads a journal without changing anything.
- * @throws WeirError `Corrupt`: acknowledged records are damaged or missing; the message says where and the ways back
- * @throws WeirError `NotSupported`: it has another format version
+ * Reads a journal without modifying it.
+ * @throws WeirError `Corrupt`: acknowledged records are corrupt or missing
+ * @throws WeirError `NotSupported`: the journal has a different format version
  */
 export async function readOpening(files: ReadableFiles): Promise<Opening> {
   const replay = new Replay();
@@ -42,9 +42,9 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
     let maxIndex = 0;
     for (const { offset, records } of frames) {
       for (const record of records) {
-        const refusal = replay.add(record);
-        if (refusal !== undefined) {
-          throw damage(join(files.directory, name), offset - header.startOffset, refusal);
+        const problem = replay.add(record);
+        if (problem !== undefined) {
+          throw damage(join(files.directory, name), offset - header.startOffset, problem);
         }
         if (record.type === "entry") maxIndex = Math.max(maxIndex, record.entry.index);
       }

@@ -1,19 +1,17 @@
 /**
- * Reads the segments of a stopped journal and decides what an invalid frame is: the torn tail of a write that nobody
- * was told of, or damage to what was acknowledged.
+ * Scans journal segments and classifies an invalid frame as either an unacknowledged torn write or
+ * corruption of acknowledged data.
  *
- * The rule, for an invalid or missing frame at X (design: "torn or damaged must be decidable")
- * 1. The header of a frame behind X, in this segment or a later one, attests that everything before it was durable:
- *    damage.
- * 2. Otherwise X is the last frame. A write that the power cut left torn has sectors that are still zero as they were
- *    prepared; if there are none beyond those that the frame declares, it was written whole and changed since: damage.
- *    A sector is written whole or not at all, so a header that is not zero and yet invalid is damage as well. So is a
- *    frame at another place than its own: the disk put it there, and what it should have written is missing.
- * 3. Otherwise it is a torn tail, and is cut at X.
+ * Rules for an invalid or missing frame at offset X
+ * 1. A frame header after X, in any segment, proves that X was durable, so X is corrupt.
+ * 2. Otherwise X is the last frame. A torn write leaves some preallocated sectors zero. If X has no
+ *    more zero sectors than it declares, it was fully written and is corrupt. Sector writes are
+ *    atomic, so a non-zero invalid header is also corruption, as is a frame at the wrong offset.
+ * 3. Otherwise X is a torn tail, and the journal is truncated there.
  *
- * Segments get their name only after their header was synced, and nothing is written into one before the one before it
- * says that it exists: so a segment that is missing, short or without a valid header is damage too, the last one
- * included. Only the last one may be without a frame. What this cannot decide is told in docs/ARCHITECTURE.md.
+ * A segment is renamed into place only after its header is synced, and is written only after the
+ * previous segment announces it. A missing, short or headerless segment is therefore corruption,
+ * even the last one. Only the last segment may have no frames.
  */
 import { join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
@@ -30,19 +28,18 @@ import {
 
 const segmentName = /^[0-9a-f]{12}\.wal$/;
 
-/** File name of the segment that starts at a journal offset. */
+/** Returns the file name of the segment that starts at a journal offset. */
 export function nameOfSegment(startOffset: number): string {
   return `${startOffset.toString(16).padStart(12, "0")}.wal`;
 }
 
-/** Those of `names` that are segments, in order. */
+/** Returns the segment file names among `names`, sorted. */
 export function segmentsAmong(names: readonly string[]): string[] {
   return names.filter((name) => segmentName.test(name)).sort();
 }
 
-/** A valid frame with its place. */
 export interface RecoveredFrame {
-  /** Journal offset of its first byte. */
+  /** Journal offset of the frame's first byte. */
   readonly offset: number;
   readonly records: readonly JournalRecord[];
 }
@@ -50,57 +47,62 @@ export interface RecoveredFrame {
 export interface RecoveredSegment {
   readonly name: string;
   readonly header: SegmentHeader;
-  /** Empty in a segment that was prepared and not used yet. */
+  /** Empty if the segment is preallocated but unused. */
   readonly frames: readonly RecoveredFrame[];
-  /** Byte of the file behind its last valid frame. */
+  /** File offset just after the last valid frame. */
   readonly end: number;
-  /** Bytes behind `end` up to which a torn write left something; `end` when there is nothing to cut. */
+  /** File offset at which a torn write ends. Equals `end` if there is none. */
   readonly tornEnd: number;
-  /** Bytes from the last valid frame to `end`; the header too when it is the first one, or when there is none. */
+  /** The last valid frame's bytes. Includes the segment header if there is at most one frame. */
   readonly lastFrame: Uint8Array;
-  /** Whether a frame says that the next segment exists. */
+  /** Whether the segment contains a `next` record. */
   readonly isNextAnnounced: boolean;
 }
 
-/** A segment on its own: what it is depends on the next one. */
+/** A segment that has been scanned but not yet checked against its successor. */
 interface ScannedSegment extends RecoveredSegment {
   readonly path: string;
-  /** What lies at `end`, where it is not blank. */
+  /** The invalid frame at `end`, if any. */
   readonly invalid: { readonly torn: boolean; readonly reason: string } | undefined;
 }
 
 /**
- * The segments of a directory in order, two at a time in memory.
- * @throws WeirError `Corrupt`: what was acknowledged is damaged or missing
- * @throws WeirError `NotSupported`: it has another format version
+ * Yields the validated segments in order, holding at most two in memory.
+ * @throws WeirError `Corrupt`: acknowledged data is corrupt or missing
+ * @throws WeirError `NotSupported`: the journal has a different format version
  */
 export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<RecoveredSegment> {
-  let held: ScannedSegment | undefined;
+  let previous: ScannedSegment | undefined;
   for (const name of segmentsAmong(await files.list())) {
     const path = join(files.directory, name);
     const segment = scanSegment(name, path, await files.read(name));
-    if (held !== undefined) {
-      checkFollowed(held, segment);
-      yield held;
+    if (previous !== undefined) {
+      checkFollowed(previous, segment);
+      yield previous;
     } else if (segment.frames.length === 0 && segment.header.startOffset > 0) {
-      throw damage(path, sectorBytes, "it was never used, and the segments before it are missing");
+      throw damage(
+        path,
+        sectorBytes,
+        "the segment is unused, and the segments before it are missing",
+      );
     }
-    held = segment;
+    previous = segment;
   }
-  if (held === undefined) return;
-  if (held.isNextAnnounced) throw damage(held.path, held.header.sizeBytes, missing(held.header));
-  checkTail(held);
-  yield held;
+  if (previous === undefined) return;
+  if (previous.isNextAnnounced)
+    throw damage(previous.path, previous.header.sizeBytes, missing(previous.header));
+  checkTail(previous);
+  yield previous;
 }
 
 function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment {
   const header = decodeSegmentHeader(bytes.subarray(0, sectorBytes));
   if (typeof header === "string") throw damage(path, 0, header);
   if (nameOfSegment(header.startOffset) !== name) {
-    throw damage(path, 0, `it says that its name is "${nameOfSegment(header.startOffset)}"`);
+    throw damage(path, 0, `the header belongs to segment "${nameOfSegment(header.startOffset)}"`);
   }
   if (bytes.length !== header.sizeBytes) {
-    throw damage(path, bytes.length, `it ends here, wanted ${header.sizeBytes} bytes`);
+    throw damage(path, bytes.length, `the file ends here, expected ${header.sizeBytes} bytes`);
   }
   const frames: RecoveredFrame[] = [];
   let [at, lastAt, isNextAnnounced] = [sectorBytes, 0, false];
@@ -116,12 +118,12 @@ function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment 
     lastAt = frames.length === 1 ? 0 : at;
     at += frame.bytes;
   }
-  const behind = findFrame(bytes, at + sectorBytes, header);
-  if (behind !== undefined && !behind.isInPlace) {
-    throw damage(path, behind.at, `the frame of journal offset ${behind.offset} lies here`);
+  const later = findFrame(bytes, at + sectorBytes, header);
+  if (later !== undefined && !later.isInPlace) {
+    throw damage(path, later.at, `found a misplaced frame for journal offset ${later.offset}`);
   }
-  if (behind !== undefined) {
-    throw damage(path, at, `what was synced before byte ${behind.at} is not there`);
+  if (later !== undefined) {
+    throw damage(path, at, `data synced before byte ${later.at} is missing`);
   }
   return {
     name,
@@ -142,12 +144,12 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   if (next.header.startOffset !== header.startOffset + header.sizeBytes) {
     throw damage(next.path, 0, missing(header));
   }
-  if (segment.frames.length === 0) throw damage(path, sectorBytes, "its first frame is not there");
+  if (segment.frames.length === 0) throw damage(path, sectorBytes, "the first frame is missing");
   const first = next.frames[0];
   if (first === undefined) {
     const isWritten = next.tornEnd > next.end;
     if (isWritten && (segment.invalid !== undefined || !segment.isNextAnnounced)) {
-      throw damage(path, end, `what was synced before "${next.name}" was written is not there`);
+      throw damage(path, end, `data synced before "${next.name}" was written is missing`);
     }
     checkTail(segment);
     checkTail(next);
@@ -155,23 +157,27 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   }
   const { previousEnd, previousSalt } = linkOf(next);
   if (previousEnd !== header.startOffset + end) {
-    const wanted = previousEnd - header.startOffset;
-    const reason = segment.invalid?.reason ?? "it ends here";
-    throw damage(path, end, `${reason}, wanted its end at byte ${wanted}`);
+    const expected = previousEnd - header.startOffset;
+    const reason = segment.invalid?.reason ?? "the frames end here";
+    throw damage(path, end, `${reason}, expected frames up to byte ${expected}`);
   }
   if (previousSalt !== header.salt) {
-    throw damage(path, 0, `it is not the segment that "${next.name}" was written behind`);
+    throw damage(path, 0, `the segment is not the predecessor of "${next.name}"`);
   }
   if (segment.tornEnd > end) {
-    throw damage(path, end, `its frames end here, but there is more up to byte ${segment.tornEnd}`);
+    throw damage(
+      path,
+      end,
+      `the frames end here, but data continues up to byte ${segment.tornEnd}`,
+    );
   }
 }
 
-/** What the first frame of a segment says of the segment before it. */
+/** Returns the record that links a segment to its predecessor. */
 function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: number } {
   const link = segment.frames[0]!.records.find((record) => record.type === "link");
   if (link === undefined) {
-    throw damage(segment.path, sectorBytes, "it says nothing of the segment before it");
+    throw damage(segment.path, sectorBytes, "the link to the previous segment is missing");
   }
   return link;
 }
@@ -180,7 +186,7 @@ function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: n
 function checkTail(segment: ScannedSegment): void {
   const { path, end, invalid } = segment;
   if (invalid !== undefined && !invalid.torn) {
-    throw damage(path, end, `${invalid.reason}, and it was written whole`);
+    throw damage(path, end, `${invalid.reason}, and the write was not torn`);
   }
 }
 
@@ -188,12 +194,12 @@ function missing(header: SegmentHeader): string {
   return `the segment "${nameOfSegment(header.startOffset + header.sizeBytes)}" is missing`;
 }
 
-/** The refusal to open: where, and the two ways back. */
+/** Creates a `Corrupt` error that gives the location and the two recovery options. */
 export function damage(path: string, offset: number, reason: string): WeirError {
   return new WeirError(
     "Corrupt",
-    `Cannot open the journal: "${path}" is damaged at byte ${offset}: ${reason}. Two ways back: ` +
-      "start this master with an empty data directory and let it join anew as a learner (weir cluster replace NAME); " +
+    `Cannot open the journal: "${path}" is damaged at byte ${offset}: ${reason}. To recover: ` +
+      "start this master with an empty data directory and let it rejoin as a learner (weir cluster replace NAME); " +
       "or, when no majority has the data any more, restore a backup into a new cluster (weir backup restore FILE)",
   );
 }

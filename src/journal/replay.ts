@@ -1,10 +1,10 @@
 /**
- * What the records of a journal add up to: the state that a node starts with. Pure.
+ * Replays journal records into the state that a node starts with. Pure.
  *
  * Invariants
- * 1. Entries are contiguous: index i + 1 follows i, the first one follows the base. Whatever is missing in between
- *    makes the journal refuse to open, it is never skipped.
- * 2. While old segments are being removed the first entry may lie behind the base; a later base record must catch up.
+ * 1. Entries are contiguous and start right after the base. A gap makes opening fail.
+ * 2. After old segments are deleted, replay may see a gap between the base and the first entry. A
+ *    later base record must close that gap.
  */
 import {
   type Entry,
@@ -24,21 +24,18 @@ export class Replay {
   #baseIndex = zeroIndex;
   #baseTerm = zeroTerm;
 
-  /**
-   * Takes the next record.
-   * @returns why it cannot follow the ones before, or undefined
-   */
+  /** Applies the next record. Returns an error message if it conflicts with earlier records. */
   add(record: JournalRecord): string | undefined {
     switch (record.type) {
       case "identity":
         if (this.#identity !== undefined && this.#identity.nodeId !== record.identity.nodeId) {
-          return `it belongs to node "${record.identity.nodeId}", the one before to "${this.#identity.nodeId}"`;
+          return `the segment belongs to node "${record.identity.nodeId}", the previous one to "${this.#identity.nodeId}"`;
         }
         this.#identity = record.identity;
         return undefined;
       case "hardState":
         if (record.term < this.#hardState.term) {
-          return `its term ${record.term} is below ${this.#hardState.term}`;
+          return `term ${record.term} is below ${this.#hardState.term}`;
         }
         this.#hardState = { term: record.term, vote: record.vote };
         return undefined;
@@ -60,7 +57,7 @@ export class Replay {
 
   #addEntry(entry: Entry): string | undefined {
     if (entry.index <= this.#baseIndex) {
-      return `entry ${entry.index} lies behind the base ${this.#baseIndex}`;
+      return `entry ${entry.index} is at or before the base ${this.#baseIndex}`;
     }
     const first = this.#entries[0];
     if (first === undefined || entry.index < first.index) {
@@ -85,11 +82,11 @@ export class Replay {
     this.#baseTerm = term;
   }
 
-  /** The state, or why the records do not make one. */
+  /** Returns the replayed state, or an error message if the log has a gap. */
   finish(): JournalState | string {
     const first = this.#entries[0];
     if (first !== undefined && first.index !== this.#baseIndex + 1) {
-      return `its first entry is ${first.index}, wanted ${this.#baseIndex + 1}: the log has a gap`;
+      return `the first entry is ${first.index}, expected ${this.#baseIndex + 1}: the log has a gap`;
     }
     return {
       nodeId: this.#identity?.nodeId,

@@ -1,14 +1,13 @@
 /**
- * The row of segments that a running journal writes to: the active one, sealed ones before it, and the next one, which
- * is prepared in the background: named, opened and announced before it is needed, so that going over to it is one write
- * like any other.
+ * Manages the sealed, active and next segments of an open journal. The next segment is preallocated
+ * in the background, so rolling over costs one ordinary write.
  *
  * Invariants
- * 1. A segment gets its name after its header and its zeros are durable; the directory is synced, and a frame of the
- *    active segment says that the next one exists, before anything is written into that one. So the last segment is
- *    missed when it is gone.
- * 2. The active segment keeps a sector free for that frame.
- * 3. Sealed segments are removed oldest first, each durably before the next, so that what is left has no hole.
+ * 1. A segment is renamed into place after its header and zeros are durable. Before its first
+ *    write, the directory is synced and a `next` record in the active segment announces it.
+ *    Recovery can therefore detect a missing last segment.
+ * 2. The active segment reserves one sector for that announcement.
+ * 3. Sealed segments are deleted oldest first, each durably, so a crash leaves no gap.
  */
 import type { Logger } from "../lib/logger.ts";
 import type { DiskSpace } from "./disk-space.ts";
@@ -27,7 +26,7 @@ import type { Opening } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
 
-/** Size of the first segment: an empty journal opens at once, each further one is up to four times as long. */
+/** Small, so that a new journal opens quickly. Each later segment is up to four times larger. */
 const firstSegmentBytes = 1024 * 1024;
 const scratchBytes = 256 * 1024;
 const temporaryName = "next.tmp";
@@ -35,15 +34,14 @@ const temporaryName = "next.tmp";
 export interface Segment {
   readonly name: string;
   readonly header: SegmentHeader;
-  /** Byte of the file where the next frame goes. */
+  /** File offset of the next frame. */
   end: number;
-  /** Highest index of an entry in it, superseded ones included; 0 without entries. */
+  /** Highest entry index in the segment, including superseded entries. 0 if there are none. */
   maxIndex: number;
-  /** Whether a frame in it says that the next segment exists. */
+  /** Whether the segment contains a `next` record. */
   isNextAnnounced: boolean;
 }
 
-/** A segment that is written, or will be. */
 interface OpenSegment {
   readonly segment: Segment;
   readonly writer: SegmentWriter;
@@ -56,15 +54,15 @@ export class Segments {
   readonly #space: DiskSpace;
   readonly #newSalt: () => number;
   readonly #logger: Logger;
-  /** One write is in flight at a time, so most frames are made in the same bytes. */
+  /** Reusable frame buffer. This is safe because only one write is in flight at a time. */
   readonly #scratch = Buffer.allocUnsafeSlow(scratchBytes);
   readonly #sealed: Segment[] = [];
   #active: OpenSegment | undefined;
-  /** Named, synced and open. */
+  /** The preallocated next segment, already synced and open. */
   #next: OpenSegment | undefined;
   #preparing: Promise<void> | undefined;
   #preparingBytes = 0;
-  /** Preparing failed, and is not tried again before the need is there. */
+  /** Preallocation failed and will not be retried until the segment is needed. */
   #hasFailed = false;
   #removal: Promise<void> | undefined;
 
@@ -85,51 +83,51 @@ export class Segments {
   }
 
   /**
-   * Takes what recovery found, and cuts what is torn. The last frame is written once more: if the sync of it
-   * failed in a process before this one, the kernel holds it as clean though no disk does.
+   * Takes over the recovered segments and erases torn writes. Rewrites the last frame, because
+   * after a failed sync in an earlier process it may exist only as clean pages in the page cache.
    */
   async adopt({ sealed, active, unused }: Opening): Promise<void> {
     if (unused !== undefined) {
       const writer = await this.#files.openWriter(unused.segment.name);
       this.#next = { segment: unused.segment, writer };
-      await cut(this.#next, unused.tornEnd);
+      await eraseTornTail(this.#next, unused.tornEnd);
     }
     if (active === undefined) return;
     const { segment, lastFrame, tornEnd } = active;
     this.#sealed.push(...sealed);
     this.#active = { segment, writer: await this.#files.openWriter(segment.name) };
     await this.#active.writer.write(lastFrame, segment.end - lastFrame.length);
-    await cut(this.#active, tornEnd);
+    await eraseTornTail(this.#active, tornEnd);
   }
 
   get isEmpty(): boolean {
     return this.#active === undefined;
   }
 
-  /** Whether a frame of `bytes` fits behind the last one of the active segment. */
+  /** Returns whether a frame of this size fits in the active segment. */
   fits(bytes: number): boolean {
     if (this.#active === undefined) return false;
     const { header, end, isNextAnnounced } = this.#active.segment;
     return end + bytes + (isNextAnnounced ? 0 : sectorBytes) <= header.sizeBytes;
   }
 
-  /** Whether the segment to go over to is there already. */
+  /** Whether the next segment has been preallocated. */
   get hasNext(): boolean {
     return this.#next !== undefined;
   }
 
-  /** Whether going over to the next segment takes no room, and leaving this one gives more than the one after that takes. */
+  /** Whether rolling over and deleting the active segment would free disk space overall. */
   get isWorthLeaving(): boolean {
     return this.hasNext && (this.#active?.segment.header.sizeBytes ?? 0) > firstSegmentBytes;
   }
 
-  /** Records that the next frame of the active segment is to carry besides its own. */
+  /** The `next` record to add to the next frame, if one is due. */
   get announcement(): readonly JournalRecord[] {
     if (this.#next === undefined || this.#active?.segment.isNextAnnounced !== false) return [];
     return [{ type: "next", startOffset: this.#next.segment.header.startOffset }];
   }
 
-  /** Writes a frame of `records`, which fits, and of the announcement in them; resolves when it is durable. */
+  /** Durably writes one frame to the active segment. The caller must check that it fits. */
   async write(records: readonly JournalRecord[], maxIndex: number): Promise<void> {
     const { segment, writer } = this.#active!;
     const frame = encodeFrame(records, placeIn(segment), this.#scratch);
@@ -140,7 +138,7 @@ export class Segments {
     if (segment.end * 2 > segment.header.sizeBytes) this.#prepareNext();
   }
 
-  /** Goes over to the next segment, whose first frame holds `head`, the link to this one, and `records`. */
+  /** Rolls over to the next segment. Its first frame holds `head`, a link and `records`. */
   async roll(
     head: readonly JournalRecord[],
     records: readonly JournalRecord[],
@@ -150,7 +148,7 @@ export class Segments {
     const previous = this.#active;
     if (previous !== undefined) {
       const { header, end } = previous.segment;
-      // Room for the announcement, which may come to it.
+      // Provisional: updated below if the announcement still has to be written.
       const previousEnd = header.startOffset + end;
       first.push({ type: "link", previousEnd, previousSalt: header.salt });
     }
@@ -192,13 +190,13 @@ export class Segments {
     this.#preparing = this.#prepare(this.#nextSize())
       .catch((thrown: unknown) => {
         this.#hasFailed = true;
-        // No record was lost with it, so trying again with less, when it is needed, forgets nothing.
-        this.#logger.warn({ error: String(thrown) }, "cannot prepare a segment ahead of its use");
+        // No record was lost, so it is safe to retry with a smaller size when needed.
+        this.#logger.warn({ error: String(thrown) }, "cannot preallocate the next segment");
       })
       .finally(() => {
         this.#preparing = undefined;
       });
-    // Less is free now; a disk that does not answer shows in the writes.
+    // Refresh the free space. Journal writes will report any disk error.
     this.#space.check().catch(() => undefined);
   }
 
@@ -216,7 +214,7 @@ export class Segments {
     try {
       await files.create(temporaryName, sizeBytes, encodeSegmentHeader(header));
       writer = await files.openWriter(temporaryName);
-      // In place of one that was too short for the frame to come, if there is one.
+      // This replaces any preallocated segment that was too small for the next frame.
       await files.rename(temporaryName, name);
       await files.syncDirectory();
       const segment = { name, header, end: sectorBytes, maxIndex: 0, isNextAnnounced: false };
@@ -238,12 +236,12 @@ export class Segments {
     return Math.min(this.#segmentBytes, previous * 4);
   }
 
-  /** Makes all sealed segments removable: the log began anew in the active one. */
+  /** Marks all sealed segments as deletable after the log has restarted in the active one. */
   forgetEntries(): void {
     for (const segment of this.#sealed) segment.maxIndex = 0;
   }
 
-  /** Removes, in the background, sealed segments whose entries all lie at or below `index`, from the oldest on. */
+  /** Deletes sealed segments with no entry above `index`, oldest first, in the background. */
   removeBehind(index: number): void {
     this.#removal = (this.#removal ?? Promise.resolve()).then(async () => {
       while (this.#sealed.length > 0 && this.#sealed[0]!.maxIndex <= index) {
@@ -255,7 +253,7 @@ export class Segments {
           return;
         }
         this.#sealed.shift();
-        // Who waits for room is to know of it soon.
+        // Refresh the free space so that appends blocked by a full disk resume promptly.
         this.#space.check().catch(() => undefined);
       }
     });
@@ -268,7 +266,7 @@ export class Segments {
     return total;
   }
 
-  /** Resolves when nothing is prepared or removed any more. */
+  /** Waits for background preallocation and deletion to finish. */
   async settle(): Promise<void> {
     await this.#preparing;
     await this.#removal;
@@ -286,7 +284,7 @@ function placeIn({ header, end }: Segment): FramePlace {
   return { offset: header.startOffset + end, salt: header.salt };
 }
 
-/** Puts back the zeros behind the last frame, up to byte `tornEnd`. */
-async function cut({ segment, writer }: OpenSegment, tornEnd: number): Promise<void> {
+/** Zeroes the bytes between the last valid frame and `tornEnd`. */
+async function eraseTornTail({ segment, writer }: OpenSegment, tornEnd: number): Promise<void> {
   if (tornEnd > segment.end) await writer.write(Buffer.alloc(tornEnd - segment.end), segment.end);
 }

@@ -1,4 +1,4 @@
-/** What a stopped journal holds, damaged or not, in figures for people, and its log as far as it can be read. */
+/** Summarizes a stopped, possibly corrupt journal and extracts its readable log entries. */
 import { WeirError } from "../lib/errors.ts";
 import { decodeConfiguration } from "../raft/configuration-codec.ts";
 import type { Configuration, Entry, HardState, Index, Term } from "../raft/types.ts";
@@ -7,23 +7,23 @@ import type { JournalRecord } from "./format.ts";
 import { inspectJournal, verifyJournal } from "./inspect.ts";
 import type { JournalIdentity } from "./types.ts";
 
-/** A closed range; absent where there is nothing. */
+/** An inclusive range, or undefined if empty. */
 export type Span = { readonly first: number; readonly last: number } | undefined;
 
 export interface SegmentSummary {
   readonly name: string;
-  /** Of its format; undefined when its header cannot be read. */
+  /** The format version, or undefined if the header is unreadable. */
   readonly version: number | undefined;
   readonly sizeBytes: number;
   readonly recordCount: number;
-  /** Of the entries in it, replaced ones included. */
+  /** Index range of the segment's entries, including superseded ones. */
   readonly indexes: Span;
   readonly terms: Span;
 }
 
 export interface JournalProblem {
   readonly segment: string;
-  /** Byte of the file. */
+  /** Byte offset in the segment file. */
   readonly offset: number;
   readonly problem: string;
 }
@@ -34,32 +34,32 @@ export interface JournalSummary {
   readonly hardState: HardState | undefined;
   readonly baseIndex: number;
   readonly baseTerm: number;
-  /** Of the log: what was replaced or compacted is not in it. */
+  /** Index range of the log, excluding superseded and compacted entries. */
   readonly indexes: Span;
   readonly sizeBytes: number;
   readonly segments: readonly SegmentSummary[];
-  /** Places that cannot be read, a torn tail among them. */
+  /** Unreadable regions, including any torn tail. */
   readonly problems: readonly JournalProblem[];
-  /** Why opening refuses; undefined when it does not. */
+  /** The error message that opening the journal would fail with, if any. */
   readonly refusal: string | undefined;
 }
 
 export interface ReadableLog {
   readonly summary: JournalSummary;
-  /** The log by rising index, with holes where frames cannot be read. */
+  /** Entries in index order, with gaps where frames are unreadable. */
   readonly entries: readonly Entry[];
 }
 
-/** Reads what can be read; of a sound journal that is what opening would find. */
+/** Reads all readable entries. For an intact journal, the result matches normal recovery. */
 export async function readLog(files: ReadableFiles): Promise<ReadableLog> {
   const log = new Log();
-  const segments: Draft[] = [];
+  const segments: SegmentStats[] = [];
   const problems: JournalProblem[] = [];
   for await (const found of inspectJournal(files)) {
     const { segment: name } = found;
     switch (found.kind) {
       case "segment":
-        segments.push(new Draft(name, found.header?.version, found.sizeBytes));
+        segments.push(new SegmentStats(name, found.header?.version, found.sizeBytes));
         break;
       case "record":
         segments[segments.length - 1]!.add(found.record);
@@ -81,23 +81,23 @@ export async function readLog(files: ReadableFiles): Promise<ReadableLog> {
       baseTerm: log.base.term,
       indexes: first && { first: first.index, last: entries[entries.length - 1]!.index },
       sizeBytes: segments.reduce((total, { sizeBytes }) => total + sizeBytes, 0),
-      segments: segments.map((draft) => draft.summary),
+      segments: segments.map((stats) => stats.summary),
       problems,
-      refusal: await refusalOf(files),
+      refusal: await openErrorOf(files),
     },
     entries,
   };
 }
 
 /**
- * The configuration that an entry of that kind carries.
- * @throws WeirError `ProtocolError` for a payload that is none
+ * Decodes the payload of a configuration entry.
+ * @throws WeirError `ProtocolError` if the payload is invalid
  */
 export function configurationIn(entry: Entry): Configuration {
   return decodeConfiguration(entry.payload);
 }
 
-async function refusalOf(files: ReadableFiles): Promise<string | undefined> {
+async function openErrorOf(files: ReadableFiles): Promise<string | undefined> {
   try {
     await verifyJournal(files);
     return undefined;
@@ -107,7 +107,7 @@ async function refusalOf(files: ReadableFiles): Promise<string | undefined> {
   }
 }
 
-/** The log that records make, where some of them may be missing. */
+/** Rebuilds the log from records, tolerating missing ones. */
 class Log {
   identity: JournalIdentity | undefined;
   hardState: HardState | undefined;
@@ -140,7 +140,7 @@ class Log {
   }
 }
 
-class Draft {
+class SegmentStats {
   readonly name: string;
   readonly version: number | undefined;
   readonly sizeBytes: number;

@@ -1,8 +1,8 @@
-/** Durability of names: a file that is made, renamed or removed is so for good once its directory was synced. */
+/** Directory fsync. A create, rename or delete is durable only once its directory is synced. */
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
 
-/** Makes durable which names a directory holds. */
+/** Makes a directory's entries durable. */
 export async function syncDirectory(directory: string): Promise<void> {
   const handle = await open(directory, "r");
   try {
@@ -12,9 +12,9 @@ export async function syncDirectory(directory: string): Promise<void> {
   }
 }
 
-/** Syncs the directories above `directory` that hold names made by `mkdir`, up to the parent of `firstMade`. */
-export async function syncParents(directory: string, firstMade: string): Promise<void> {
-  const top = dirname(firstMade);
+/** Syncs the ancestors of `directory` after a recursive mkdir, up to `firstCreated`'s parent. */
+export async function syncParents(directory: string, firstCreated: string): Promise<void> {
+  const top = dirname(firstCreated);
   let at = directory;
   do {
     at = dirname(at);

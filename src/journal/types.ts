@@ -1,2 +1,2 @@
-/** The journal's contract. It belongs to the consensus host, which needs it and imports nothing of this folder. */
+/** Re-exports the journal interface. It lives in `raft/`, which must not import this folder. */
 export type { Journal, JournalBatch, JournalIdentity, JournalState } from "../raft/journal.ts";

@@ -1,9 +1,7 @@
 /**
- * A thread that does one thing: write bytes to a descriptor that syncs, and say so. Commits then never wait behind the
- * reads and flushes of the metadata store, which hold libuv's four threads for milliseconds each.
- *
- * Bytes go over in shared memory, woken by a futex; only "done" comes back as a message, since that is what the event
- * loop waits for without a spin. What was measured is in docs/ARCHITECTURE.md.
+ * A dedicated thread for synchronous journal writes, so that commits do not queue behind metastore
+ * I/O in libuv's thread pool. Data is passed in shared memory, and a futex wakes the thread.
+ * Completion is sent as a message, which the event loop can await without spinning.
  */
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -11,14 +9,14 @@ import { Worker } from "node:worker_threads";
 import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 
-/** Longer writes go in pieces, each durable before the next: a crash between them is a torn write like any other. */
+/** Larger writes are split into pieces. A crash between pieces is an ordinary torn write. */
 const pieceBytes = 1024 * 1024;
-/** How long the end waits for a write in flight: a disk may keep one for ever. */
-const attemptTimeoutMs = 2000;
+/** How long shutdown waits for an in-flight write, which may hang forever on a bad disk. */
+const stopTimeoutMs = 2000;
 
 /**
- * The thread's whole program. A string: a module of its own would be loaded through the TypeScript loader in development,
- * which costs half a second a thread, and under another name once built.
+ * The thread's source code. A separate module would need the slow TypeScript loader in development
+ * and would have a different file name after the build.
  */
 const program = `
 const { parentPort, workerData } = require("node:worker_threads");
@@ -45,13 +43,13 @@ for (let seen = 0; ; ) {
 
 export class WriteThread {
   readonly #worker: Worker;
-  /** Count of requests, descriptor (negative: end), length, count of requests done; then the position as a float. */
+  /** Shared control words: request count, descriptor (negative: exit), length, completed count. */
   readonly #words: Int32Array;
   readonly #position: Float64Array;
   readonly #data: Uint8Array;
   #pending: { resolve: () => void; reject: (error: Error) => void } | undefined;
   #failure: Error | undefined;
-  /** The end is to be sent as soon as the write in flight is over. */
+  /** Whether to stop the thread once the in-flight write completes. */
   #isEnding = false;
   readonly #onProcessExit = () => this.#processExits();
 
@@ -84,7 +82,7 @@ export class WriteThread {
     return thread;
   }
 
-  /** Writes all of `bytes`; resolves when the descriptor's own rule (O_DSYNC) holds. One call at a time. */
+  /** Writes all of `bytes`, durably if the descriptor has O_DSYNC. Calls must not overlap. */
   write(descriptor: number, bytes: Uint8Array, position: number): Promise<void> {
     return bytes.length <= pieceBytes
       ? this.#writePiece(descriptor, bytes, position)
@@ -111,14 +109,14 @@ export class WriteThread {
   }
 
   /**
-   * Ends the thread, after the write in flight.
-   * @throws WeirError `Unavailable` when that does not end: it may still reach the disk, as long as this process lives
+   * Stops the thread after the in-flight write completes.
+   * @throws WeirError `Unavailable` if the write hangs; it may still complete until process exit
    */
   async stop(): Promise<void> {
     if (this.#failure !== undefined) return;
     if (this.#pending === undefined) this.#sendEnd();
     else this.#isEnding = true;
-    const signal = timeoutSignal(attemptTimeoutMs);
+    const signal = timeoutSignal(stopTimeoutMs);
     try {
       await once(this.#worker, "exit", { signal });
     } catch (cause) {
@@ -126,18 +124,18 @@ export class WriteThread {
       this.#worker.unref();
       throw new WeirError(
         "Unavailable",
-        "Cannot end the journal's thread: the disk keeps a write",
+        "Cannot stop the journal's thread: a disk write is hanging",
         { cause },
       );
     }
   }
 
-  /** Node would wait for the thread, which nothing but the death of the process frees from a write that hangs. */
+  /** Kills the process if a write hangs at exit, because Node would wait for the thread forever. */
   #processExits(): void {
     if (this.#pending === undefined) return;
-    const asked = Atomics.load(this.#words, 0);
+    const requested = Atomics.load(this.#words, 0);
     const done = Atomics.load(this.#words, 3);
-    if (done === asked || Atomics.wait(this.#words, 3, done, attemptTimeoutMs) !== "timed-out")
+    if (done === requested || Atomics.wait(this.#words, 3, done, stopTimeoutMs) !== "timed-out")
       return;
     process.kill(process.pid, "SIGKILL");
   }

@@ -1,10 +1,10 @@
-/** What goes to the state machine, and where that stands: entry by entry, or by a snapshot at once. */
+/** Passes committed entries to the state machine and tracks its progress, including snapshots. */
 import assert from "node:assert/strict";
 import { becomeFollower } from "./roles.ts";
 import type { State } from "./state.ts";
 import type { Configuration, Entry, Index, NodeId, Term } from "./types.ts";
 
-/** The state machine was replaced, durably: see the input of that name. */
+/** Describes a durably installed snapshot. See the `installed` input in core.ts. */
 export interface Installed {
   readonly index: Index;
   readonly term: Term;
@@ -13,10 +13,9 @@ export interface Installed {
   readonly configurationIndex?: Index | undefined;
 }
 
-/** Entries that may be applied and were not handed out yet. */
+/** Returns the entries that are ready to apply and have not been returned before. */
 export function takeApply(state: State): readonly Entry[] {
-  // What is not on the own disk is not applied, even if a quorum has it: after a crash the state machine would be ahead
-  // of the log.
+  // Apply only locally durable entries, or a crash could leave the state machine ahead of the log.
   const end = Math.min(state.commitIndex, state.durableIndex);
   if (end <= state.applyCursor) return [];
   const entries = state.log.slice(state.applyCursor + 1, end + 1);
@@ -25,7 +24,7 @@ export function takeApply(state: State): readonly Entry[] {
   return entries;
 }
 
-/** The state machine has applied what it was given, up to `index`. */
+/** Records that the state machine has applied all entries up to `index`. */
 export function applied(state: State, index: Index): void {
   assert(index <= state.applyCursor, "the state machine applied what it was not given");
   raiseApplied(state, index);
@@ -37,17 +36,17 @@ function raiseApplied(state: State, index: Index): void {
   const from = Math.max(state.appliedIndex, state.log.baseIndex) + 1;
   for (const entry of state.log.slice(from, index + 1)) bytes += entry.payload.length;
   if (state.role === "leader") state.unappliedBytes -= bytes;
-  // What a snapshot brought need not have been handed out.
+  // Entries covered by a snapshot may never have been counted in `applyingBytes`.
   state.applyingBytes = index >= state.applyCursor ? 0 : state.applyingBytes - bytes;
   state.appliedIndex = index;
 }
 
-/** Goes on behind a snapshot; the log goes, but for what follows the same entry. */
+/** Advances past an installed snapshot, discarding the log unless it matches the snapshot. */
 export function installed(state: State, input: Installed): void {
   const { index, term, from } = input;
   if (index > state.commitIndex) {
-    // With the same entry there, what follows it may have been acknowledged: it stays. Else the log conflicts with what
-    // is committed, or ends before it.
+    // If the log has the snapshot's last entry, retain it: later entries may be acknowledged.
+    // Otherwise the log is too short or conflicts with committed entries.
     if (state.log.termAt(index) !== term) {
       if (state.role !== "follower") becomeFollower(state, state.term, undefined);
       state.resetLog(index, term);

@@ -1,6 +1,6 @@
 /**
- * The bytes of a configuration: the payload of a `configuration` entry, and what snapshots carry. Equal configurations
- * have equal bytes, since they are part of the replicated state.
+ * Encodes cluster configurations for log entries and snapshots. The encoding is deterministic,
+ * because it is part of the replicated state.
  */
 import {
   boolean,
@@ -30,14 +30,14 @@ const configuration = struct({
   members: optional(list(member)),
 });
 
-/** The bytes of `value`, preceded by the version of their format. */
+/** Encodes a configuration. */
 export function encodeConfiguration(value: Configuration): Uint8Array {
   return encode(configuration, { ...value, members: value.members });
 }
 
 /**
- * The configuration of bytes written by `encodeConfiguration`.
- * @throws WeirError `ProtocolError` for bytes that are none
+ * Decodes the output of `encodeConfiguration`.
+ * @throws WeirError `ProtocolError` if the bytes are invalid
  */
 export function decodeConfiguration(bytes: Uint8Array): Configuration {
   return decode(configuration, bytes, "configuration");

@@ -1,13 +1,13 @@
 /**
- * The consensus core: a value in, `step`; then, once per turn, one value out, `take`. It has no clock, no disk and no
- * network of its own, so that one seed replays whole clusters.
+ * The pure Raft core. The host feeds inputs to `step` and collects the output with `take`. The core
+ * has no clock, disk or network, so a whole cluster can be replayed from one seed.
  *
- * What the host owes it
- * 1. `tick` at a steady pace; every message that arrives as `receive`.
- * 2. Output is carried out in the order in which it was taken: `send` at once; `persist` as one write after all before it,
- *    `persisted` with its sequence when it is durable; `sendAfterPersist` then, also where `persist` is empty; `apply` one
- *    after the other, `applied` when it is done.
- * 3. `snapshots`: the state machine's snapshot goes to these followers, and `snapshotDone` says what became of it.
+ * The host must
+ * 1. Deliver `tick` at a steady rate, and every incoming message as `receive`.
+ * 2. Execute outputs in order. Send `send` immediately. Write `persist` after all earlier writes
+ *    and report `persisted`. Then send `sendAfterPersist`, even if `persist` was empty. Apply
+ *    `apply` in order and report `applied`.
+ * 3. Send a snapshot to each follower in `snapshots` and report the result as `snapshotDone`.
  */
 import assert from "node:assert/strict";
 import { applied, installed, takeApply } from "./application.ts";
@@ -31,20 +31,20 @@ import { tick } from "./tick.ts";
 import { resign, startTransfer, type TransferStarted } from "./transfer.ts";
 import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from "./types.ts";
 
-/** What may happen to a node. */
+/** An event delivered to the core. */
 export type Input =
-  /** `hold`: the own disk stalls; do not campaign. */
+  /** `hold` prevents campaigning while the local disk is stalled. */
   | { readonly kind: "tick"; readonly hold?: boolean }
   | { readonly kind: "receive"; readonly message: Message }
-  /** Asks for a point of the log that a linearizable read must reach, of the leader if need be; `id` comes back in `reads`. */
+  /** Requests a read index for a linearizable read. The result appears in `reads` under `id`. */
   | { readonly kind: "read"; readonly id: number }
   /** All writes up to this sequence are durable. */
   | { readonly kind: "persisted"; readonly sequence: number }
-  /** Term and vote of all writes up to this sequence are durable, while entries wait for room on the disk. */
+  /** Term and vote are durable up to this sequence, but entries are waiting for disk space. */
   | { readonly kind: "hardStatePersisted"; readonly sequence: number }
-  /** The state machine has applied up to here. */
+  /** The state machine has applied all entries up to `index`. */
   | { readonly kind: "applied"; readonly index: Index }
-  /** What became of a snapshot sent to `to`. */
+  /** The result of sending a snapshot to `to`. */
   | {
       readonly kind: "snapshotDone";
       readonly to: NodeId;
@@ -52,8 +52,8 @@ export type Input =
       readonly index: Index;
     }
   /**
-   * The state machine was replaced, durably, by a snapshot that `from` sent. `configuration` is the one that was active at
-   * `index`, brought by the entry at `configurationIndex`; without it the last committed one known here stays.
+   * A snapshot from `from` was durably installed. `configuration` is the one active at `index`,
+   * logged at `configurationIndex`. It defaults to the last committed one known locally.
    */
   | {
       readonly kind: "installed";
@@ -63,37 +63,37 @@ export type Input =
       readonly configuration?: Configuration | undefined;
       readonly configurationIndex?: Index | undefined;
     }
-  /** Forget the log up to here; at most what is applied. */
+  /** Discards the log up to `index`, which must already be applied. */
   | { readonly kind: "compact"; readonly index: Index }
-  /** Hand the leadership over, to the given voter or to the best one: `transfer`, when nobody asks what comes of it. */
+  /** Like the `transfer` method, but ignores the result. */
   | { readonly kind: "transfer"; readonly to: NodeId | undefined }
-  /** Lead no more, whatever becomes of what is in flight. */
+  /** Steps down immediately, without waiting for in-flight entries. */
   | { readonly kind: "stepDown" }
-  /** The process of that node has ended: the host was told so by the machine on which it ran. */
+  /** The node's process has exited: its machine refuses connections. */
   | { readonly kind: "gone"; readonly node: NodeId };
 
 export interface Output {
   readonly persist: Persist | undefined;
   readonly send: readonly Message[];
   readonly sendAfterPersist: readonly Message[];
-  /** Committed, durable here, in order, each once. */
+  /** Committed and locally durable entries, in order. Each is returned once. */
   readonly apply: readonly Entry[];
   readonly reads: readonly ReadResult[];
-  /** Followers that need what the log does not hold any more. */
+  /** Followers that need a snapshot because their next entry was compacted. */
   readonly snapshots: readonly NodeId[];
 }
 
 /** A follower or learner, as its leader sees it. */
 export interface FollowerProgress {
-  /** It holds the leader's log up to here, durably. */
+  /** Highest index known to be durably replicated on the follower. */
   readonly matchIndex: Index;
-  /** `probe`: looking for where its log parts; `replicate`: getting entries as they come; `snapshot`: getting the state. */
+  /** `probe`: finding the match index. `replicate`: streaming entries. `snapshot`: sending one. */
   readonly state: "probe" | "replicate" | "snapshot";
-  /** Heard from within an election timeout, in this term. */
+  /** Whether the follower responded in this term within the last election timeout. */
   readonly isActive: boolean;
 }
 
-/** Where a proposal was put in the log, or why it was not. */
+/** The log position of an accepted proposal, or the reason for rejecting it. */
 export type Proposed =
   | { readonly ok: true; readonly index: Index; readonly term: Term }
   | { readonly ok: false; readonly code: "NotLeader" | "Busy" };
@@ -137,43 +137,40 @@ export class RaftCore {
   get appliedIndex(): Index {
     return this.#state.appliedIndex;
   }
-  /** The members as this node's log has them, active whether committed or not. */
+  /** The latest configuration in this node's log, which is active even if uncommitted. */
   get configuration(): Configuration {
     return this.#state.configuration;
   }
-  /** Index of the entry that brought `configuration`; 0 for the one that the cluster began with. */
+  /** Log index of `configuration`, or 0 for the bootstrap configuration. */
   get configurationIndex(): Index {
     return this.#state.configurations.activeIndex;
   }
-  /**
-   * Index of the last configuration with that member that is committed for certain because another one follows it in the log;
-   * undefined without one.
-   */
+  /** Returns the index of the latest superseded (hence committed) configuration with the member. */
   settledWith(id: NodeId): Index | undefined {
     return this.#state.configurations.settledWith(id)?.index;
   }
-  /** True while the active configuration is not committed as far as known here, or is joint. */
+  /** True while the active configuration is joint or not known to be committed. */
   get isChangingMembers(): boolean {
     return isChanging(this.#state);
   }
-  /** True when no other node takes part in decisions. */
+  /** True if this node is the only voter. */
   get isAlone(): boolean {
     return isSoleVoter(this.#state.configuration, this.#state.id);
   }
-  /** All nodes that this one may have to send to: the other members, and those that are yet to hear of their removal. */
+  /** The other members, plus removed nodes that still have to be notified. */
   get peers(): readonly NodeId[] {
     const { others, progress } = this.#state;
     const leaving = [...progress.keys()].filter((id) => !others.includes(id));
     return [...others, ...leaving];
   }
-  /** Where the leader knows another node to stand; undefined on other nodes, and for who gets nothing from the leader. */
+  /** Returns a follower's replication progress, or undefined if this node is not its leader. */
   progressOf(id: NodeId): FollowerProgress | undefined {
     const progress = this.#state.progress.get(id);
     if (progress === undefined) return undefined;
     const isActive = progress.isActive(this.#state.electionTicks);
     return { matchIndex: progress.match, state: progress.state, isActive };
   }
-  /** Term of an entry of the log; undefined before its base and behind its end. */
+  /** Returns the term at `index`, or undefined if the index is outside the log. */
   termAt(index: number): Term | undefined {
     return this.#state.log.termAt(index);
   }
@@ -181,14 +178,14 @@ export class RaftCore {
   entries(from: number, to: number): readonly Entry[] {
     return this.#state.log.slice(from, to);
   }
-  /** The same for one who takes his time, once. */
+  /** Like `entries`, but lazy. The result can be iterated once. */
   lazyEntries(from: number, to: number): Iterable<Entry> {
     return this.#state.log.lazySlice(from, to);
   }
 
   /**
-   * Appends a command to the leader's log. `Busy`: too much is appended and not applied, or the leadership is being handed
-   * over, or ends since this node is being removed; nothing is appended then. The protocol's own entries are never refused.
+   * Appends a command to the leader's log. Returns `Busy` without appending if too many entries are
+   * unapplied, a leadership transfer is running, or this node is being removed.
    */
   propose(payload: Uint8Array): Proposed {
     const state = this.#state;
@@ -208,18 +205,18 @@ export class RaftCore {
   }
 
   /**
-   * Begins a change of the members on the leader; returns the place of its first entry. Changes of voters go through joint
-   * consensus, which the leader leaves by itself: `isChangingMembers` tells when all is done.
-   * `Busy`, which passes by itself: another change or a transfer is in flight, the leader is new, a learner to be promoted
-   * is behind, or too few of those who would decide answer. `InvalidArgument`: the change makes no sense.
+   * Starts a membership change and returns the position of its first entry. Voter changes use joint
+   * consensus and are complete when `isChangingMembers` is false. Returns `InvalidArgument` for an
+   * invalid change. Returns the transient `Busy` if another change or transfer is running, the
+   * leader is new, the learner is lagging, or the new quorum is unreachable.
    */
   changeMembers(change: MemberChange): MembersChanged {
     return changeMembers(this.#state, change);
   }
 
   /**
-   * Hands the leadership to `target`, or to the voter that holds most of the log; commands are refused meanwhile. It is
-   * over when this node leads no more, or given up after an election timeout.
+   * Starts a leadership transfer to `target`, or to the most up-to-date voter. Commands are
+   * rejected until this node steps down or an election timeout aborts the transfer.
    */
   transfer(target: NodeId | undefined): TransferStarted {
     return startTransfer(this.#state, target);
@@ -268,7 +265,7 @@ export class RaftCore {
     }
   }
 
-  /** What is to be done because of all steps since the last call. */
+  /** Returns the output of all steps since the previous call. */
   take(): Output {
     const state = this.#state;
     if (state.role === "leader") {

@@ -1,4 +1,7 @@
-/** Elections (section 5.2), with pre-vote and vote stickiness (sections 9.6 and 4.2.3 of the dissertation). */
+/**
+ * Elections (section 5.2), with pre-vote and vote stickiness (sections 9.6 and 4.2.3 of the
+ * dissertation).
+ */
 import { isVoter, outcomeOf } from "./configuration.ts";
 import { becomeCandidate, becomeFollower, becomeLeader, becomePreCandidate } from "./roles.ts";
 import type { State } from "./state.ts";
@@ -7,10 +10,10 @@ import type { Message, NodeId, Term } from "./types.ts";
 type RequestVote = Extract<Message, { kind: "requestVote" }>;
 type VoteReply = Extract<Message, { kind: "voteReply" }>;
 
-/** The election timeout is over: asks first, campaigns when a quorum would vote for it. */
+/** Starts a pre-vote after an election timeout. A real election follows if it succeeds. */
 export function campaign(state: State): void {
   if (!state.mayCampaign) {
-    // The leader is forgotten all the same: who is asked for a vote would refuse it as long as it thinks that it has one.
+    // Still forget the leader, or vote stickiness would make this node reject other candidates.
     becomeFollower(state, state.term, undefined);
     return;
   }
@@ -19,8 +22,8 @@ export function campaign(state: State): void {
   concludeElection(state);
 }
 
-/** Campaigns at once; `transfer`: on behalf of the leader, so that voters need not have lost it. */
-function campaignForReal(state: State, transfer: boolean): void {
+/** Starts an election. With `transfer`, voters ignore vote stickiness. */
+function startElection(state: State, transfer: boolean): void {
   becomeCandidate(state);
   state.campaignsForTransfer = transfer;
   requestVotes(state, false, state.term);
@@ -29,7 +32,7 @@ function campaignForReal(state: State, transfer: boolean): void {
 function requestVotes(state: State, preVote: boolean, term: Term): void {
   const { lastIndex, lastTerm } = state.log;
   for (const to of state.others) {
-    // Learners that are asked do vote: a voter may not know yet that it is one. They are not asked, for they do not count.
+    // Do not ask learners. A learner still votes if asked, as it may not know of its promotion.
     if (!isVoter(state.configuration, to)) continue;
     const body = {
       kind: "requestVote",
@@ -38,13 +41,13 @@ function requestVotes(state: State, preVote: boolean, term: Term): void {
       lastTerm,
       transfer: state.campaignsForTransfer,
     } as const;
-    // A real request tells of the own vote, which must be durable first. A pre-vote tells of nothing.
+    // A real request implies this node's own vote, which must be durable first.
     if (preVote) state.sendNow(to, body, term);
     else state.sendWhenDurable(to, body, term);
   }
 }
 
-/** The own vote of this term has reached the disk: from now on it counts. */
+/** Counts this node's vote for itself once it is durable. */
 export function onSelfVoteDurable(state: State): void {
   if (state.role !== "candidate" || state.votes.has(state.id)) return;
   state.votes.set(state.id, true);
@@ -61,15 +64,14 @@ export function onRequestVote(state: State, message: RequestVote): void {
   const granted =
     isFree && term >= state.term && state.log.isUpToDate(message.lastIndex, message.lastTerm);
   if (!granted) {
-    // Who asks cannot win against this log, and says that the leader is missed there, too: it has had its turn in vain.
-    // An election of this node's own goes on.
+    // The requester has also lost the leader but cannot beat this log, so campaign sooner.
     if (preVote && term > state.term && state.goneTicks > 0 && state.role === "follower") {
-      hurry(state, 1 + state.turnWithout(from) * state.heartbeatTicks);
+      campaignWithin(state, 1 + state.turnWithout(from) * state.heartbeatTicks);
     }
-    // A refusal carries the own term, so that a candidate that is behind learns of it.
+    // A rejection carries this node's term, so that a stale candidate learns it.
     state.sendWhenTermDurable(from, { kind: "voteReply", preVote, granted });
   } else if (preVote) {
-    // The term that was asked for: nothing was promised, and ours may be lower.
+    // Echo the requested term. A pre-vote is not binding, and the local term may be lower.
     state.sendWhenTermDurable(from, { kind: "voteReply", preVote, granted }, term);
   } else {
     state.setHardState(state.term, from);
@@ -78,7 +80,9 @@ export function onRequestVote(state: State, message: RequestVote): void {
   }
 }
 
-/** Called for a reply of our term, or for a granted pre-vote of the term that we would campaign in. */
+/**
+ * Called for a reply of our term, or for a granted pre-vote of the term that we would campaign in.
+ */
 export function onVoteReply(state: State, message: VoteReply): void {
   const awaited = message.preVote ? "preCandidate" : "candidate";
   if (state.role !== awaited) return;
@@ -90,7 +94,7 @@ export function onVoteReply(state: State, message: VoteReply): void {
 function concludeElection(state: State): void {
   switch (outcomeOf(state.configuration, state.votes)) {
     case "won":
-      if (state.role === "preCandidate") campaignForReal(state, false);
+      if (state.role === "preCandidate") startElection(state, false);
       else becomeLeader(state);
       return;
     case "lost":
@@ -101,10 +105,10 @@ function concludeElection(state: State): void {
 }
 
 /**
- * The leader's process has ended, so that there is no use in waiting for the rest of the timeout. The members campaign one
- * after the other, a heartbeat interval apart, so that they do not split the vote, and soon again if that failed. Who
- * has asked this node before it noticed is answered now, and need not ask again. Only for a while, since chance alone ends
- * every split. If the host is wrong, those who hear the leader refuse the pre-vote, and nothing has changed.
+ * Starts a fast failover after the leader's process has exited. Voters campaign one heartbeat
+ * interval apart to avoid a split vote, and a previously ignored pre-vote is answered now.
+ * Randomized timeouts resume shortly, since only they resolve every split vote. A false alarm is
+ * harmless, because nodes that still hear the leader do not grant the pre-vote.
  */
 export function onGone(state: State, node: NodeId): void {
   if (state.role !== "follower" || state.leader !== node) return;
@@ -114,21 +118,21 @@ export function onGone(state: State, node: NodeId): void {
   const asked = state.unansweredPreVote;
   state.unansweredPreVote = undefined;
   if (asked === undefined) {
-    hurry(state, 1 + state.turn * state.heartbeatTicks);
+    campaignWithin(state, 1 + state.turn * state.heartbeatTicks);
     return;
   }
-  // Another one had its turn already. It may ask no more: a pre-vote promises nothing, and is not counted then.
+  // Another node campaigned first. Responding late is safe, because a pre-vote is not binding.
   state.drawElectionTimeout();
   onRequestVote(state, asked);
 }
 
-/** Campaigns after so many ticks, if not before. */
-function hurry(state: State, ticks: number): void {
+/** Shortens the election timeout to at most `ticks` from now. */
+function campaignWithin(state: State, ticks: number): void {
   state.electionTimeout = Math.min(state.electionTimeout, state.electionElapsed + ticks);
 }
 
-/** The leader hands over: campaign without asking first. */
+/** Handles a leadership transfer by starting an election without a pre-vote. */
 export function onTimeoutNow(state: State, from: NodeId): void {
   if (state.role !== "follower" || state.leader !== from || !state.mayCampaign) return;
-  campaignForReal(state, true);
+  startElection(state, true);
 }

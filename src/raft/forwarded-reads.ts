@@ -1,29 +1,26 @@
 /**
- * Linearizable reads of a node that does not lead: it asks the leader for a read index, and serves from its own state
- * once that has got there (section 6.4 of the dissertation). Reads of a turn share a request.
+ * Linearizable follower reads (section 6.4 of the dissertation). A follower requests a read index
+ * from the leader and serves the read after applying that index. Reads share requests.
  *
  * Invariants
- * 1. A request is sent after all its reads arrived, and gets no more: whatever leader answers it, its index was current
- *    at some time after that.
- * 2. A request number is never used twice, not even across restarts: they start at a random place, so that a late reply
- *    to an earlier life answers nothing.
- * 3. Each read is answered within an election timeout, or refused. Until then lost requests are sent again, to whoever
- *    leads then.
+ * 1. No read joins a request after it is sent, so any leader's response is recent enough.
+ * 2. Request numbers start at a random value, so a reply from before a restart matches nothing.
+ * 3. A read completes or fails within an election timeout. Until then its request is retried.
  */
 import type { Random } from "../lib/clock.ts";
 import type { NodeId } from "./types.ts";
 
-/** Requests that may wait for their replies at once; further reads gather in the next one. */
+/** Maximum requests in flight. Further reads are batched into the next request. */
 const maxOutstanding = 4;
 
 interface Request {
   readonly request: number;
   readonly ids: number[];
-  /** Ticks since its first read. */
+  /** Ticks since the request's first read arrived. */
   ticks: number;
-  /** It was sent once at least. */
+  /** Whether the request has been sent, after which no read may join it. */
   isClosed: boolean;
-  /** The leader that has it, unless it is to be sent again. */
+  /** The leader that the request was sent to. Undefined if it needs sending. */
   sentTo: NodeId | undefined;
 }
 
@@ -45,7 +42,7 @@ export class ForwardedReads {
     }
   }
 
-  /** Numbers of the requests that are to be sent to this leader now. */
+  /** Returns the numbers of the requests to send to this leader now. */
   takeRequests(leader: NodeId): readonly number[] {
     const numbers: number[] = [];
     for (const [place, each] of this.#requests.entries()) {
@@ -58,13 +55,13 @@ export class ForwardedReads {
     return numbers;
   }
 
-  /** The reads of a request, which is answered. None when it is unknown or was answered before. */
+  /** Completes a request and returns its read ids. Returns none for an unknown request. */
   takeAnswered(request: number): readonly number[] {
     const place = this.#requests.findIndex((each) => each.request === request && each.isClosed);
     return place < 0 ? [] : this.#requests.splice(place, 1)[0]!.ids;
   }
 
-  /** One tick; returns reads that have waited for too long. */
+  /** Advances one tick and returns the reads that timed out. */
   tick(retryTicks: number, timeoutTicks: number): readonly number[] {
     if (this.#requests.length === 0) return [];
     for (const each of this.#requests) {
@@ -76,7 +73,7 @@ export class ForwardedReads {
     return late.flatMap(({ ids }) => ids);
   }
 
-  /** All reads that wait, which are somebody else's now. */
+  /** Removes and returns all pending reads. */
   takeAll(): readonly number[] {
     const ids = this.#requests.flatMap((each) => each.ids);
     this.#requests = [];
@@ -85,7 +82,7 @@ export class ForwardedReads {
 
   #nextRequest(): number {
     if (this.#lastRequest === 0) {
-      // Below 2^51: enough numbers are left to count up.
+      // Start below 2^51, so that incrementing stays within safe integers.
       this.#lastRequest = this.#random.below(2 ** 20) * 2 ** 31 + this.#random.below(2 ** 31);
     }
     return ++this.#lastRequest;

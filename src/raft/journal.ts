@@ -1,23 +1,23 @@
-/** What the consensus host needs of a journal: `src/journal/` implements it on files, tests in memory. */
+/** The journal interface used by the Raft host. `src/journal/` implements it on files. */
 import type { Entry, HardState, Index, NodeId, Term } from "./types.ts";
 
-/** Who a node's data belongs to: written once, as the first record. */
+/** The node and cluster that own a journal. Written as its first record. */
 export interface JournalIdentity {
   readonly nodeId: NodeId;
   readonly clusterId: string;
-  /** The members that the cluster was started with, where this node took part in that. */
+  /** The members at bootstrap, or at the time this node was admitted. */
   readonly members?: readonly { readonly name: string; readonly nodeId: NodeId }[] | undefined;
-  /** The end of the leader's log when it admitted this node, where it came to a cluster that was there. */
+  /** The leader's last log index at admission, if this node joined an existing cluster. */
   readonly admittedAt?: number | undefined;
 }
 
-/** What one fsync makes durable. A first entry at or below the journal's last index replaces the suffix from there. */
+/** One durable write. Entries that overlap the log replace its suffix from their first index. */
 export interface JournalBatch {
   readonly hardState?: HardState | undefined;
   readonly entries: readonly Entry[];
 }
 
-/** What a journal held when it was opened. */
+/** The contents of a journal when it was opened. */
 export interface JournalState {
   /** Undefined for an empty journal. */
   readonly nodeId: NodeId | undefined;
@@ -25,31 +25,31 @@ export interface JournalState {
   readonly members?: JournalIdentity["members"];
   readonly admittedAt?: JournalIdentity["admittedAt"];
   readonly hardState: HardState;
-  /** All entries that are kept, without gaps. */
+  /** All retained entries, without gaps. */
   readonly entries: readonly Entry[];
-  /** The entry before the first kept one: (0, 0), or where the log was compacted. */
+  /** The position before the first retained entry: (0, 0), or the compaction point. */
   readonly baseIndex: Index;
   readonly baseTerm: Term;
 }
 
 export interface Journal {
-  /** What was found at opening, but for what `initialize` wrote and what `compact` and `reset` forgot since. */
+  /** The state at opening. Updated by `initialize`, `compact` and `reset`, but not by `append`. */
   readonly state: JournalState;
-  /** True while less than the reserve is free: entries are refused, hard states pass. */
+  /** True while free space is below the reserve. Only hard state can then be appended. */
   readonly diskFull: boolean;
   /** Writes the identity as the first record of an empty journal. */
   initialize(identity: JournalIdentity): Promise<void>;
   /**
-   * Appends in order; resolves when this batch and all before it are on disk. A failed write or fsync is never retried:
-   * the returned promise rejects, and so does every later call (the process is to exit).
-   * @throws WeirError `DiskFull` before anything is written when less than the reserve is free (hardState alone is let through)
+   * Appends a batch and resolves when it and all earlier batches are durable. After a failed write
+   * or fsync, this and every later call rejects, and the process must exit.
+   * @throws WeirError `DiskFull`, without writing, if the batch has entries and `diskFull` is true
    */
   append(batch: JournalBatch): Promise<void>;
   /** Milliseconds since the oldest write in flight was handed to the disk; 0 when there is none. */
   oldestWriteAgeMs(): number;
-  /** Forgets entries at and below `index`, whose term is `term`; the metadata store holds what they did, synced. */
+  /** Discards entries up to `index`. The metastore must already have flushed them. */
   compact(index: Index, term: Term): Promise<void>;
-  /** Drops the whole log and starts behind a snapshot just installed; identity and HardState stay. */
+  /** Discards the log and restarts it after a snapshot. Retains the identity and hard state. */
   reset(baseIndex: Index, baseTerm: Term): Promise<void>;
   /** Bytes on disk. */
   sizeBytes(): number;

@@ -1,18 +1,19 @@
 /**
- * The log in memory: the entries behind the base, without gaps. The latest are as they came, all others packed.
+ * The in-memory Raft log after the base (the last compacted entry). Recent entries are plain
+ * objects, and older ones are packed into shared buffers.
  *
  * Invariants
- * 1. The packs and then the recent entries follow each other. The first pack may begin at or before the base, and ends behind it.
- * 2. Terms never fall from one entry to the next.
- * 3. The term of the base is known, so that an append right behind it can be checked.
+ * 1. The packs and then the recent entries are contiguous. The first pack may straddle the base.
+ * 2. Terms never decrease.
+ * 3. The base's term is known, so an append directly after it can be checked.
  */
 import assert from "node:assert/strict";
 import { PackedEntries } from "./packed-entries.ts";
 import type { Entry, Index, Term } from "./types.ts";
 
-/** Most entries of a pack; as many behind it are not packed yet, since they are about to be sent and applied. */
+/** Maximum entries per pack. This many recent entries stay unpacked for sending and applying. */
 const packEntries = 256;
-/** With so many bytes a pack takes no further entry: it is copied in one turn. */
+/** Target size of a pack, which is copied synchronously. */
 const packBytes = 1024 * 1024;
 
 export class Log {
@@ -27,7 +28,7 @@ export class Log {
     for (const entry of entries) this.append(entry);
   }
 
-  /** The entry before the first kept one; its term is known, the entry is not. */
+  /** The index before the first retained entry. Only its term is known. */
   get baseIndex(): Index {
     return this.#baseIndex;
   }
@@ -38,14 +39,14 @@ export class Log {
     return this.termAt(this.lastIndex)!;
   }
 
-  /** Term of the entry at `index`; undefined before the base and behind the last entry. */
+  /** Returns the term at `index`, or undefined before the base or after the last entry. */
   termAt(index: number): Term | undefined {
     if (index <= this.#baseIndex) return index === this.#baseIndex ? this.#baseTerm : undefined;
     const place = index - this.#packedTo - 1;
     return place >= 0 ? this.#recent[place]?.term : this.#packOf(index).termAt(index);
   }
 
-  /** True when a log that ends in (index, term) has at least what this one has (section 5.4.1). */
+  /** Returns whether a log ending at (index, term) is at least as up to date (section 5.4.1). */
   isUpToDate(index: number, term: number): boolean {
     return term > this.lastTerm || (term === this.lastTerm && index >= this.lastIndex);
   }
@@ -57,7 +58,7 @@ export class Log {
     if (this.#recent.length >= 2 * packEntries) this.#pack();
   }
 
-  /** Drops the entry at `index` and all behind it. */
+  /** Drops the entries at and after `index`. */
   truncateFrom(index: number): void {
     assert(index > this.#baseIndex, "a truncation reaches behind the base");
     if (index > this.#packedTo) {
@@ -70,8 +71,7 @@ export class Log {
   }
 
   /**
-   * Entries from `from` on, below `to`, of at most `maxBytes` of payload in all (but always the first one).
-   * `from` is behind the base.
+   * Returns entries [from, to) up to `maxBytes`, but at least one. `from` must be after the base.
    */
   slice(from: number, to: number, maxBytes = Number.POSITIVE_INFINITY): Entry[] {
     assert(from > this.#baseIndex, "a slice reaches behind the base");
@@ -89,7 +89,7 @@ export class Log {
     return entries;
   }
 
-  /** Entries [from, to), which it has: they are unpacked as they are taken, whatever has become of the log by then. */
+  /** Returns entries [from, to), unpacked lazily and unaffected by later changes to the log. */
   lazySlice(from: number, to: number): Iterable<Entry> {
     assert(from > this.#baseIndex, "a slice reaches behind the base");
     const packs = this.#packs.filter((pack) => pack.lastIndex >= from && pack.firstIndex < to);
@@ -103,12 +103,15 @@ export class Log {
     })();
   }
 
-  /** The largest index at or before `index` whose term is at most `term`, and the term there (fast backtrack). */
+  /**
+   * The largest index at or before `index` whose term is at most `term`, and the term there (fast
+   * backtrack).
+   */
   lastAtOrBelow(index: number, term: number): { index: Index; term: Term } {
     let at = Math.min(index, this.lastIndex);
     while (at > this.#baseIndex && this.termAt(at)! > term) at--;
     const found = this.termAt(at);
-    // Behind the base terms are unknown; only the base itself can be agreed on, by a snapshot if need be.
+    // Terms before the base are unknown, so fall back to the base, which may require a snapshot.
     return found === undefined
       ? { index: this.#baseIndex, term: this.#baseTerm }
       : { index: at as Index, term: found };
@@ -125,7 +128,7 @@ export class Log {
     this.#baseTerm = term;
   }
 
-  /** Drops everything and starts behind a snapshot. */
+  /** Drops all entries and restarts after a snapshot. */
   reset(index: Index, term: Term): void {
     this.#packs = [];
     this.#recent = [];
@@ -146,7 +149,7 @@ export class Log {
     this.#packs.push(new PackedEntries(this.#recent.splice(0, count)));
   }
 
-  /** `index`: behind the base, and packed. */
+  /** Returns the pack containing `index`, which must be a packed entry after the base. */
   #packOf(index: number): PackedEntries {
     let [low, high] = [0, this.#packs.length - 1];
     while (low < high) {

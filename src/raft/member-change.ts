@@ -1,31 +1,31 @@
 /**
- * What a change of the members makes of a configuration, and why some are refused. Voters change by joint consensus
- * (section 4.3 of the dissertation): the configuration that is planned here has the old voters as `outgoing`, and the
- * leader leaves it by itself. Learners come and go in one step, since no decision depends on them; so do addresses.
+ * Validates a membership change and computes the next configuration. Voter changes use joint
+ * consensus (section 4.3 of the dissertation), with the old voters as `outgoing`. Learner and
+ * address changes take one step, because they do not affect the quorum.
  */
 import type { Configuration, Member, NodeId } from "./types.ts";
 
-/** Where a member listens, for masters and for clients. */
+/** A member's Raft and client RPC address. */
 export type Place = Pick<Member, "host" | "raftPort" | "rpcPort">;
 
-/** A member with the same data listens elsewhere. */
+/** A new address for an existing member. */
 export interface Move {
   readonly nodeId: NodeId;
   readonly place: Place;
 }
 
 export type MemberChange =
-  /** A new node that gets the log; with `promote` it becomes a voter once it has caught up. */
+  /** Adds a learner. With `promote`, it becomes a voter once it has caught up. */
   | { readonly kind: "addLearner"; readonly member: Member }
   /** Makes a learner a voter. */
   | { readonly kind: "promote"; readonly nodeId: NodeId }
   | { readonly kind: "remove"; readonly nodeId: NodeId }
-  /** In one step: the old node leaves, the new one joins as a learner that is promoted by itself. */
+  /** Removes a node and adds its replacement as a learner that is promoted automatically. */
   | { readonly kind: "replace"; readonly nodeId: NodeId; readonly member: Member }
-  /** All at once, so that members may exchange their places. */
+  /** Changes several addresses atomically, so that members can swap them. */
   | { readonly kind: "move"; readonly moves: readonly Move[] };
 
-/** The next configuration, or a sentence that says why there is none. */
+/** The next configuration, or an error message. */
 export type Plan =
   | { readonly ok: true; readonly configuration: Configuration }
   | { readonly ok: false; readonly reason: string };
@@ -45,16 +45,16 @@ export function planChange(current: Configuration, change: MemberChange): Plan {
       return planPromotion(current, change.nodeId);
     case "remove": {
       const { nodeId } = change;
-      const verb = `Cannot remove "${nameOf(current, nodeId)}"`;
+      const operation = `Cannot remove "${nameOf(current, nodeId)}"`;
       const missing = whyNotRemovable(current, nodeId);
-      if (missing !== undefined) return refuse(verb, missing);
+      if (missing !== undefined) return refuse(operation, missing);
       return plan(current, without(current, nodeId));
     }
     case "replace": {
       const { nodeId, member } = change;
-      const verb = `Cannot replace "${nameOf(current, nodeId)}"`;
+      const operation = `Cannot replace "${nameOf(current, nodeId)}"`;
       const missing = whyNotRemovable(current, nodeId) ?? whyTaken(current, member, nodeId);
-      if (missing !== undefined) return refuse(verb, missing);
+      if (missing !== undefined) return refuse(operation, missing);
       const rest = without(current, nodeId);
       return plan(current, {
         ...rest,
@@ -67,7 +67,7 @@ export function planChange(current: Configuration, change: MemberChange): Plan {
   }
 }
 
-/** The configuration after a joint one: the outgoing voters are gone, and those who are nothing else with them. */
+/** Returns the configuration that ends joint consensus by dropping the outgoing voters. */
 export function leaveJoint(joint: Configuration): Configuration {
   const { voters, learners } = joint;
   return {
@@ -80,15 +80,15 @@ export function leaveJoint(joint: Configuration): Configuration {
   };
 }
 
-/** Name of a member where it is known, else its id. */
+/** Returns a member's name, or its id if the name is unknown. */
 export function nameOf(configuration: Configuration, nodeId: NodeId): string {
   return configuration.members?.find((member) => member.nodeId === nodeId)?.name ?? nodeId;
 }
 
 function planPromotion(current: Configuration, nodeId: NodeId): Plan {
-  const verb = `Cannot promote "${nameOf(current, nodeId)}"`;
-  if (current.voters.includes(nodeId)) return refuse(verb, "it is a voter already");
-  if (!current.learners.includes(nodeId)) return refuse(verb, "it is no member");
+  const operation = `Cannot promote "${nameOf(current, nodeId)}"`;
+  if (current.voters.includes(nodeId)) return refuse(operation, "it is a voter already");
+  if (!current.learners.includes(nodeId)) return refuse(operation, "it is not a member");
   return plan(current, {
     voters: [...current.voters, nodeId],
     learners: current.learners.filter((id) => id !== nodeId),
@@ -108,7 +108,9 @@ function planMoves(current: Configuration, moves: readonly Move[]): Plan {
   });
 }
 
-/** A sentence that says why a member cannot move while so do `all`, itself among them: no two may be found at one address. */
+/**
+ * Returns an error message if a move is invalid or causes an address conflict after `all` moves.
+ */
 export function whyNotMoved(
   { members = [] }: Configuration,
   { nodeId, place }: Move,
@@ -116,10 +118,10 @@ export function whyNotMoved(
 ): string | undefined {
   const { host, raftPort, rpcPort } = place;
   const member = members.find((each) => each.nodeId === nodeId);
-  const verb = `Cannot move "${member?.name ?? nodeId}" to "${host}:${raftPort}"`;
-  if (member === undefined) return `${verb}: it is no member of which it is known where it is`;
+  const operation = `Cannot move "${member?.name ?? nodeId}" to "${host}:${raftPort}"`;
+  if (member === undefined) return `${operation}: it is not a member with a known address`;
   if (member.host === host && member.raftPort === raftPort && member.rpcPort === rpcPort) {
-    return `${verb}: it is there already`;
+    return `${operation}: it is there already`;
   }
   for (const other of members) {
     if (other.nodeId === nodeId) continue;
@@ -128,10 +130,10 @@ export function whyNotMoved(
     if (at.host !== host) continue;
     if (at.raftPort === raftPort) {
       const why = next === undefined ? `the log has "${other.name}"` : `"${other.name}" moves`;
-      return `${verb}: ${why} there`;
+      return `${operation}: ${why} there`;
     }
     if (at.rpcPort !== rpcPort || rpcPort === 0) continue;
-    return `${verb}: clients find "${other.name}" at "${host}:${rpcPort}"`;
+    return `${operation}: clients find "${other.name}" at "${host}:${rpcPort}"`;
   }
   return undefined;
 }
@@ -150,7 +152,7 @@ function without(
   };
 }
 
-/** Joint when the voters change; then those who leave stay known until it is left. */
+/** Builds the next configuration, which is joint if the voters change. */
 function plan(current: Configuration, next: Partial<Configuration>): Plan {
   const merged = { ...current, ...next };
   const isJoint = merged.voters.join("\n") !== current.voters.join("\n");
@@ -162,11 +164,11 @@ function plan(current: Configuration, next: Partial<Configuration>): Plan {
 
 function whyNotRemovable(current: Configuration, nodeId: NodeId): string | undefined {
   if (current.learners.includes(nodeId)) return undefined;
-  if (!current.voters.includes(nodeId)) return "it is no member";
+  if (!current.voters.includes(nodeId)) return "it is not a member";
   return current.voters.length === 1 ? "it is the last voter" : undefined;
 }
 
-/** `replaced` may give its name to the new one. */
+/** Returns an error message if the id or name is in use. The name of `replaced` may be reused. */
 function whyTaken(
   current: Configuration,
   member: Member,
@@ -174,14 +176,14 @@ function whyTaken(
 ): string | undefined {
   const { voters, learners, members = [] } = current;
   if (voters.includes(member.nodeId) || learners.includes(member.nodeId)) {
-    return `its node id "${member.nodeId}" is a member's already`;
+    return `its node id "${member.nodeId}" is already in use`;
   }
   const isNameTaken = members.some(
     ({ nodeId, name }) => name === member.name && nodeId !== replaced,
   );
-  return isNameTaken ? `the name "${member.name}" is a member's already` : undefined;
+  return isNameTaken ? `the name "${member.name}" is already in use` : undefined;
 }
 
-function refuse(verb: string, why: string): Plan {
-  return { ok: false, reason: `${verb}: ${why}` };
+function refuse(operation: string, why: string): Plan {
+  return { ok: false, reason: `${operation}: ${why}` };
 }

@@ -1,13 +1,13 @@
 /**
- * How a leader changes the members (chapter 4 of the dissertation), from the request to the end.
+ * The leader's side of membership changes (chapter 4 of the dissertation).
  *
  * Invariants
- * 1. A configuration is active from the moment it is in the log. One change at a time is in flight: none begins before
- *    the last one is committed and joint consensus is left, nor before the leader has committed an entry of its own term
- *    (two leaders could else decide by majorities that do not overlap).
- * 2. Whoever leads leaves joint consensus, whoever began it.
- * 3. A leader that is no voter any more counts for nothing in decisions, takes no new commands, and steps down as soon as
- *    its removal is committed and told to the others.
+ * 1. A configuration is active once appended. A change starts only after the previous one is
+ *    complete and the leader has committed an entry in its term. Otherwise two leaders could use
+ *    disjoint majorities.
+ * 2. The current leader finishes joint consensus, even if another leader started it.
+ * 3. A removed leader does not count towards quorums, rejects new commands, and steps down once its
+ *    removal is committed and announced.
  */
 import { membersOf } from "./configuration.ts";
 import { encodeConfiguration } from "./configuration-codec.ts";
@@ -17,7 +17,7 @@ import type { State } from "./state.ts";
 import { resign } from "./transfer.ts";
 import type { Configuration, Index, Term } from "./types.ts";
 
-/** Where the entry of a change was put in the log, or why there is none; `Busy` may pass by itself. */
+/** The log position of an accepted change, or the reason for rejection. `Busy` is transient. */
 export type MembersChanged =
   | { readonly ok: true; readonly index: Index; readonly term: Term }
   | {
@@ -31,8 +31,8 @@ export function changeMembers(state: State, change: MemberChange): MembersChange
   if (state.role !== "leader") {
     return refuse("NotLeader", "Cannot change the members: this node does not lead");
   }
-  const hindrance = whatHinders(state);
-  if (hindrance !== undefined) return refuse("Busy", `Cannot change the members: ${hindrance}`);
+  const reason = busyReason(state);
+  if (reason !== undefined) return refuse("Busy", `Cannot change the members: ${reason}`);
   const planned = planChange(state.configuration, change);
   if (!planned.ok) return refuse("InvalidArgument", planned.reason);
   const { configuration } = planned;
@@ -42,19 +42,22 @@ export function changeMembers(state: State, change: MemberChange): MembersChange
   }
   const isVoterChange = configuration.outgoing.length > 0;
   if (isVoterChange && !state.isAnsweredBy(configuration)) {
-    // Else nothing could ever be decided again.
-    return refuse("Busy", "Cannot change the members: too few of those to decide then answer now");
+    // Without a reachable quorum, the cluster could never commit again.
+    return refuse(
+      "Busy",
+      "Cannot change the members: too few voters of the new configuration are responding",
+    );
   }
   const index = appendConfiguration(state, configuration);
   return { ok: true, index, term: state.term };
 }
 
-/** True while a change is not committed, or joint consensus is not left. */
+/** Returns whether the active configuration is uncommitted or joint. */
 export function isChanging({ configurations, commitIndex }: State): boolean {
   return configurations.activeIndex > commitIndex || configurations.active.outgoing.length > 0;
 }
 
-/** Once per turn of a leader: leaves joint consensus when it is committed. */
+/** Leaves joint consensus once the joint configuration is committed. */
 export function finishJoint(state: State): void {
   const { configurations, commitIndex } = state;
   if (
@@ -67,8 +70,8 @@ export function finishJoint(state: State): void {
 }
 
 /**
- * Once per turn of a leader, when this turn's messages are there: one that is no voter any more goes once that is
- * committed. The best of the others, which learns of the commit by an earlier message, may follow at once.
+ * Steps down once the leader's own removal is committed. Call after `sendAppends`, so that the
+ * successor learns of the commit first.
  */
 export function resignIfRemoved(state: State): void {
   const { configurations, commitIndex } = state;
@@ -76,7 +79,7 @@ export function resignIfRemoved(state: State): void {
   resign(state);
 }
 
-/** One tick of a leader: promotes learners that wait for it, forgets those who have left. */
+/** On each leader tick, promotes caught-up learners and stops tracking removed members. */
 export function tickMembership(state: State): void {
   const { configurations, commitIndex, progress } = state;
   if (commitIndex >= configurations.activeIndex) {
@@ -92,7 +95,7 @@ export function tickMembership(state: State): void {
   }
 }
 
-function whatHinders(state: State): string | undefined {
+function busyReason(state: State): string | undefined {
   if (state.transferTarget !== undefined) return "the leadership is being handed over";
   if (state.commitIndex < state.termStart) {
     return "the leader has not committed an entry of its term yet";
@@ -101,7 +104,7 @@ function whatHinders(state: State): string | undefined {
   return undefined;
 }
 
-/** True when what goes to the node is taken as it comes, so that its vote would not hold up the others. */
+/** Returns whether the node replicates promptly enough not to delay commits as a voter. */
 function isKeepingUp(state: State, nodeId: string): boolean {
   const progress = state.progress.get(nodeId);
   return progress?.state === "replicate" && progress.isActive(state.electionTicks);
@@ -116,7 +119,7 @@ function appendConfiguration(state: State, configuration: Configuration): Index 
   return index;
 }
 
-/** Gives every member its progress; who is none any more hears of that for a while, and is then forgotten. */
+/** Tracks progress for new members. Removed ones are tracked briefly so that they are notified. */
 function followMembers(state: State): void {
   const { progress } = state;
   const members = new Set(membersOf(state.configuration));

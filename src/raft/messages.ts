@@ -1,11 +1,9 @@
 /**
- * Messages and entries as bytes. The sender and the receiver of a message are known from the connection's handshake and
- * are not repeated. All numbers are big-endian; "number" is 8 bytes that hold an integer below 2^53.
+ * The wire format of Raft messages. Sender and receiver are implied by the connection. Integers are
+ * big-endian, and a "number" is 8 bytes below 2^53. Decoded payloads are views of the frame.
  *
- * message: kind u8 | flags u8 | term number | fields of the kind
- * entry:   term number | kind u8 | payload length u32 | payload; its index follows from its place
- *
- * Decoded payloads are views of the frame that they came in.
+ * - message: kind u8 | flags u8 | term number | kind-specific fields
+ * - entry: term number | kind u8 | payload length u32 | payload (the index is implicit)
  */
 import { WeirError } from "../lib/errors.ts";
 import { decodeConfiguration } from "./configuration-codec.ts";
@@ -30,14 +28,14 @@ const codeOf = Object.fromEntries(kinds.map((kind, code) => [kind, code])) as Re
 const entryKinds: readonly EntryKind[] = ["command", "noop", "configuration"];
 
 /**
- * Flags: what is true. `first` is preVote or ok, `second` is granted or transfer. A heartbeat with `first` is the notice of
- * a commit.
+ * Flag bits. `first`: preVote, ok, or (on a heartbeat) commit notice. `second`: granted or
+ * transfer.
  */
 const first = 1;
 const second = 2;
 
-/** What the header tells. */
-interface Headed {
+/** The fields of the message header. */
+interface Header {
   readonly kind: Kind;
   readonly term: Term;
 }
@@ -46,7 +44,7 @@ const headerBytes = 10;
 const numberBytes = 8;
 const entryHeaderBytes = numberBytes + 1 + 4;
 
-/** The bytes of a message, without sender and receiver. */
+/** Encodes a message without its sender and receiver. */
 export function encodeMessage(message: Message): Buffer {
   switch (message.kind) {
     case "requestVote":
@@ -81,11 +79,11 @@ export function encodeMessage(message: Message): Buffer {
   }
 }
 
-/** Whether two messages have the same bytes, as a leader's appends to several followers mostly do. */
+/** Returns whether two appends encode identically, so that one buffer serves both followers. */
 export function haveSameBytes(a: Message, b: Message): boolean {
   if (a.kind !== "append" || b.kind !== "append") return false;
   const count = a.entries.length;
-  // Entries of one log: with equal ends, what lies between is equal too.
+  // Both slices come from one log, so comparing their first and last entries is enough.
   return (
     a.term === b.term &&
     a.prevIndex === b.prevIndex &&
@@ -97,7 +95,7 @@ export function haveSameBytes(a: Message, b: Message): boolean {
   );
 }
 
-function encode(message: Headed, flags: number, ...fields: readonly number[]): Buffer {
+function encode(message: Header, flags: number, ...fields: readonly number[]): Buffer {
   const encoded = Buffer.allocUnsafe(headerBytes + fields.length * numberBytes);
   writeHeader(encoded, message, flags);
   fields.forEach((field, place) => {
@@ -126,7 +124,7 @@ function encodeAppend(message: Extract<Message, { kind: "append" }>): Buffer {
   return encoded;
 }
 
-function writeHeader(target: Buffer, message: Headed, flags: number): void {
+function writeHeader(target: Buffer, message: Header, flags: number): void {
   target.writeUInt8(codeOf[message.kind], 0);
   target.writeUInt8(flags, 1);
   writeNumber(target, message.term, 2);
@@ -138,8 +136,8 @@ function writeNumber(target: Buffer, value: number, offset: number): number {
 }
 
 /**
- * The message of these bytes, with fields that fit each other.
- * @throws WeirError for bytes that are no message, or one that no node sends: mostly `ProtocolError`
+ * Decodes and validates a message.
+ * @throws WeirError, usually `ProtocolError`, if it is malformed or inconsistent
  */
 export function decodeMessage(encoded: Buffer, from: NodeId, to: NodeId): Message {
   const reader = new Reader(encoded);
@@ -153,12 +151,12 @@ export function decodeMessage(encoded: Buffer, from: NodeId, to: NodeId): Messag
   return { from, to, term, ...body };
 }
 
-/** What the core takes for granted, since its own log is made of it. Whether it fits that log is for the core to see. */
+/** Checks the internal consistency that the core relies on. The core checks it against the log. */
 function checkFields(term: Term, body: MessageBody): void {
   switch (body.kind) {
     case "append": {
       const { prevIndex, prevTerm, entries } = body;
-      checkPlace(prevIndex, prevTerm, term);
+      checkPosition(prevIndex, prevTerm, term);
       let last: number = prevTerm;
       for (const entry of entries) {
         if (entry.term < last || entry.term > term) fail("an entry of a term that does not fit");
@@ -169,10 +167,10 @@ function checkFields(term: Term, body: MessageBody): void {
       return;
     }
     case "requestVote":
-      checkPlace(body.lastIndex, body.lastTerm, term);
+      checkPosition(body.lastIndex, body.lastTerm, term);
       return;
     case "appendReply":
-      checkPlace(body.hintIndex, body.hintTerm, term);
+      checkPosition(body.hintIndex, body.hintTerm, term);
       return;
     case "voteReply":
     case "heartbeat":
@@ -185,8 +183,8 @@ function checkFields(term: Term, body: MessageBody): void {
   }
 }
 
-/** A place in the log of a node that is in `term`: nothing lies before the first entry, which has a term. */
-function checkPlace(index: Index, indexTerm: Term, term: Term): void {
+/** Validates a log position: only index 0 has term 0, and no term exceeds the sender's. */
+function checkPosition(index: Index, indexTerm: Term, term: Term): void {
   if ((index === 0) !== (indexTerm === 0)) fail("an entry without a term, or a term without one");
   if (indexTerm > term) fail("an entry of a term that has not begun");
 }

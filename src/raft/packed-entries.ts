@@ -1,12 +1,11 @@
 /**
- * Entries that follow each other, in one piece of memory. As they come, each is two objects for the collector to visit, and its payload
- * keeps a buffer that it shares with messages of long ago: a log that was held for a snapshot weighed three times its bytes, and its
- * collections stopped the leader for a tenth of a second.
+ * Stores consecutive entries in one buffer. Individual entries each add two heap objects and pin
+ * their network buffers, which wastes memory and lengthens garbage collection pauses.
  */
 import type { Entry, EntryKind, Index, Term } from "./types.ts";
 
 const kinds: readonly EntryKind[] = ["command", "noop", "configuration"];
-/** The numbers of an entry, by their place among its own. */
+/** Offsets of the numeric fields stored for each entry. */
 const field = { term: 0, kind: 1, end: 2 } as const;
 const fieldCount = 3;
 
@@ -16,7 +15,7 @@ export class PackedEntries {
   readonly #numbers: Float64Array;
   readonly #payloads: Buffer;
 
-  /** Copies at least one entry. */
+  /** Copies a non-empty list of entries. */
   constructor(entries: readonly Entry[]) {
     this.firstIndex = entries[0]!.index;
     this.lastIndex = this.firstIndex + entries.length - 1;
@@ -35,12 +34,12 @@ export class PackedEntries {
     }
   }
 
-  /** `index`: from `firstIndex` to `lastIndex`. */
+  /** Returns the term at `index`, which must be within this pack. */
   termAt(index: number): Term {
     return this.#number(index, field.term) as Term;
   }
 
-  /** `index` as above. The payload is a view. */
+  /** Returns the entry at `index`. Its payload is a view of the shared buffer. */
   at(index: number): Entry {
     const start = index === this.firstIndex ? 0 : this.#number(index - 1, field.end);
     return {

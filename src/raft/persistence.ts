@@ -1,12 +1,9 @@
-/**
- * What goes to this node's own disk, and what counts once it is there: its entries like those of any other node, and its
- * vote (invariant 2 of the state).
- */
+/** Tracks local writes. This node's entries and vote count only once durable (see state.ts). */
 import { onSelfVoteDurable } from "./election.ts";
 import { advanceCommit } from "./replication.ts";
 import type { Persist, State } from "./state.ts";
 
-/** All that is to be written and was not handed out yet, as one write; undefined when there is nothing. */
+/** Returns all changes not yet submitted for writing as one batch, or undefined if none. */
 export function takePersist(state: State): Persist | undefined {
   const { log } = state;
   const hasEntries = state.persistNext <= log.lastIndex;
@@ -28,7 +25,7 @@ export function takePersist(state: State): Persist | undefined {
   return persist;
 }
 
-/** All writes up to this one are durable. */
+/** Records that all writes up to `sequence` are durable. */
 export function persisted(state: State, sequence: number): void {
   while (state.pendingPersists.length > 0 && state.pendingPersists[0]!.sequence <= sequence) {
     const { hardState, lastIndex } = state.pendingPersists.shift()!;
@@ -39,7 +36,7 @@ export function persisted(state: State, sequence: number): void {
   if (state.role === "leader") advanceCommit(state);
 }
 
-/** Of all writes up to this one, term and vote are durable. */
+/** Records that the term and vote of all writes up to `sequence` are durable. */
 export function hardStatePersisted(state: State, sequence: number): void {
   for (const pending of state.pendingPersists) {
     if (pending.sequence > sequence) break;

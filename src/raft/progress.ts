@@ -1,14 +1,13 @@
 /**
- * What a leader knows of one follower, and how much it may send to it.
+ * The leader's replication and flow control state for one follower.
  *
- * - `probe`: where the logs part is not known; one append at a time, the next one after a reply or a heartbeat's.
- * - `replicate`: appends are sent ahead of their acknowledgements, a few at a time.
- * - `snapshot`: the follower is behind the log; nothing but heartbeats until a snapshot is there.
+ * - `probe`: the match index is unknown. One append is sent per append or heartbeat reply.
+ * - `replicate`: appends are pipelined within a small window.
+ * - `snapshot`: the next entry was compacted. Only heartbeats are sent until a snapshot arrives.
  *
  * Invariants
- * 1. match < next; the follower's log agrees with the leader's up to `match`, durably.
- * 2. `inflight` holds, in order, the last indexes of appends that are sent and not acknowledged, `inflightBytes` the
- *    payload of all of them.
+ * 1. match < next. The follower's durable log matches the leader's up to `match`.
+ * 2. `inflight` lists unacknowledged appends in order, and `inflightBytes` totals their payloads.
  */
 import type { Index, NodeId } from "./types.ts";
 
@@ -19,25 +18,25 @@ export class Progress {
   match = 0 as Index;
   /** Next index to send. */
   next: Index;
-  /** In `probe`: an append is out, wait for its reply or for a heartbeat's. */
+  /** Whether a probe is outstanding. Cleared by an append or heartbeat reply. */
   probeSent = false;
   inflight: { readonly lastIndex: Index; readonly bytes: number }[] = [];
   inflightBytes = 0;
-  /** Ticks since it was heard from in this term. */
+  /** Ticks since the follower last responded in this term. */
   silentTicks = Number.MAX_SAFE_INTEGER;
   /** Highest read token that the follower has answered in this term. */
   readToken = 0;
-  /** Highest commit index that the follower was told. */
+  /** Highest commit index sent to the follower. */
   commitSent = 0;
-  /** In `snapshot` after a failure: ticks until the next attempt. */
+  /** Ticks until a failed snapshot may be retried. */
   retryTicks = 0;
-  /** Of a node that is a member no more: ticks for which it still hears that it was removed. */
+  /** For a removed member, the ticks until the leader stops sending to it. */
   leavingTicks: number | undefined;
 
-  // How well it keeps up: a round lasts until it holds what was the leader's last index at the round's start.
+  // The leader's last index when the current catch-up round began. Reaching it ends the round.
   #roundTarget = 0;
   #roundTicks = 0;
-  /** Ticks of its last rounds in a row that were each shorter than an election timeout, in which it always answered. */
+  /** Total ticks of consecutive catch-up rounds that each finished within an election timeout. */
   steadyTicks = 0;
 
   constructor(id: NodeId, next: Index) {
@@ -45,17 +44,17 @@ export class Progress {
     this.next = next;
   }
 
-  /** Something came from it, in this term; at most `ticksAgo` ticks ago. */
+  /** Records a response received in this term at most `ticksAgo` ticks ago. */
   heard(ticksAgo = 0): void {
     this.silentTicks = ticksAgo;
   }
 
-  /** True when it was heard from within so many ticks. */
+  /** Returns whether the follower responded within the given number of ticks. */
   isActive(withinTicks: number): boolean {
     return this.silentTicks <= withinTicks;
   }
 
-  /** One tick of the leader, whose log ends at `lastIndex`. */
+  /** Advances one tick. `lastIndex` is the leader's last log index. */
   tick(lastIndex: Index, electionTicks: number): void {
     if (this.silentTicks < Number.MAX_SAFE_INTEGER) this.silentTicks++;
     if (this.retryTicks > 0) this.retryTicks--;
@@ -64,13 +63,13 @@ export class Progress {
     const isQuick = this.#roundTicks < electionTicks;
     if (!isFollowing || !isQuick) this.steadyTicks = 0;
     if (this.match < this.#roundTarget) return;
-    // A round counts when it is over: one that has begun may still turn out to be long.
+    // Count only completed rounds, because an unfinished one may still turn out slow.
     if (isFollowing && isQuick) this.steadyTicks += this.#roundTicks;
     this.#roundTarget = lastIndex;
     this.#roundTicks = 0;
   }
 
-  /** Takes note of an append of these entries that is on its way. */
+  /** Records an in-flight append. */
   sent(lastIndex: Index, bytes: number): void {
     this.next = (lastIndex + 1) as Index;
     this.inflight.push({ lastIndex, bytes });
@@ -94,7 +93,7 @@ export class Progress {
     this.#forgetInflight();
   }
 
-  /** Takes note of an acknowledgement; returns whether it told anything new. */
+  /** Records an acknowledgement and returns whether `match` advanced. */
   acknowledge(index: Index): boolean {
     if (this.next <= index) this.next = (index + 1) as Index;
     let acknowledged = 0;

@@ -1,30 +1,29 @@
 /**
- * Linearizable reads without writing to the log (section 6.4 of the dissertation): a read takes the commit index, and is
- * answered once a quorum has confirmed, after that moment, that this leader still leads.
+ * The ReadIndex protocol (section 6.4 of the dissertation). A read records the commit index and
+ * completes once a later heartbeat round confirms that this node is still the leader.
  *
  * Invariants
- * 1. Tokens are made by the leader and only rise; a follower's answer to a token counts for that token and all before it,
- *    never for a later one.
- * 2. A round is started only when the leader has committed an entry of its own term: before, its commit index may be
- *    behind what an earlier leader acknowledged.
+ * 1. Round tokens only increase. A reply confirms its token and all earlier ones.
+ * 2. Rounds start only after the leader commits an entry in its term. Until then its commit index
+ *    may be stale.
  * 3. Reads that arrive while a round is in flight share the next one.
- * 4. No read waits for a round without end: a leader may be long in committing, while followers go on asking.
+ * 4. Waiting reads time out, so the queue stays bounded if the leader cannot commit.
  */
 import type { Index, NodeId } from "./types.ts";
 
-/** The answer to a read: everything up to `index` must be applied first; undefined when no leader could be asked. */
+/** The index to apply before serving a read. It is undefined if no leader confirmed the read. */
 export interface ReadResult {
   readonly id: number;
   readonly index: Index | undefined;
 }
 
-/** Who reads: this node itself, under an id of its own, or another one with a request. */
+/** Identifies a local read (`from` is undefined) or a follower's request. */
 export interface Reader {
   readonly from: NodeId | undefined;
   readonly id: number;
 }
 
-/** A reader, and the answer to it. */
+/** A confirmed read and its read index. */
 export interface Confirmed {
   readonly reader: Reader;
   readonly index: Index;
@@ -61,14 +60,14 @@ export class ReadQueue {
     this.#waiting.push({ from, id, ticks: 0 });
   }
 
-  /** Takes a request of another node, unless it waits already: those are sent again and again. */
+  /** Queues a follower's request, ignoring retransmissions. */
   addRequest(from: NodeId, id: number): void {
     if (!this.#waiting.some((each) => each.id === id && each.from === from)) this.add({ from, id });
   }
 
   /**
-   * One tick; returns the ids of this node's own reads that have waited for `ownTicks`. Requests of others are dropped after
-   * `requestTicks`, when those have given them up.
+   * Advances one tick and returns the local reads that timed out after `ownTicks`. Follower
+   * requests are silently dropped after `requestTicks`.
    */
   tick(ownTicks: number, requestTicks: number): readonly number[] {
     const late: number[] = [];
@@ -87,7 +86,7 @@ export class ReadQueue {
     return late;
   }
 
-  /** Starts a round for all that wait; to be called right before heartbeats with the new token leave. */
+  /** Starts a round for all waiting reads. Call just before sending heartbeats. */
   startRound(commitIndex: Index): void {
     if (this.#waiting.length === 0) return;
     this.#token++;
@@ -95,7 +94,7 @@ export class ReadQueue {
     this.#waiting = [];
   }
 
-  /** Reads that are confirmed, given the highest token that a quorum has answered. */
+  /** Returns the reads confirmed by the highest token that a quorum has acknowledged. */
   confirm(token: number): readonly Confirmed[] {
     const confirmed: Confirmed[] = [];
     while (this.#rounds.length > 0 && this.#rounds[0]!.token <= token) {
@@ -105,7 +104,7 @@ export class ReadQueue {
     return confirmed;
   }
 
-  /** All reads not answered yet, which fail because the leader is one no more. */
+  /** Removes and returns all pending reads when the leader steps down. */
   takeAll(): readonly Reader[] {
     const readers = [...this.#rounds.flatMap((round) => round.readers), ...this.#waiting];
     this.#rounds = [];

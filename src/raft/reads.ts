@@ -1,22 +1,22 @@
 /**
- * Linearizable reads, from the request to the answer: a leader has a quorum confirm that it still leads (read-index.ts has
- * the rounds), others ask their leader (forwarded-reads.ts has the requests).
+ * Routes linearizable reads. A leader confirms them with a quorum (read-index.ts), and a follower
+ * forwards them to the leader (forwarded-reads.ts).
  */
 import { quorumValue } from "./configuration.ts";
 import type { State } from "./state.ts";
 import type { Message } from "./types.ts";
 
-/** Election timeouts for which a leader's own read waits to be asked for. */
+/** Number of election timeouts that a leader's local read may wait for a heartbeat round. */
 const ownReadTimeouts = 10;
 
-/** This node's own read; refused where no leader is known. */
+/** Starts a local read. It fails immediately if no leader is known. */
 export function read(state: State, id: number): void {
   if (state.role === "leader") state.reads.add({ from: undefined, id });
   else if (state.leader === undefined) state.readResults.push({ id, index: undefined });
   else state.forwardedReads.add(id);
 }
 
-/** One tick: reads that have waited for too long are refused. */
+/** Advances one tick and fails the reads that timed out. */
 export function tickReads(state: State): void {
   const { heartbeatTicks, electionTicks } = state;
   const late = [
@@ -26,7 +26,7 @@ export function tickReads(state: State): void {
   for (const id of late) state.readResults.push({ id, index: undefined });
 }
 
-/** Once per turn of a node that follows: asks for what has come up since. */
+/** Sends a follower's pending read index requests to the leader. */
 export function sendReadRequests(state: State): void {
   if (state.leader === undefined) return;
   for (const request of state.forwardedReads.takeRequests(state.leader)) {
@@ -34,7 +34,7 @@ export function sendReadRequests(state: State): void {
   }
 }
 
-/** A follower asks on behalf of its reads. */
+/** Handles a follower's read index request. */
 export function onReadRequest(
   state: State,
   message: Extract<Message, { kind: "readRequest" }>,
@@ -42,7 +42,9 @@ export function onReadRequest(
   if (state.role === "leader") state.reads.addRequest(message.from, message.request);
 }
 
-/** A leader's answer: whoever it was, its index was current after the request. */
+/**
+ * Handles a read index reply. Any leader's reply is valid, as it was confirmed after the request.
+ */
 export function onReadReply(state: State, message: Extract<Message, { kind: "readReply" }>): void {
   for (const id of state.forwardedReads.takeAnswered(message.request)) {
     state.readResults.push({ id, index: message.index });

@@ -1,7 +1,4 @@
-/**
- * What a message's term says, before anything else in it counts (section 5.1): a higher one is followed, where the message
- * is a reason to; a lower one is answered, where the sender acts on it. What is of this term goes to the rules of its kind.
- */
+/** Applies the term rules (section 5.1) to incoming messages and dispatches them by kind. */
 import { onRequestVote, onTimeoutNow, onVoteReply } from "./election.ts";
 import { onReadReply, onReadRequest } from "./reads.ts";
 import {
@@ -16,10 +13,10 @@ import { becomeFollower } from "./roles.ts";
 import type { State } from "./state.ts";
 import type { Index, Message, Term } from "./types.ts";
 
-/** What only the leader of a term sends. */
+/** Message kinds that only a leader sends. */
 const leaderKinds: readonly Message["kind"][] = ["append", "heartbeat", "commitNotice"];
 
-/** Takes a message that has arrived; what is not for this node is dropped. */
+/** Handles an incoming message. Messages addressed to another node are dropped. */
 export function receive(state: State, message: Message): void {
   if (message.to !== state.id) return;
   if (message.term > state.term && !adoptTerm(state, message)) return;
@@ -63,10 +60,10 @@ export function receive(state: State, message: Message): void {
   }
 }
 
-/** Follows a higher term where the message is a reason to; returns whether the message is to be looked at further. */
+/** Adopts a higher term if the message requires it. Returns false to drop the message. */
 function adoptTerm(state: State, message: Message): boolean {
   if (message.kind === "requestVote") {
-    // Stickiness: who hears a leader neither votes nor raises its term, so that a node that was cut off disturbs nobody.
+    // Vote stickiness: ignore candidates while the leader is alive, so they cannot disrupt it.
     if (state.hearsLeader && !message.transfer) {
       if (message.preVote) state.unansweredPreVote = message;
       return false;
@@ -80,13 +77,13 @@ function adoptTerm(state: State, message: Message): boolean {
   return true;
 }
 
-/** Somebody is behind: tell those who act on their term; replies of the past say nothing. */
+/** Rejects a request from an older term so that its sender catches up. Ignores stale replies. */
 function answerOldTerm(state: State, message: Message): void {
   switch (message.kind) {
     case "append":
     case "heartbeat":
     case "commitNotice":
-      // A leader of the past, or one that this node left behind by campaigning: either way it must learn the term.
+      // The sender is a stale leader and must learn the current term.
       state.sendWhenTermDurable(message.from, {
         kind: "appendReply",
         ok: false,

@@ -1,8 +1,6 @@
 /**
- * Log replication (section 5.3): the leader's appends and heartbeats, the followers' answers, and the commit index.
- *
- * The leader's appends are built once per turn, when the output is taken, so that all proposals of a turn travel
- * together.
+ * Log replication (section 5.3): appends, heartbeats, their replies and the commit index. Appends
+ * are built when the output is taken, so that all pending proposals are batched.
  */
 import assert from "node:assert/strict";
 import { quorumValue } from "./configuration.ts";
@@ -21,17 +19,17 @@ type HeartbeatReply = Extract<Message, { kind: "heartbeatReply" }>;
 
 // Follower
 
-/** Takes a leader's entries. The reply leaves when they, and all before them, are on disk. */
+/** Handles AppendEntries. A successful reply is sent only once the entries are durable. */
 export function onAppend(state: State, message: Append): void {
   followLeader(state, message.from);
-  // As if it were lost: it comes again with a heartbeat.
+  // Drop the message as backpressure. The leader resends it after a heartbeat.
   if (message.entries.length > 0 && state.isBehindWithApplying) return;
   const { log } = state;
   let { prevIndex, prevTerm } = message as { prevIndex: number; prevTerm: number };
   let { entries } = message;
   const lastIndex = prevIndex + entries.length;
   if (prevIndex < state.commitIndex) {
-    // What is committed is the same everywhere, and may be compacted here: look only behind it.
+    // Skip committed entries, which are known to match and may have been compacted.
     entries = entries.slice(state.commitIndex - prevIndex);
     prevIndex = state.commitIndex;
     prevTerm = log.termAt(prevIndex)!;
@@ -92,7 +90,7 @@ function takeCommit(state: State, { from, commit }: Heartbeat | CommitNotice): v
   state.commitTo(commit);
 }
 
-/** A message of the current term that only its leader sends. */
+/** Recognizes the sender as the current leader and resets the election timer. */
 function followLeader(state: State, leader: NodeId): void {
   assert.notEqual(state.role, "leader", "two leaders in one term");
   state.unansweredPreVote = undefined;
@@ -114,7 +112,7 @@ function acknowledged(state: State, progress: Progress, index: Index): void {
   const isNew = progress.acknowledge(index);
   if (progress.state === "probe") progress.becomeReplicate();
   else if (progress.state === "snapshot" && progress.match >= state.log.baseIndex) {
-    // It caught up by itself, or the snapshot's own report was lost.
+    // The follower caught up without the snapshot, or its `snapshotDone` message was lost.
     progress.becomeReplicate();
   }
   if (isNew) advanceCommit(state);
@@ -124,7 +122,7 @@ function acknowledged(state: State, progress: Progress, index: Index): void {
 function refused(state: State, progress: Progress, message: AppendReply): void {
   if (progress.state === "snapshot") return;
   if (progress.state === "replicate") {
-    // Something sent ahead was lost. A refusal at or before `match` is an old one.
+    // A pipelined append was lost. A rejection at or before `match` is stale.
     if (message.index > progress.match) progress.becomeProbe();
     return;
   }
@@ -142,20 +140,20 @@ export function onHeartbeatReply(state: State, message: HeartbeatReply): void {
     progress.readToken = message.readToken;
     confirmReads(state);
   }
-  // Entries sent ahead may all be lost, with nobody to say so: an empty append draws a refusal if they are.
+  // If all pipelined appends were lost, this empty append triggers a rejection that reveals it.
   if (progress.state === "replicate" && progress.match < state.log.lastIndex) {
     sendAppend(state, progress, []);
   }
   if (state.transferTarget === progress.id) handOver(state, progress);
 }
 
-/** Once per turn: a round for the reads that wait, unless they share the next one with those that come meanwhile. */
+/** Starts a heartbeat round for waiting reads, unless one is already in flight. */
 export function startReads(state: State): void {
   const { reads, commitIndex, termStart } = state;
   if (reads.isWaiting && !reads.isInFlight && commitIndex >= termStart) broadcastHeartbeat(state);
 }
 
-/** One round of heartbeats; reads that wait go with it when they may. */
+/** Sends heartbeats to all followers, starting a round for waiting reads if allowed. */
 export function broadcastHeartbeat(state: State): void {
   state.heartbeatElapsed = 0;
   if (state.commitIndex >= state.termStart) state.reads.startRound(state.commitIndex);
@@ -170,8 +168,8 @@ function sendHeartbeat(state: State, progress: Progress): void {
 }
 
 /**
- * Tells an idle follower of a new commit index. The next heartbeat would do so too, but reads of its own wait for it. That
- * one is to be answered; this is not: it comes as often as commits do.
+ * Sends a new commit index ahead of the next heartbeat, because follower reads wait for it. Notices
+ * are frequent, so they get no reply.
  */
 function sendCommitNotice(state: State, progress: Progress): void {
   const commit = commitFor(state, progress);
@@ -180,12 +178,12 @@ function sendCommitNotice(state: State, progress: Progress): void {
   state.sendNow(progress.id, { kind: "commitNotice", commit });
 }
 
-/** Never beyond what the follower is known to hold: its suffix may be another one. */
+/** Caps the commit index at `match`, because the follower's later entries may conflict. */
 function commitFor(state: State, progress: Progress): Index {
   return Math.min(progress.match, state.commitIndex) as Index;
 }
 
-/** Fills the windows of all followers, and tells idle ones of a new commit index. */
+/** Fills each follower's send window and notifies idle followers of a new commit index. */
 export function sendAppends(state: State): void {
   for (const progress of state.progress.values()) {
     if (progress.state === "snapshot") continue;
@@ -205,10 +203,10 @@ export function sendAppends(state: State): void {
   }
 }
 
-/** Sends what comes next, or asks for a snapshot when that is not in the log any more. */
+/** Sends the next entries. If they were compacted, requests a snapshot and returns false. */
 function sendNext(state: State, progress: Progress): boolean {
   if (progress.next <= state.log.baseIndex) {
-    // Not to a follower that does not even answer heartbeats, nor to one that is leaving.
+    // Do not send a snapshot to an unresponsive or removed follower.
     const isWorthIt = progress.isActive(state.electionTicks) && progress.leavingTicks === undefined;
     if (isWorthIt && progress.retryTicks === 0) {
       progress.becomeSnapshot();
@@ -230,7 +228,7 @@ function sendAppend(state: State, progress: Progress, entries: readonly Entry[])
   const prevIndex = (progress.next - 1) as Index;
   const prevTerm = state.log.termAt(prevIndex);
   if (prevTerm === undefined) {
-    // What was sent ahead is lost, and compacted away by now: look for where to go on, which takes a snapshot.
+    // The previous entry was compacted. Fall back to probing, which leads to a snapshot.
     progress.becomeProbe();
     return;
   }
@@ -245,8 +243,8 @@ function sendAppend(state: State, progress: Progress, entries: readonly Entry[])
 }
 
 /**
- * Commits what a quorum has on disk, this node's own disk counted like any other's. Only an entry of the current term is
- * committed by counting; it takes those before it along (section 5.4.2, Figure 8).
+ * Commits the entries that are durable on a quorum. Only entries of the current term commit by
+ * counting replicas; earlier ones commit with them (section 5.4.2, Figure 8).
  */
 export function advanceCommit(state: State): void {
   const index = quorumValue(state.configuration, (id) =>
@@ -257,7 +255,7 @@ export function advanceCommit(state: State): void {
 
 // Snapshots
 
-/** What became of a snapshot to a follower. */
+/** Handles the result of a snapshot transfer. */
 export function onSnapshotDone(
   state: State,
   from: NodeId,
@@ -272,7 +270,7 @@ export function onSnapshotDone(
     if (progress.state === "snapshot") progress.becomeProbe();
   } else if (progress.state === "snapshot") {
     progress.becomeProbe();
-    // Wait a while: what failed once would most likely fail again at once.
+    // Back off, because an immediate retry would probably fail too.
     progress.retryTicks = state.electionTicks;
   }
 }

@@ -1,12 +1,11 @@
-/** Changes of role: what each one forgets, and what it begins with. */
+/** Transitions between the follower, pre-candidate, candidate and leader roles. */
 import assert from "node:assert/strict";
 import { Progress } from "./progress.ts";
 import type { State } from "./state.ts";
 import type { Index, NodeId, Term } from "./types.ts";
 
 /**
- * Follower of `leader`, where one is known. A higher term comes with an empty vote; in the same term the vote stays, or a
- * node could vote twice.
+ * Becomes a follower. Only a higher term clears the vote, so a node cannot vote twice in a term.
  */
 export function becomeFollower(state: State, term: Term, leader: NodeId | undefined): void {
   assert(term >= state.term, "a term fell");
@@ -17,7 +16,10 @@ export function becomeFollower(state: State, term: Term, leader: NodeId | undefi
   state.leader = leader;
 }
 
-/** Asks whether an election could be won, without raising the term (section 9.6 of the dissertation). */
+/**
+ * Asks whether an election could be won, without raising the term (section 9.6 of the
+ * dissertation).
+ */
 export function becomePreCandidate(state: State): void {
   leaveRole(state);
   state.role = "preCandidate";
@@ -25,7 +27,7 @@ export function becomePreCandidate(state: State): void {
   state.votes.set(state.id, true);
 }
 
-/** Raises the term and votes for itself; the own vote counts when it is durable. */
+/** Increments the term and votes for itself. The vote counts once it is durable. */
 export function becomeCandidate(state: State): void {
   leaveRole(state);
   state.awaitElection();
@@ -34,7 +36,9 @@ export function becomeCandidate(state: State): void {
   state.setHardState((state.term + 1) as Term, state.id);
 }
 
-/** Leader of the current term; appends the no-op whose commit makes all before it committed (section 5.4.2). */
+/**
+ * Becomes leader and appends a no-op, whose commit also commits earlier entries (section 5.4.2).
+ */
 export function becomeLeader(state: State): void {
   assert.equal(state.role, "candidate", "only a candidate becomes leader");
   state.goneTicks = 0;
@@ -46,7 +50,7 @@ export function becomeLeader(state: State): void {
   const next = (state.log.lastIndex + 1) as Index;
   for (const id of state.others) {
     const progress = new Progress(id, next);
-    // Who has voted is there: it was heard since it was asked.
+    // A node that replied to the vote request counts as recently active.
     if (votes.has(id)) progress.heard(electionElapsed + 1);
     state.progress.set(id, progress);
   }
@@ -74,7 +78,7 @@ function leaveRole(state: State): void {
   state.transferTarget = undefined;
   if (state.role !== "leader") return;
   for (const { from, id } of state.reads.takeAll()) {
-    // Others ask the next leader by themselves.
+    // Followers retry their forwarded reads with the next leader.
     if (from === undefined) state.readResults.push({ id, index: undefined });
   }
 }

@@ -1,4 +1,4 @@
-/** Which log a node starts with, given what its journal and its state machine hold. */
+/** Chooses a node's initial log from its journal and state machine. */
 import type { Entry, Index, Term } from "./types.ts";
 
 export interface StartingLog {
@@ -8,9 +8,9 @@ export interface StartingLog {
 }
 
 /**
- * The journal's log, or an empty one behind the state. A snapshot that was installed right before a crash may be ahead of
- * the log, or contradict its end; what the state machine holds is committed, so the log starts anew there: the journal is
- * to be reset then, which shows by the base being another one.
+ * Returns the journal's log if it contains the last applied entry. After a crash during snapshot
+ * installation it may not, and an empty log based at that entry is returned. The caller must reset
+ * the journal if the base changed.
  */
 export function startingLog(
   journal: StartingLog,

@@ -1,12 +1,12 @@
 /**
- * All that one node knows, and the output that is being gathered. The rules that move it are in the files named after
- * them (election, replication, …); nothing outside src/raft sees it.
+ * A node's Raft state and pending output, private to src/raft. The protocol rules that modify it
+ * are in election.ts, replication.ts and their siblings.
  *
  * Invariants
- * 1. appliedIndex ≤ applyCursor ≤ commitIndex ≤ lastIndex; durableIndex ≤ lastIndex; applyCursor ≤ durableIndex but for a
- *    snapshot just installed.
- * 2. A vote, an acknowledgement or any other message that tells of `hardState` or of entries leaves after they are durable.
- * 3. `term` never falls; within a term `vote` changes once at most, from undefined.
+ * 1. appliedIndex ≤ applyCursor ≤ commitIndex ≤ lastIndex, and durableIndex ≤ lastIndex. Except
+ *    just after a snapshot is installed, applyCursor ≤ durableIndex.
+ * 2. A vote or acknowledgement is sent only after the state that it reports is durable.
+ * 3. `term` never decreases. Within a term, `vote` is set at most once.
  */
 import type { Random } from "../lib/clock.ts";
 import { hasQuorum, isVoter, membersOf } from "./configuration.ts";
@@ -30,43 +30,42 @@ import {
 
 export interface CoreOptions {
   readonly id: NodeId;
-  /** As of `appliedIndex`; where that is not known, as of `baseIndex`. Later ones are among `entries`. */
+  /** The configuration at `appliedIndex`, or else at `baseIndex`. Later ones are in `entries`. */
   readonly configuration: Configuration;
-  /** Index of the entry that brought `configuration`; 0, the default, where it is the one that the cluster began with. */
+  /** Log index of `configuration`. Defaults to 0, the bootstrap configuration. */
   readonly configurationIndex?: Index | undefined;
-  /** What the journal held. */
+  /** State recovered from the journal. */
   readonly hardState: HardState;
   readonly entries: readonly Entry[];
   readonly baseIndex: Index;
   readonly baseTerm: Term;
-  /** Where the state machine stands; not before the base. */
+  /** The state machine's last applied index. Must be at least `baseIndex`. */
   readonly appliedIndex: Index;
-  /** Shortest silence before a pre-vote, in ticks; the real one is drawn from [1, 2) times this at each start. */
+  /** Minimum election timeout. The actual timeout is random, from one to two times this value. */
   readonly electionTicks: number;
   readonly heartbeatTicks: number;
   readonly random: Random;
-  /** Most payload bytes in one append. */
+  /** Maximum payload bytes per append. */
   readonly maxAppendBytes?: number;
-  /** Most appends to one follower that are not acknowledged, and payload bytes in all of them but the last. */
+  /** Per-follower limits on unacknowledged appends. The last append may exceed the byte limit. */
   readonly maxInflight?: number;
   readonly maxInflightBytes?: number;
   /**
-   * Proposals are refused while more than this is appended and not applied; entries of a leader are not taken while so much
-   * is committed and not applied.
+   * Limits on unapplied entries, above which leaders reject proposals and followers drop appends.
    */
   readonly maxUnappliedBytes?: number;
   readonly maxUnappliedEntries?: number;
 }
 
-/** What is to be made durable as a whole, before anything that is taken later. */
+/** A write that must become durable before any later one. */
 export interface Persist {
-  /** To be named in the `persisted` input; counts up. */
+  /** An increasing number that the host passes back in the `persisted` input. */
   readonly sequence: number;
   /** Term and vote as one record, when either changed. */
   readonly hardState: HardState | undefined;
-  /** The log is to be dropped first, and to start behind this entry. */
+  /** If set, the log must first be discarded and restarted after this position. */
   readonly reset: { readonly index: Index; readonly term: Term } | undefined;
-  /** A first index at or before the last one written replaces the suffix from there. */
+  /** Entries that overlap the stored log replace its suffix from their first index. */
   readonly entries: readonly Entry[];
 }
 
@@ -74,7 +73,7 @@ export interface Persist {
 interface PendingPersist {
   readonly sequence: number;
   readonly hardState: HardState | undefined;
-  /** Up to here the log will be durable; lowered when the log is truncated meanwhile. */
+  /** The last index that this write makes durable. Lowered if the log is truncated meanwhile. */
   lastIndex: number;
 }
 
@@ -91,14 +90,14 @@ export class State {
   readonly log: Log;
   readonly configurations: ConfigurationHistory;
 
-  // What is durable, once `durable…` has caught up.
+  // Persistent state. The `durable…` fields track how much of it is on disk.
   term: Term;
   vote: NodeId | undefined;
   hardStateChanged = false;
   durableHardState: HardState;
-  /** Next entry to hand out for writing. */
+  /** Index of the next entry to submit for writing. */
   persistNext: number;
-  /** The log is on this node's disk up to here, in the version that is in memory. */
+  /** The on-disk log matches the in-memory log up to this index. */
   durableIndex: number;
   persistReset: { index: Index; term: Term } | undefined;
   persistSequence = 0;
@@ -108,14 +107,14 @@ export class State {
   role: Role = "follower";
   /** The leader of `term`, as far as known. */
   leader: NodeId | undefined;
-  /** Ticks since the leader was heard, a vote was given, or the last check of the quorum (leader). */
+  /** Ticks since the last leader contact or granted vote, or a leader's last quorum check. */
   electionElapsed = 0;
-  /** Drawn from [electionTicks, 2 × electionTicks), but while the leader is known to be gone. */
+  /** Random in [electionTicks, 2 × electionTicks), except during fast failover. */
   electionTimeout = 0;
-  /** Ticks for which elections follow each other quickly, because the last leader's process has ended; 0 otherwise. */
+  /** Remaining ticks of fast failover, which starts when the leader's process exits. */
   goneTicks = 0;
   gone: NodeId | undefined;
-  /** The last request for a pre-vote that was passed over because the leader was heard, which has not been heard since. */
+  /** The latest pre-vote ignored due to vote stickiness. Cleared by any message from the leader. */
   unansweredPreVote: Extract<Message, { kind: "requestVote" }> | undefined;
 
   // Candidate.
@@ -136,11 +135,11 @@ export class State {
   readonly reads = new ReadQueue();
 
   commitIndex: Index;
-  /** Last entry handed out for applying. */
+  /** Last index passed to the state machine. */
   applyCursor: Index;
   /** Last entry known to be applied. */
   appliedIndex: Index;
-  /** Payload of what was handed out for applying and is not applied. */
+  /** Payload bytes passed to the state machine but not yet applied. */
   applyingBytes = 0;
 
   // Output.
@@ -179,20 +178,19 @@ export class State {
     this.drawElectionTimeout();
   }
 
-  /** The active one: the last of the log, committed or not. */
+  /** The latest configuration in the log, committed or not. */
   get configuration(): Configuration {
     return this.configurations.active;
   }
 
-  /** True when this node's vote counts, for itself too. */
+  /** Whether this node's vote counts in the active configuration. */
   get isVoter(): boolean {
     return isVoter(this.configuration, this.id);
   }
 
   /**
-   * Voters may campaign; learners and strangers never do. One that is being removed may until that is committed, though
-   * its own vote does not count: it may be the only one with the last entries, and the others need its vote, which it
-   * could not give them (section 4.2.2 of the dissertation).
+   * Whether this node may campaign. A voter may do so until its removal commits, because it could
+   * be the only node with the latest entries (section 4.2.2 of the dissertation).
    */
   get mayCampaign(): boolean {
     return this.configurations.mayVote(this.id, this.commitIndex);
@@ -204,8 +202,8 @@ export class State {
   }
 
   /**
-   * True when so much is committed and not applied that no more is taken from a leader, which tries again. What is not
-   * committed does not count: it may need the leader's next entry to be.
+   * Whether the apply backlog is too large to accept more entries. Uncommitted entries do not
+   * count, because committing them may require the leader's next entry.
    */
   get isBehindWithApplying(): boolean {
     return (
@@ -214,12 +212,15 @@ export class State {
     );
   }
 
-  /** True while a leader was heard within the shortest election timeout: votes are then refused (vote stickiness). */
+  /**
+   * True while a leader was heard within the shortest election timeout: votes are then refused
+   * (vote stickiness).
+   */
   get hearsLeader(): boolean {
     return this.leader !== undefined && this.electionElapsed < this.electionTicks;
   }
 
-  /** Of a leader: true when a quorum of `configuration`, itself counted, was heard within an election timeout. */
+  /** Returns whether a quorum, including this leader, responded within an election timeout. */
   isAnsweredBy(configuration: Configuration): boolean {
     return hasQuorum(
       configuration,
@@ -236,8 +237,8 @@ export class State {
   }
 
   /**
-   * A vote was given, the own or that for another: it is waited for what comes of it. Also in the hurry after a leader is
-   * gone, when who waited less would take the votes of an election that is all but over, on a machine that is busy.
+   * Restarts the election timer after voting. Uses a full timeout even during fast failover, to
+   * avoid disrupting a nearly finished election on a busy machine.
    */
   awaitElection(): void {
     this.electionElapsed = 0;
@@ -245,17 +246,17 @@ export class State {
     this.electionTimeout = this.electionTicks + 2 * this.heartbeatTicks * this.turn;
   }
 
-  /** Place among those who may follow a leader that is gone: one after the other, so that they do not split the vote. */
+  /** This node's rank in the fast failover order, which staggers campaigns to avoid split votes. */
   get turn(): number {
     return this.turnWithout(undefined);
   }
 
-  /** The same without another one, which has tried. */
+  /** Returns the failover rank, excluding a node that has already campaigned. */
   turnWithout(tried: NodeId | undefined): number {
     const { voters, outgoing } = this.configuration;
     const all = [...new Set([...voters, ...outgoing])];
-    const heirs = all.filter((id) => id !== this.gone && id !== tried);
-    return Math.max(0, heirs.sort().indexOf(this.id));
+    const candidates = all.filter((id) => id !== this.gone && id !== tried);
+    return Math.max(0, candidates.sort().indexOf(this.id));
   }
 
   setHardState(term: Term, vote: NodeId | undefined): void {
@@ -265,17 +266,17 @@ export class State {
     this.hardStateChanged = true;
   }
 
-  /** For what depends on nothing unwritten: appends of a leader, requests for pre-votes. */
+  /** Queues a message that need not wait for the disk, such as an append or pre-vote request. */
   sendNow(to: NodeId, body: MessageBody, term: Term = this.term): void {
     this.send.push({ from: this.id, to, term, ...body });
   }
 
-  /** For what tells of entries or of a vote. */
+  /** Queues a message to be sent once all pending entries and votes are durable. */
   sendWhenDurable(to: NodeId, body: MessageBody, term: Term = this.term): void {
     this.sendAfterPersist.push({ from: this.id, to, term, ...body });
   }
 
-  /** For what tells of the term only: need not wait for entries, however slow the disk. */
+  /** Queues a message that waits only for the current term to be durable, not for entries. */
   sendWhenTermDurable(to: NodeId, body: MessageBody, term: Term = this.term): void {
     if (this.durableHardState.term === this.term) this.sendNow(to, body, term);
     else this.sendWhenDurable(to, body, term);
@@ -287,8 +288,8 @@ export class State {
   }
 
   /**
-   * Drops entries from `index` on. Writes in flight count only for what stays: the disk may hold another version of the
-   * same (index, term) for a while, when a later leader brings back what was dropped (the ABA of asynchronous writes).
+   * Drops entries from `index` on, and caps in-flight writes accordingly. Otherwise an old write
+   * could mark entries durable that a later leader has re-added (an ABA problem).
    */
   truncateLog(index: number): void {
     this.log.truncateFrom(index);
@@ -300,7 +301,7 @@ export class State {
     }
   }
 
-  /** Starts the log anew behind a snapshot that the state machine holds durably. */
+  /** Restarts the log after a durably installed snapshot. */
   resetLog(index: Index, term: Term): void {
     this.log.reset(index, term);
     this.persistReset = { index, term };
@@ -309,7 +310,7 @@ export class State {
     for (const pending of this.pendingPersists) pending.lastIndex = 0;
   }
 
-  /** Raises the commit index; entries behind it never change again. */
+  /** Advances the commit index. Committed entries never change. */
   commitTo(index: number): void {
     if (index > this.commitIndex) this.commitIndex = index as Index;
   }

@@ -1,4 +1,4 @@
-/** What a step of the host's clock brings: elections, heartbeats, and the end of what took too long. */
+/** Handles clock ticks, which drive elections, heartbeats and timeouts. */
 import { isSoleVoter } from "./configuration.ts";
 import { campaign } from "./election.ts";
 import { tickMembership } from "./membership.ts";
@@ -7,7 +7,7 @@ import { broadcastHeartbeat } from "./replication.ts";
 import { becomeFollower } from "./roles.ts";
 import type { State } from "./state.ts";
 
-/** One tick; `hold`: the own disk stalls, so that this node could not lead. */
+/** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */
 export function tick(state: State, hold: boolean): void {
   state.electionElapsed++;
   if (state.goneTicks > 0) state.goneTicks--;
@@ -16,9 +16,9 @@ export function tick(state: State, hold: boolean): void {
   else tickOthers(state, hold);
 }
 
-/** Nobody led for too long: campaigns. */
+/** Campaigns once the election timeout has elapsed. */
 function tickOthers(state: State, hold: boolean): void {
-  // Nobody else could lead: no need to listen for one first.
+  // A sole voter need not wait for the timeout.
   const isAlone = state.role === "follower" && isSoleVoter(state.configuration, state.id);
   if (state.electionElapsed < state.electionTimeout && !isAlone) return;
   if (hold) becomeFollower(state, state.term, undefined);
@@ -34,7 +34,7 @@ function tickLeader(state: State): void {
     progress.tick(state.log.lastIndex, electionTicks);
   }
   if (state.electionElapsed >= electionTicks) {
-    // Check-quorum: a leader that no quorum has answered for that long steps down (section 6.2 of the dissertation).
+    // CheckQuorum: step down if no quorum has responded (section 6.2 of the dissertation).
     state.electionElapsed = 0;
     if (!state.isAnsweredBy(state.configuration)) {
       becomeFollower(state, state.term, undefined);

@@ -1,14 +1,14 @@
 /**
- * Leadership transfer (section 3.10 of the dissertation): the leader takes no more commands, brings the target up to its
- * own last entry, and tells it to campaign at once. Nobody but the target's election ends the old leader term: until then reads
- * are confirmed by a quorum as ever, and after an election timeout the leader goes on as if nothing had been.
+ * Leadership transfer (section 3.10 of the dissertation). The leader stops accepting commands,
+ * brings the target up to date and sends it TimeoutNow. It keeps serving reads, and aborts the
+ * transfer after an election timeout.
  */
 import type { Progress } from "./progress.ts";
 import { becomeFollower } from "./roles.ts";
 import type { State } from "./state.ts";
 import type { NodeId } from "./types.ts";
 
-/** Whom the leadership goes to, or why to nobody. */
+/** The transfer target, or the reason for rejection. */
 export type TransferStarted =
   | { readonly ok: true; readonly target: NodeId }
   | {
@@ -17,7 +17,7 @@ export type TransferStarted =
       readonly reason: string;
     };
 
-/** Begins a transfer to `target`, or to the voter that answers and holds most of the log. */
+/** Starts a transfer to `target`, or to the most up-to-date active voter. */
 export function startTransfer(state: State, target: NodeId | undefined): TransferStarted {
   if (state.role !== "leader") {
     return refuse("NotLeader", "Cannot hand over the leadership: this node does not lead");
@@ -29,28 +29,28 @@ export function startTransfer(state: State, target: NodeId | undefined): Transfe
     return refuse("Busy", "Cannot hand over the leadership: it is being handed to another node");
   }
   if (target !== undefined && !state.configuration.voters.includes(target)) {
-    return refuse("InvalidArgument", "Cannot hand over the leadership: the target is no voter");
+    return refuse("InvalidArgument", "Cannot hand over the leadership: the target is not a voter");
   }
   if (target === state.id) {
     return refuse("InvalidArgument", "Cannot hand over the leadership: the target leads already");
   }
-  const heir = target === undefined ? bestHeir(state) : state.progress.get(target);
-  if (heir === undefined) {
+  const successor = target === undefined ? bestSuccessor(state) : state.progress.get(target);
+  if (successor === undefined) {
     return refuse("Busy", "Cannot hand over the leadership: no other voter answers");
   }
-  state.transferTarget = heir.id;
+  state.transferTarget = successor.id;
   state.transferElapsed = 0;
-  handOver(state, heir);
-  return { ok: true, target: heir.id };
+  handOver(state, successor);
+  return { ok: true, target: successor.id };
 }
 
-/** Tells the target to campaign, once it holds the whole log; repeated as long as it answers. */
+/** Sends TimeoutNow if the target has the whole log. Called on each reply from the target. */
 export function handOver(state: State, progress: Progress): void {
   if (progress.match === state.log.lastIndex) state.sendNow(progress.id, { kind: "timeoutNow" });
 }
 
-/** The voter that would be elected soonest: of those that answer the one that holds most of the log. */
-function bestHeir(state: State): Progress | undefined {
+/** Returns the active voter with the highest match index. */
+function bestSuccessor(state: State): Progress | undefined {
   let best: Progress | undefined;
   for (const id of state.configuration.voters) {
     const progress = state.progress.get(id);
@@ -60,11 +60,11 @@ function bestHeir(state: State): Progress | undefined {
   return best;
 }
 
-/** Goes without waiting for anything; the best of the others may follow at once. */
+/** Steps down immediately and asks the best successor to campaign. */
 export function resign(state: State): void {
   if (state.role !== "leader") return;
-  const heir = bestHeir(state);
-  if (heir !== undefined) state.sendNow(heir.id, { kind: "timeoutNow" });
+  const successor = bestSuccessor(state);
+  if (successor !== undefined) state.sendNow(successor.id, { kind: "timeoutNow" });
   becomeFollower(state, state.term, undefined);
 }
 

@@ -1,69 +1,68 @@
 /**
- * The values that go into and come out of the consensus core, and what goes over its wires and into its journal.
- *
- * Ranges are [from, to). The first log index is 1; index 0 with term 0 stands before it.
+ * Types shared by the Raft core, transport and journal. Ranges are [from, to). The first log index
+ * is 1, and index 0 has term 0.
  */
 
 declare const brand: unique symbol;
-/** A leader's leader term (section 5.1 of the Raft paper); 0 before the first election. */
+/** A Raft term (section 5.1 of the paper). 0 before the first election. */
 export type Term = number & { readonly [brand]: "Term" };
-/** Place of an entry in the log, from 1. */
+/** The position of a log entry, starting at 1. */
 export type Index = number & { readonly [brand]: "Index" };
-/** Random identity of a node's data, written in its first record: a wiped node is another node. */
+/** A random id stored in the node's journal. A wiped node gets a new id. */
 export type NodeId = string;
 
 export const zeroTerm = 0 as Term;
 export const zeroIndex = 0 as Index;
 
-/** What an entry is for: `command` for the state machine, `noop` of a new leader, `configuration` for the core. */
+/** A state machine `command`, a new leader's `noop`, or a membership `configuration`. */
 export type EntryKind = "command" | "noop" | "configuration";
 
 export interface Entry {
   readonly index: Index;
   readonly term: Term;
   readonly kind: EntryKind;
-  /** Opaque to the core; of a configuration its encoded form; of a noop empty. Never changed after creation. */
+  /** An opaque command, an encoded configuration, or empty for a no-op. Immutable. */
   readonly payload: Uint8Array;
 }
 
-/** What must be durable before any message that depends on it leaves; one atomic record. */
+/** The term and vote, persisted atomically before any message that depends on them is sent. */
 export interface HardState {
   readonly term: Term;
   /** The candidate that got this node's vote in `term`. */
   readonly vote: NodeId | undefined;
 }
 
-/** A master as the configuration names it; nothing of it but the id matters to the core. */
+/** A master's identity and address in the cluster configuration. */
 export interface Member {
   readonly nodeId: NodeId;
   readonly name: string;
   readonly host: string;
   readonly raftPort: number;
   readonly rpcPort: number;
-  /** Of a learner: becomes a voter by itself as soon as it has caught up. */
+  /** Whether this learner is promoted automatically once it has caught up. */
   readonly promote: boolean;
 }
 
 /**
- * Voters decide; `outgoing` is not empty during joint consensus (then both majorities decide); learners only follow.
- * A configuration is active from the moment it is appended, and rolled back if its entry is truncated.
+ * Cluster membership. During joint consensus, `outgoing` holds the old voters. A configuration is
+ * active once appended, and is rolled back if its entry is truncated.
  */
 export interface Configuration {
   readonly voters: readonly NodeId[];
   readonly outgoing: readonly NodeId[];
   readonly learners: readonly NodeId[];
-  /** Where each of them is. Absent where only ids are known. */
+  /** Member names and addresses. Absent if only ids are known. */
   readonly members?: readonly Member[] | undefined;
 }
 
-/** State machine up to and with `index`, with the configuration that was active there. */
+/** The last entry included in a snapshot, and the configuration active at that entry. */
 export interface SnapshotMeta {
   readonly index: Index;
   readonly term: Term;
   readonly configuration: Configuration;
 }
 
-/** Between nodes. `term` is the sender's, but a pre-vote request carries the term that it would campaign in. */
+/** A Raft message. `term` is the sender's term, or the proposed term for a pre-vote. */
 export type Message = {
   readonly from: NodeId;
   readonly to: NodeId;
@@ -76,7 +75,7 @@ export type MessageBody =
       readonly preVote: boolean;
       readonly lastIndex: Index;
       readonly lastTerm: Term;
-      /** A leadership transfer asks to pass vote stickiness. */
+      /** Set during a leadership transfer to bypass vote stickiness. */
       readonly transfer: boolean;
     }
   | { readonly kind: "voteReply"; readonly preVote: boolean; readonly granted: boolean }
@@ -90,22 +89,22 @@ export type MessageBody =
   | {
       readonly kind: "appendReply";
       readonly ok: boolean;
-      /** ok: the follower's log agrees with the leader's up to here. Not ok: the refused `prevIndex`. */
+      /** The match index on success, or the rejected `prevIndex` on failure. */
       readonly index: Index;
-      /** Not ok: where to look next, and the term there (fast backtrack). */
+      /** On failure, the position that the leader should probe next (fast backtracking). */
       readonly hintIndex: Index;
       readonly hintTerm: Term;
     }
   | { readonly kind: "heartbeat"; readonly commit: Index; readonly readToken: number }
   | { readonly kind: "heartbeatReply"; readonly readToken: number }
-  /** To a follower that gets no entries now: up to here all is committed. It need not answer. */
+  /** Announces a new commit index to an idle follower. There is no reply. */
   | { readonly kind: "commitNotice"; readonly commit: Index }
-  /** The snapshot itself travels on a connection of its own; this tells of its arrival or failure. */
+  /** Reports the result of a snapshot transfer, which uses a separate connection. */
   | { readonly kind: "snapshotDone"; readonly ok: boolean; readonly index: Index }
   | { readonly kind: "timeoutNow" }
-  /** A follower has reads that need the leader's read index; the number is its own, and of no use to others. */
+  /** A follower's request for a read index. The follower chooses the request number. */
   | { readonly kind: "readRequest"; readonly request: number }
-  /** Reads that were asked for with this request must be served from `index` or later. */
+  /** The request's reads may be served once `index` has been applied. */
   | { readonly kind: "readReply"; readonly request: number; readonly index: Index };
 
 export type Role = "follower" | "preCandidate" | "candidate" | "leader";

@@ -1,17 +1,25 @@
-/** What is made of a worker's report on an attempt: whether it may be committed, and whose fault it is if not. */
+/**
+ * Decides from a worker's report whether a job attempt can be committed, and classifies failures.
+ */
 import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 
-/** Codes of a failed task that say that the job itself is wrong: trying for ever would not help. */
-const codesOfBlame: ReadonlySet<string> = new Set<ErrorCode>([
+/** Error codes that indicate a fault in the job itself, so retries must be limited. */
+const jobFaultCodes: ReadonlySet<string> = new Set<ErrorCode>([
   "JobFailed",
   "InvalidArgument",
   "Internal",
 ]);
 
-/** Those of a worker that is not set up for the job. Of one that has run before, the worker that can run it may just be away. */
-const codesOfUnfitness: ReadonlySet<string> = new Set<ErrorCode>(["NotSupported", "NotPermitted"]);
+/**
+ * Error codes from a worker that is not configured for the job. They do not count against a job
+ * that has succeeded before, because a suitable worker may only be temporarily down.
+ */
+const unsuitableWorkerCodes: ReadonlySet<string> = new Set<ErrorCode>([
+  "NotSupported",
+  "NotPermitted",
+]);
 
 /** Why an attempt failed. */
 export interface Fault {
@@ -19,36 +27,36 @@ export interface Fault {
   readonly error: string;
   readonly exitCode: number | undefined;
   readonly blameless: boolean;
-  /** Undefined: as long as the leader waited. */
+  /** If undefined, the duration measured by the leader is used. */
   readonly durationMs: number | undefined;
 }
 
 type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>;
 
-/** What a job has made, and how long that took. */
+/** The result of a successful job attempt. */
 export interface Made {
   readonly outputs: JobOutputs;
   readonly durationMs: number;
-  /** The end of what it printed. */
+  /** The tail of the job's stdout and stderr. */
   readonly log: string;
 }
 
-/** Of each stream of a job that went well: every master keeps them, of all jobs. */
+/** Characters retained per output stream. Small, because every master stores them for all jobs. */
 const logCharacters = 500;
 
-/** Whether what a worker reports may be committed: exit code 0, all outputs, equal to those of the first time. */
+/** Checks that the job exited with 0 and that all outputs exist and match the original run. */
 export function judge(
   result: TaskResult,
   record: Lineage,
 ): ({ ok: true } & Made) | { ok: false; fault: Fault } {
   if (result.kind === "failed") {
     const { code, message: error } = result;
-    const blameless = codesOfUnfitness.has(code) ? record.committed : !codesOfBlame.has(code);
+    const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);
     const fault = { code: knownCode(code), error, blameless };
     return { ok: false, fault: { ...fault, exitCode: undefined, durationMs: undefined } };
   }
   if (result.kind !== "jobDone") {
-    const error = `The worker answered with "${result.kind}"`;
+    const error = `The worker returned an unexpected "${result.kind}" result`;
     return {
       ok: false,
       fault: {
@@ -58,41 +66,42 @@ export function judge(
     };
   }
   const { exitCode, durationMs, outputs } = result;
-  const [printed, said] = [result.stdoutTail?.trim() ?? "", result.stderrTail.trim()];
+  const [stdoutTail, stderrTail] = [result.stdoutTail?.trim() ?? "", result.stderrTail.trim()];
   const refuse = (error: string) => ({
     ok: false as const,
     fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs },
   });
   if (exitCode !== 0) {
-    const stderr = said === "" ? "" : ` and said: ${said}`;
-    const stdout = printed === "" ? "" : `; its standard output ended with: ${endOf(printed)}`;
-    return refuse(`It exited with status ${exitCode}${stderr}${stdout}`);
+    const stderr = stderrTail === "" ? "" : `: ${stderrTail}`;
+    const stdout =
+      stdoutTail === "" ? "" : `; its standard output ended with: ${tailOf(stdoutTail)}`;
+    return refuse(`The job exited with status ${exitCode}${stderr}${stdout}`);
   }
-  for (const wanted of record.outputs) {
-    const made = outputs?.find((output) => output.inode === wanted.inode);
-    if (made === undefined) return refuse(`It made no ${shownPath(wanted.path)}`);
-    if (wanted.size !== undefined && made.size !== wanted.size) {
+  for (const expected of record.outputs) {
+    const actual = outputs?.find((output) => output.inode === expected.inode);
+    if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
+    if (expected.size !== undefined && actual.size !== expected.size) {
       return refuse(
-        `It made ${shownPath(wanted.path)} with ${made.size} bytes, wanted ${wanted.size} as the first time`,
+        `The job created ${shownPath(expected.path)} with ${actual.size} bytes, expected ${expected.size} as in the original run`,
       );
     }
-    if (wanted.hash !== undefined && made.hash !== wanted.hash) {
+    if (expected.hash !== undefined && actual.hash !== expected.hash) {
       return refuse(
-        `It made ${shownPath(wanted.path)} with other bytes than the first time (sha256 ${made.hash}, wanted ${wanted.hash})`,
+        `The job created ${shownPath(expected.path)} with different content than the original run (sha256 ${actual.hash}, expected ${expected.hash})`,
       );
     }
   }
-  const log = `${endOf(printed)}\n${endOf(said)}`.trim();
+  const log = `${tailOf(stdoutTail)}\n${tailOf(stderrTail)}`.trim();
   return { ok: true, outputs: outputs ?? [], durationMs, log };
 }
 
-function endOf(text: string): string {
-  // Not by the halves of a character, which no entry could hold.
+function tailOf(text: string): string {
+  // Split by code point, because a log entry cannot encode half of a surrogate pair.
   const characters = Array.from(text);
   return characters.length > logCharacters ? `…${characters.slice(-logCharacters).join("")}` : text;
 }
 
-/** A path of bytes, for people. */
+/** Decodes a byte-string path as UTF-8 and quotes it for display. */
 export function shownPath(path: string): string {
   return JSON.stringify(Buffer.from(path, "latin1").toString("utf8"));
 }

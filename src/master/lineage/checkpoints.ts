@@ -1,12 +1,13 @@
 /**
- * Has outputs of recorded jobs go to their stores, as `lineage/checkpoint.ts` chooses them, so that making lost ones again never
- * takes longer than `master.recoveryTimeMaxMs`. Lives as long as one leader term.
+ * Persists the job outputs chosen by `lineage/checkpoint.ts` to the UFS, so that recomputing lost
+ * files stays within `master.recoveryTimeMaxMs`. Lives for one leader term.
  *
  * Invariants
- * 1. What it knows is read from the state: a new leader goes through all recorded jobs once, and then follows what changes. Files
- *    that were stored or deleted by others are noticed by going through all jobs again and again, slowly.
- * 2. What is not needed for that, or for room, takes no more bytes than `master.checkpointBytesPerSecond` allows. A store that is slower is
- *    asked for little ahead, and holds up no other one.
+ * 1. All knowledge derives from the replicated state. A new leader scans all jobs and then follows
+ *    events. A slow, repeating scan detects files persisted or deleted by other means.
+ * 2. Checkpoints needed neither for the bound nor for free space are rate-limited by
+ *    `master.checkpointBytesPerSecond`. Each mount has a short queue, so a slow UFS blocks no
+ *    other.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
@@ -36,31 +37,31 @@ import { TurnTime } from "../runtime/time-slice.ts";
 import { outputsToStore } from "./unpersisted-jobs.ts";
 
 const everyMs = 500;
-/** Recorded jobs that are looked at in one step: of a new leader, and later when it goes through all again. */
+/** Jobs scanned per step, during the initial scan and during later scans. */
 const firstPage = 1000;
 const laterPage = 200;
-/** Jobs that a survey goes through in one turn, some milliseconds, and such turns of a step. */
+/** Jobs surveyed per event loop iteration, and iterations per step. */
 const visitsPerTurn = 2500;
 const surveyTurns = 4;
-/** What is younger is not stored for being a leaf, or read by many: it may soon be deleted, or have readers. */
+/** Minimum output age for an optional checkpoint. New files may soon be deleted or gain readers. */
 const settleMs = 30_000;
-/** Jobs whose outputs are on their way to one mount, beyond which no more are asked for: others do not wait for its store. */
+/** Maximum number of jobs being checkpointed to one mount at a time. */
 const maxInTransit = 64;
 const filesPerEntry = 64;
-/** What one turn of the event loop spends on looking at jobs, and how many such turns it takes at most to look at what has changed. */
+/** Time budget per event loop iteration, and maximum iterations spent on changed jobs. */
 const turnMs = 5;
 const maxTurns = 30;
-/** How many times the bound a job waits at most until what is behind it is stored. */
-const attemptTimeout = 10;
+/** A job waits at most this multiple of the recovery time bound for upstream checkpoints. */
+const maxWaitFactor = 10;
 
 export interface CheckpointsOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Jobs that the live workers run at once; undefined as long as this leader has not heard of all of them. */
+  /** Returns the live workers' total job slots, or undefined until all workers have reported. */
   readonly slots: () => number | undefined;
-  /** Whether a worker keeps so much that it may soon have no room for what jobs make. */
+  /** Returns whether a worker holds so much dirty data that job outputs may soon not fit. */
   readonly isCrowded: () => boolean;
-  /** Jobs whose outputs were lost on their way to a mount. */
+  /** Returns the number of jobs whose outputs were lost while being persisted to a mount. */
   readonly lostJobs: (mount: MountId) => number;
   readonly clusterTimeMs: () => number;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
@@ -76,12 +77,12 @@ export class Checkpoints {
   readonly #time: TurnTime;
   readonly #known: KnownJobs;
   readonly #holds = new PersistHolds();
-  /** The last one that was looked at, of those that are gone through. */
+  /** Scan cursor: the last job visited. */
   #after: LineageId | undefined;
   #isComplete = false;
-  /** Jobs that may not run yet. */
+  /** Number of jobs waiting in `untilMayRun`. */
   #waiting = 0;
-  /** As `lostJobs` told since this step began. */
+  /** Caches the results of `lostJobs` for the current step. */
   readonly #lostTo = new Map<MountId, number>();
   #survey: EdgeSurvey | undefined;
   #choice: EdgeChoice = { longest: undefined, beyondBound: 0, next: [], needed: 0 };
@@ -98,14 +99,15 @@ export class Checkpoints {
     });
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     this.#known.applied(events);
   }
 
   /**
-   * Whether the operation would replace what jobs read whose outputs are in no store, and can go there: these go first. Not for
-   * ever, nor for many files at once: then the former content is given up.
+   * Returns whether to delay a write-back because it would overwrite the input of a job whose
+   * outputs should be persisted first. Delays are limited in duration and number; beyond the
+   * limits, the previous content is abandoned.
    */
   isAwaited({ action, queuedMs = 0 }: WritebackOp): boolean {
     if (action.kind !== "persist" || !action.primary) return false;
@@ -126,10 +128,13 @@ export class Checkpoints {
     return this.#holds.hold(file.id, file.persistedVersion, { queuedMs, nowMs: clusterTimeMs() });
   }
 
-  /** Whether outputs that are in no store were made of a file that no job makes again. Of a new leader: whether that may be. */
+  /**
+   * Returns whether unpersisted outputs depend on this file and it cannot be recomputed. Errs
+   * towards true until a new leader has scanned all jobs.
+   */
   isNeeded(inode: InodeId): boolean {
     const isKnown = this.#known.catchUp() && this.#isComplete;
-    // Asked of all that is deleted, by whomever: what no job reads is not looked up.
+    // Called for every deleted file, so skip the lookup if no job reads it.
     if (isKnown && !this.#known.hasReaders(inode)) return false;
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
@@ -137,7 +142,7 @@ export class Checkpoints {
     return !isKnown || this.#known.isNeeded(inode);
   }
 
-  /** Whether outputs take room in the tiers that will be free once they are stored. */
+  /** Returns whether persisting job outputs could free cache space. */
   mayMakeSpace(): boolean {
     this.#known.catchUp();
     for (const { bytes, isStorable } of this.#known.all.values()) {
@@ -146,7 +151,7 @@ export class Checkpoints {
     return false;
   }
 
-  /** As of the last survey. */
+  /** The recovery time estimate from the last survey. */
   get bound(): RecoveryBound {
     const { longest, beyondBound } = this.#choice;
     const { recoveryTimeMaxMs } = this.#options;
@@ -162,26 +167,26 @@ export class Checkpoints {
   }
 
   /**
-   * Resolves when a job may run for the first time: when what is behind it can be made again soon enough, or cannot be stored, or has
-   * not been for so long that nobody should wait any more.
+   * Delays a job's first run until its inputs can be recomputed within the bound, no further
+   * checkpoint can help, or the wait times out.
    */
   async untilMayRun(id: LineageId): Promise<void> {
     const { logger } = this.#options;
     await this.#catchUp();
     if (mayRun(this.#known.all, id, this.#bound)) return;
-    logger.info({ lineage: id }, "a job waits until what it reads is stored");
+    logger.info({ lineage: id }, "a job is waiting for its inputs to be persisted");
     this.#waiting++;
     try {
-      if (await this.#isStoredInTime(id)) return;
+      if (await this.#isPersistedInTime(id)) return;
     } finally {
       this.#waiting--;
     }
-    logger.warn({ lineage: id }, "a job runs though what it reads could not be stored");
+    logger.warn({ lineage: id }, "running a job although its inputs could not be persisted");
   }
 
-  async #isStoredInTime(id: LineageId): Promise<boolean> {
+  async #isPersistedInTime(id: LineageId): Promise<boolean> {
     const { clock, leaderTerm, recoveryTimeMaxMs } = this.#options;
-    const endMs = clock.monotonicMs() + attemptTimeout * recoveryTimeMaxMs;
+    const endMs = clock.monotonicMs() + maxWaitFactor * recoveryTimeMaxMs;
     const { all } = this.#known;
     for (;;) {
       const beganMs = clock.monotonicMs();
@@ -189,19 +194,19 @@ export class Checkpoints {
       const [next] = nearestToUfs(all, id);
       if (next === undefined || beganMs >= endMs) return false;
       const tookMs = clock.monotonicMs() - beganMs;
-      // All that wait together look for a tenth of the time at most.
+      // Limit polling by all waiting jobs together to a tenth of the time.
       await sleepOn(clock, Math.max(everyMs, 10 * this.#waiting * tookMs), leaderTerm.signal);
       await this.#time.rest(leaderTerm.signal);
     }
   }
 
-  /** How many workers are to keep what a job of such a duration made: two, where making it again would take too long, or may. */
+  /** Returns the write replica count for a job's outputs: 2 if recovery may exceed the bound. */
   writeReplicasFor(id: LineageId, durationMs: number): number {
     this.#known.catchUp();
-    // Where many end at once, a second holder costs less than to look behind all of them.
+    // When many jobs finish at once, a second replica is cheaper than walking their ancestors.
     if (this.#time.isSpent) return 2;
-    const behindMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
-    return behindMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
+    const upstreamMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
+    return upstreamMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
   }
 
   get #bound(): Bound {
@@ -219,8 +224,8 @@ export class Checkpoints {
       await this.#time.rest(leaderTerm.signal);
       this.#known.refresh(id);
     }
-    await this.#goThrough();
-    // With fewer slots all would seem to take longer, and go to its store for nothing.
+    await this.#scanJobs();
+    // An incomplete slot count would overestimate recovery time and cause needless checkpoints.
     if (this.#options.slots() === undefined) return;
     for (let turns = 0; turns < surveyTurns; turns++) {
       await this.#time.rest(leaderTerm.signal);
@@ -231,10 +236,10 @@ export class Checkpoints {
       this.#survey = undefined;
       break;
     }
-    await this.#store();
+    await this.#persistChosen();
   }
 
-  /** Looks at what has changed in as many turns as that takes, though not for ever while more and more changes. */
+  /** Processes changed jobs for up to `maxTurns` event loop iterations. */
   async #catchUp(): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     await this.#time.rest(signal);
@@ -245,7 +250,7 @@ export class Checkpoints {
 
   #newSurvey(): EdgeSurvey {
     const { all } = this.#known;
-    // Else those of a store that takes nothing would be all that is chosen.
+    // Skip mounts with a full queue, or jobs for a stalled UFS would crowd out all others.
     const hasSpace = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasSpace(each));
     const isCrowded = this.#options.isCrowded();
     return new EdgeSurvey(all, {
@@ -260,14 +265,14 @@ export class Checkpoints {
     });
   }
 
-  async #goThrough(): Promise<void> {
+  async #scanJobs(): Promise<void> {
     const { reader, leaderTerm } = this.#options;
     const limit = this.#isComplete ? laterPage : firstPage;
     const rows = await reader.iterate(lineageRange(this.#after), limit);
     await this.#time.rest(leaderTerm.signal);
     for (const [key] of rows) {
       if (this.#time.isSpent) {
-        // There is no haste later: the next step goes on from there.
+        // Later scans are not urgent. The next step resumes at the cursor.
         if (this.#isComplete) return;
         await this.#time.rest(leaderTerm.signal);
       }
@@ -279,14 +284,14 @@ export class Checkpoints {
     this.#isComplete = true;
   }
 
-  /** What was chosen, in its order; what is not needed for the bound only as far as there is time for its bytes. */
-  async #store(): Promise<void> {
+  /** Persists the chosen outputs in order, rate-limiting those that the bound does not require. */
+  async #persistChosen(): Promise<void> {
     const { reader, propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
     const { next, needed } = this.#choice;
     const hasSpace = (mount: MountId) => this.#hasSpace(mount);
-    for (const [place, id] of next.entries()) {
-      // Until the next step there is time for that much.
-      if (place >= needed && this.#rateLimit.restMs >= everyMs) return;
+    for (const [rank, id] of next.entries()) {
+      // Stop once the rate limit is used up until the next step.
+      if (rank >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
       if (job === undefined || job.isInTransit || !job.mounts.some(hasSpace)) continue;
       await this.#time.rest(leaderTerm.signal);
@@ -308,7 +313,7 @@ export class Checkpoints {
   #hasSpace(mount: MountId): boolean {
     const inTransit = this.#known.inTransitTo(mount);
     if (inTransit < maxInTransit) return true;
-    // These wait for their jobs, if any can make them again, and not for the store.
+    // Lost outputs wait for recomputation rather than for the UFS, so they do not count.
     const lost = this.#lostTo.get(mount) ?? this.#options.lostJobs(mount);
     this.#lostTo.set(mount, lost);
     return inTransit - lost < maxInTransit;

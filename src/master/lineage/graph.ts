@@ -1,4 +1,4 @@
-/** How recorded jobs hang together: those that make the inputs of one, and those that read what it makes. */
+/** Builds the dependency graph of the jobs upstream and downstream of a file or job. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import type { LineageInfo, LineageNode } from "../../rpc/protocol/namespace.ts";
@@ -7,59 +7,60 @@ import { inodeOf, lineageInfoOf, lineageOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { lineagesPage } from "../reads/listings.ts";
 
-/** Some MB in an answer. */
+/** Limits a response to a few megabytes. */
 const maxNodes = 10_000;
 const pageLimit = 500;
 
 /**
- * What a file, or all that a lineage makes, depends on, and what depends on that: ascending, each behind those that make its
- * inputs. A lineage is recorded after those that make its inputs, so one pass over the later ones finds what depends on it.
+ * Returns the ancestors and descendants of a file or lineage in id order. A lineage is recorded
+ * after the producers of its inputs, so this order is topological and one pass suffices.
  * @throws WeirError `TooLarge`
  */
 export async function graphOf(
   reader: StateReader,
   options: { readonly inode: InodeId } | { readonly lineage: LineageId },
 ): Promise<LineageNode[]> {
-  const maker = "lineage" in options ? options.lineage : inodeOf(reader, options.inode)?.lineageId;
-  const made = new Set("inode" in options ? [options.inode] : []);
+  const producer =
+    "lineage" in options ? options.lineage : inodeOf(reader, options.inode)?.lineageId;
+  const downstream = new Set("inode" in options ? [options.inode] : []);
   const found = new Map<LineageId, LineageNode>();
   const add = (id: LineageId, record: Lineage | LineageInfo) => {
     if (found.size >= maxNodes) {
       throw new WeirError(
         "TooLarge",
-        `Cannot show the graph: it has more than ${maxNodes} jobs; that of a file which fewer read is smaller`,
+        `Cannot show the graph: it has more than ${maxNodes} jobs; choose a file that fewer jobs read`,
       );
     }
     found.set(id, nodeOf(reader, id, record));
   };
-  const open = maker === undefined ? [] : [maker];
+  const open = producer === undefined ? [] : [producer];
   for (let id = open.pop(); id !== undefined; id = open.pop()) {
     const record = found.has(id) ? undefined : lineageOf(reader, id);
     if (record === undefined) continue;
     add(id, record);
-    if (id === maker && "lineage" in options)
-      for (const { inode } of record.outputs) made.add(inode);
+    if (id === producer && "lineage" in options)
+      for (const { inode } of record.outputs) downstream.add(inode);
     open.push(...found.get(id)!.parents);
   }
-  for (let after = maker; ; ) {
+  for (let after = producer; ; ) {
     const { lineages, more } = await lineagesPage(reader, { after, limit: pageLimit });
     for (const lineage of lineages) {
       after = lineage.id;
-      if (!lineage.inputs.some(({ inode }) => made.has(inode))) continue;
+      if (!lineage.inputs.some(({ inode }) => downstream.has(inode))) continue;
       add(lineage.id, lineage);
-      for (const { inode } of lineage.outputs) made.add(inode);
+      for (const { inode } of lineage.outputs) downstream.add(inode);
     }
     if (!more) break;
   }
   return [...found.values()].sort((a, b) => a.id - b.id);
 }
 
-/** `parents`: those that make its inputs, unless others are given. */
+/** Returns a job's graph node. `parents` defaults to the producers of its inputs. */
 export function nodeOf(
   reader: StateReader,
   id: LineageId,
   record: Lineage | LineageInfo,
-  parents: readonly LineageId[] = makersOf(reader, record),
+  parents: readonly LineageId[] = producersOf(reader, record),
 ): LineageNode {
   const { state, outputs, attempts } = "running" in record ? lineageInfoOf(id, record) : record;
   const last = attempts.findLast(({ exitCode, error }) => exitCode === 0 && error === undefined);
@@ -69,7 +70,7 @@ export function nodeOf(
   };
 }
 
-function makersOf(reader: StateReader, { inputs }: Pick<Lineage, "inputs">): LineageId[] {
-  const makers = inputs.flatMap(({ inode }) => inodeOf(reader, inode)?.lineageId ?? []);
-  return [...new Set(makers)].sort((a, b) => a - b);
+function producersOf(reader: StateReader, { inputs }: Pick<Lineage, "inputs">): LineageId[] {
+  const producers = inputs.flatMap(({ inode }) => inodeOf(reader, inode)?.lineageId ?? []);
+  return [...new Set(producers)].sort((a, b) => a - b);
 }

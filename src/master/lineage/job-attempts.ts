@@ -1,11 +1,13 @@
 /**
- * Attempts of recorded jobs: begun on a worker, judged by what it reports, and ended in the state.
+ * Starts job attempts on workers, evaluates their results and records the outcome through Raft.
  *
  * Invariants
- * 1. Every attempt that this leader starts or takes over is ended by it: committed, failed, or left to the next leader.
- * 2. What a worker runs for a leader of before goes on under its epoch; one that does not know it has lost it, by nobody's fault.
- *    What an attempt that was given up still writes goes to other block files, and its late result is refused by the state.
- * 3. An attempt that others have ended, since its lineage was deleted or invalidated, is ended at its worker as well.
+ * 1. Every attempt that this leader starts or resumes is committed, failed or left to its
+ *    successor.
+ * 2. An attempt from a previous leader continues under its epoch. If the worker has lost it, the
+ *    failure does not count against the job. An abandoned attempt writes to its own block files,
+ *    and the state machine rejects its late result.
+ * 3. Deleting or invalidating a lineage also cancels its running attempt on the worker.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -20,7 +22,7 @@ import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { type Fault, judge, type Made } from "./attempt-verdict.ts";
 
-/** One attempt, as a worker is asked to run it. */
+/** A request for a worker to run one attempt. */
 export interface JobAssignment {
   readonly lineage: LineageId;
   readonly epoch: WriteId;
@@ -28,32 +30,32 @@ export interface JobAssignment {
   readonly inputs: readonly { readonly path: string; readonly layout: FileLayout }[];
   readonly outputs: readonly LineageOutput[];
   readonly worker: WorkerId;
-  /** The worker has it from a leader of before; it is told no inputs. */
+  /** True if a previous leader started the attempt. `inputs` is then empty. */
   readonly resume: boolean;
 }
 
 export interface JobAttemptsOptions {
   readonly reader: StateReader;
-  /** Resolves with the result of the command when it is applied; rejects `NotLeader`. */
+  /** Resolves with the command's result once it is applied. Rejects with `NotLeader`. */
   readonly propose: (command: Command) => Promise<CommandResult>;
   /**
-   * Resolves with what the worker reports; rejects `Unavailable` when it goes silent, `NotLeader` when this leader ends. `cancel`: the
-   * worker is to end it.
+   * Runs an attempt on its worker; `cancel` aborts it there. Rejects with `Unavailable` if the
+   * worker stops responding, or `NotLeader` if the leader term ends.
    */
   readonly runJob: (assignment: JobAssignment, cancel: AbortSignal) => Promise<TaskResult>;
-  /** Whether the worker may still run what a leader of before had it run. */
+  /** Returns whether the worker may still be running a previous leader's attempts. */
   readonly mayResume: (worker: WorkerId) => Promise<boolean>;
-  /** How many workers are to keep what a job of such a duration made, until a store has it. */
+  /** Returns the number of write replicas for the outputs of a job with this duration. */
   readonly writeReplicasFor: (lineage: LineageId, durationMs: number) => number;
-  /** Rejects `NotLeader` when this leader ends. */
+  /** Sleeps. Rejects with `NotLeader` if the leader term ends. */
   readonly pause: (delayMs: number) => Promise<void>;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Failures of a job in a row, by its own fault, after which its lineage is failed, where the job says no other number. */
+  /** Default number of consecutive job-caused failures after which a lineage is marked failed. */
   readonly jobAttempts: number;
 }
 
-/** An error: what cut it short by no fault of the job. */
+/** The outcome of an attempt. An error means an interruption that the job did not cause. */
 export type AttemptEnd = "committed" | "failed" | WeirError;
 
 interface Started {
@@ -63,31 +65,31 @@ interface Started {
   readonly worker: WorkerId;
 }
 
-/** While somebody writes an output. */
+/** Backoff for retrying a commit while a client is writing one of the outputs. */
 const firstPauseMs = 100;
 const longestPauseMs = 2000;
 
 export class JobAttempts {
   readonly #options: JobAttemptsOptions;
-  /** What workers run now. */
+  /** Attempts currently running on workers. */
   readonly #inFlight = new Map<LineageId, { epoch: WriteId; cancel: AbortController }>();
 
   constructor(options: JobAttemptsOptions) {
     this.#options = options;
   }
 
-  /** The lineage is not what it was: its attempt may be over. */
+  /** Cancels the running attempt if a change to its lineage has ended it. */
   changed(lineage: LineageId): void {
     const attempt = this.#inFlight.get(lineage);
     if (attempt === undefined || this.#isInFlight(lineage, attempt.epoch)) return;
-    attempt.cancel.abort(endedByOthers(lineage));
+    attempt.cancel.abort(cancelledError(lineage));
   }
 
   #isInFlight(lineage: LineageId, epoch: WriteId): boolean {
     return lineageOf(this.#options.reader, lineage)?.running?.epoch === epoch;
   }
 
-  /** A new attempt on `worker`. @throws WeirError `NotLeader` */
+  /** Runs a new attempt on `worker`. @throws WeirError `NotLeader` */
   async run(
     id: LineageId,
     record: Lineage,
@@ -101,10 +103,10 @@ export class JobAttempts {
     }
     const epoch = started.writeId!;
     logger.info({ lineage: id, epoch, worker }, "attempt started");
-    return this.#end({ id, record, epoch, worker }, { inputs, resume: false });
+    return this.#runToCompletion({ id, record, epoch, worker }, { inputs, resume: false });
   }
 
-  /** The attempt that is in flight, begun by a leader of before. @throws WeirError `NotLeader` */
+  /** Resumes an attempt that a previous leader started. @throws WeirError `NotLeader` */
   async resume(
     id: LineageId,
     record: Lineage,
@@ -112,43 +114,49 @@ export class JobAttempts {
   ): Promise<AttemptEnd> {
     const started = { id, record, epoch, worker };
     if (!(await this.#options.mayResume(worker))) {
-      const error = new WeirError("Unavailable", "The worker that ran it is gone");
+      const error = new WeirError("Unavailable", "The worker that ran the job is gone");
       await this.#fail(started, faultOf(error), 0);
       return error;
     }
-    this.#options.logger.info({ lineage: id, epoch, worker }, "an attempt of before goes on");
-    return this.#end(started, { inputs: [], resume: true });
+    this.#options.logger.info(
+      { lineage: id, epoch, worker },
+      "resuming an attempt from a previous leader",
+    );
+    return this.#runToCompletion(started, { inputs: [], resume: true });
   }
 
-  async #end(started: Started, how: Pick<JobAssignment, "inputs" | "resume">): Promise<AttemptEnd> {
+  async #runToCompletion(
+    started: Started,
+    details: Pick<JobAssignment, "inputs" | "resume">,
+  ): Promise<AttemptEnd> {
     const { clock, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
     const { job, outputs } = record;
-    if (!this.#isInFlight(lineage, epoch)) return endedByOthers(lineage);
+    if (!this.#isInFlight(lineage, epoch)) return cancelledError(lineage);
     const startedMs = clock.monotonicMs();
     const cancel = new AbortController();
     this.#inFlight.set(lineage, { epoch, cancel });
     let fault: Fault;
     try {
-      const assignment = { lineage, epoch, job, outputs, worker, ...how };
-      const judged = judge(await runJob(assignment, cancel.signal), record);
-      const end = judged.ok ? await this.#commit(started, judged) : judged.fault;
+      const assignment = { lineage, epoch, job, outputs, worker, ...details };
+      const verdict = judge(await runJob(assignment, cancel.signal), record);
+      const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
       if (typeof end === "string") return end;
       fault = end;
     } catch (thrown) {
       const error = toWeirError(thrown, `Cannot run lineage ${lineage} on worker ${worker}`);
-      // Without the lead there is nothing to propose: the next leader finds the attempt and goes on with it.
+      // A former leader cannot propose. The next leader will resume the attempt.
       if (error.code === "NotLeader") throw error;
       fault = faultOf(error);
     } finally {
       this.#inFlight.delete(lineage);
     }
-    if (!this.#isInFlight(lineage, epoch)) return endedByOthers(lineage);
+    if (!this.#isInFlight(lineage, epoch)) return cancelledError(lineage);
     await this.#fail(started, fault, Math.round(clock.monotonicMs() - startedMs));
     return fault.blameless ? new WeirError(fault.code, fault.error) : "failed";
   }
 
-  /** Publishes what a job made. */
+  /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, epoch, worker }: Started,
     { outputs, durationMs, log }: Made,
@@ -167,13 +175,13 @@ export class JobAttempts {
       const { detail: error } = committed;
       const code = knownCode(committed.code);
       if (code === "Corrupt") return "failed";
-      // Somebody writes an output, or it is being cleared: what was made keeps until then.
+      // An output is being written or cleared. The results remain valid, so retry later.
       const mayWait = code === "Busy" || code === "LeaseConflict";
       if (!mayWait) return { code, error, exitCode: 0, blameless: false, durationMs };
       await pause(pauseMs);
       if (workerOf(reader, worker)?.state !== "live") {
-        const why = `worker ${worker} was lost before its outputs were published`;
-        return { code: "Unavailable", error: why, exitCode: 0, blameless: true, durationMs };
+        const reason = `worker ${worker} was lost before its outputs were published`;
+        return { code: "Unavailable", error: reason, exitCode: 0, blameless: true, durationMs };
       }
     }
   }
@@ -184,18 +192,18 @@ export class JobAttempts {
     const final = !fault.blameless && record.failures + 1 >= max;
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
     const { durationMs = tookMs, error, exitCode, blameless } = fault;
-    const how = { error, exitCode, blameless, durationMs, final };
-    await propose({ kind: "failAttempt", lineage: id, epoch, ...how });
+    const details = { error, exitCode, blameless, durationMs, final };
+    await propose({ kind: "failAttempt", lineage: id, epoch, ...details });
   }
 }
 
 function faultOf({ code, message: error }: WeirError): Fault {
-  // It has made more than one entry can tell of, and would again.
+  // `InvalidArgument`: the result is too large for one log entry, and a retry would be too.
   const blameless = code !== "InvalidArgument";
   return { code, error, exitCode: undefined, blameless, durationMs: undefined };
 }
 
-function endedByOthers(lineage: LineageId): WeirError {
-  const why = "it was deleted or invalidated meanwhile";
-  return new WeirError("Cancelled", `Cannot finish an attempt of lineage ${lineage}: ${why}`);
+function cancelledError(lineage: LineageId): WeirError {
+  const reason = "it was deleted or invalidated meanwhile";
+  return new WeirError("Cancelled", `Cannot finish an attempt of lineage ${lineage}: ${reason}`);
 }

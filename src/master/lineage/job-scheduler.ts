@@ -1,11 +1,12 @@
 /**
- * Which worker runs which job, and when. Jobs wait here and not at workers, so one that comes, or comes free, has work at once.
+ * Assigns jobs to workers. Jobs queue on the leader, so a new or idle worker gets work at once.
  *
  * Invariants
- * 1. A worker has no more jobs from here than it has slots for them, besides those that leaders of before gave it.
- * 2. Jobs whose outputs somebody waits to read go first, then who came first.
- * 3. A job waits for a worker that holds bytes of its inputs for at most `preferenceMs` while another one is free.
- * 4. A job with limits goes to a worker that cannot hold it to them, and will refuse it, only where none is expected that can.
+ * 1. A worker gets no more jobs than it has slots, apart from jobs started by previous leaders.
+ * 2. Jobs with a waiting reader go first. Otherwise the order is first come, first served.
+ * 3. If another worker is free, a job waits at most `preferenceMs` for one that caches its inputs.
+ * 4. A job with resource limits goes to a worker that cannot enforce them (and will reject the job)
+ *    only if no capable worker is expected.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -13,28 +14,28 @@ import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 
-/** A worker that runs jobs, and can be reached now. */
+/** A reachable worker that accepts jobs. */
 export interface JobHost {
   readonly id: WorkerId;
-  /** Jobs that it runs at once. */
+  /** Maximum number of concurrent jobs. */
   readonly slots: number;
-  /** It can hold jobs to limits of processor time and memory. */
+  /** Whether the worker can enforce CPU and memory limits. */
   readonly limitsJobs: boolean;
-  /** Where it shows jobs their files as on a mount; "": nowhere. Undefined: it would pass over that they ask for it. */
+  /** Path at which jobs see their files as a mount. "" if none, undefined if unsupported. */
   readonly mountPoint?: string | undefined;
 }
 
 export interface JobWish {
-  /** In order; others will do. */
+  /** Preferred workers, best first. Other workers are acceptable. */
   readonly prefer: readonly WorkerId[];
-  /** Where it went wrong the last time: another one is better. */
+  /** The worker on which the last attempt failed. Avoided if possible. */
   readonly avoid: WorkerId | undefined;
   readonly job: Job;
-  /** Whether somebody waits to read what comes of it. */
+  /** Returns whether a reader is waiting for the job's outputs. */
   readonly isRead: () => boolean;
 }
 
-/** A slot of a worker, to be given back. */
+/** A reserved job slot on a worker. The caller must free it. */
 export interface JobSlot {
   readonly worker: WorkerId;
   free(): void;
@@ -48,7 +49,7 @@ interface Waiting {
 }
 
 const preferenceMs = 1000;
-/** How long a job waits where no worker runs jobs at all. */
+/** How long a job waits when no worker accepts jobs. */
 const hostWaitMs = 30_000;
 
 export class JobScheduler {
@@ -58,14 +59,14 @@ export class JobScheduler {
   readonly #leaderTerm: Pick<LeaderTerm, "signal">;
   #waiting: Waiting[] = [];
   readonly #running = new Map<WorkerId, number>();
-  /** When there was a worker for jobs the last time. */
+  /** The last time that any worker accepted jobs. */
   #servedMs = Number.NEGATIVE_INFINITY;
   #isRoundPlanned = false;
   #cancelTimer: () => void = () => undefined;
 
   constructor(options: {
     hosts: () => readonly JobHost[];
-    /** Whether a worker that can hold jobs to limits may soon be back. */
+    /** Returns whether a worker that can enforce resource limits may return soon. */
     expectsLimits: () => boolean;
     clock: Clock;
     leaderTerm: Pick<LeaderTerm, "signal">;
@@ -81,23 +82,23 @@ export class JobScheduler {
     });
   }
 
-  /** Whether any worker runs jobs now. */
+  /** Whether any worker currently accepts jobs. */
   get hasHost(): boolean {
     return this.#hosts().length > 0;
   }
 
   /**
-   * A slot for a job, as soon as one is free; undefined when no worker has run jobs for half a minute.
-   * @throws WeirError `NotLeader` when the leader term is over
+   * Waits for a free slot. Returns undefined if no worker has accepted jobs for `hostWaitMs`.
+   * @throws WeirError `NotLeader` when the leader term ends
    */
-  take(wish: JobWish): Promise<JobSlot | undefined> {
+  take(request: JobWish): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ wish, sinceMs: this.#clock.monotonicMs(), resolve, reject });
+      this.#waiting.push({ wish: request, sinceMs: this.#clock.monotonicMs(), resolve, reject });
       this.#planRound();
     });
   }
 
-  /** The slot of a job that runs there already. */
+  /** Reserves a slot on a specific worker, for example for a job already running there. */
   occupy(worker: WorkerId): JobSlot {
     this.#running.set(worker, (this.#running.get(worker) ?? 0) + 1);
     let isFree = false;
@@ -112,7 +113,7 @@ export class JobScheduler {
     };
   }
 
-  /** Those who come in the same turn are looked at together: who is read goes first. */
+  /** Defers scheduling so that requests from one event loop iteration are prioritized together. */
   #planRound(): void {
     if (this.#isRoundPlanned) return;
     this.#isRoundPlanned = true;
@@ -124,28 +125,29 @@ export class JobScheduler {
 
   #round(): void {
     const nowMs = this.#clock.monotonicMs();
-    const rooms = this.#hosts().map((host): Capacity => {
+    const workers = this.#hosts().map((host): Capacity => {
       return { ...host, free: host.slots - (this.#running.get(host.id) ?? 0) };
     });
-    if (rooms.length > 0) this.#servedMs = nowMs;
+    if (workers.length > 0) this.#servedMs = nowMs;
     const inOrder = [
       ...this.#waiting.filter(({ wish }) => wish.isRead()),
       ...this.#waiting.filter(({ wish }) => !wish.isRead()),
     ];
     const served = new Set<Waiting>();
     for (const each of inOrder) {
-      if (rooms.length > 0 && rooms.every(({ free }) => free <= 0)) break;
+      if (workers.length > 0 && workers.every(({ free }) => free <= 0)) break;
       const waitedMs = nowMs - each.sinceMs;
-      const isHeld = !isLimited(each.wish) || rooms.some(({ limitsJobs }) => limitsJobs);
-      if (!isHeld && waitedMs < hostWaitMs && this.#expectsLimits()) continue;
-      const space = spaceFor(each.wish, rooms, waitedMs < preferenceMs);
-      if (space !== undefined) space.free--;
+      const canEnforceLimits =
+        !isLimited(each.wish) || workers.some(({ limitsJobs }) => limitsJobs);
+      if (!canEnforceLimits && waitedMs < hostWaitMs && this.#expectsLimits()) continue;
+      const candidate = chooseWorker(each.wish, workers, waitedMs < preferenceMs);
+      if (candidate !== undefined) candidate.free--;
       else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
       served.add(each);
-      each.resolve(space && this.occupy(space.id));
+      each.resolve(candidate && this.occupy(candidate.id));
     }
     this.#waiting = this.#waiting.filter((each) => !served.has(each));
-    // That a slot is free starts the next round; workers that come, and the end of a preference, have no event of their own.
+    // A freed slot triggers a round, but new workers and expired preferences must be polled for.
     this.#cancelTimer();
     if (this.#waiting.length === 0) return;
     this.#cancelTimer = this.#clock.after(preferenceMs, () => this.#planRound());
@@ -160,34 +162,34 @@ function isLimited({ job }: JobWish): boolean {
   return (job.cpuMillis ?? job.memoryBytes) !== undefined;
 }
 
-/** Those that can run the job. */
-function ableOf(rooms: readonly Capacity[], wish: JobWish): readonly Capacity[] {
-  const { job } = wish;
-  const fitting = rooms.filter(({ limitsJobs, mountPoint }) => {
+/** Returns the workers that meet the job's requirements. */
+function eligibleWorkers(workers: readonly Capacity[], request: JobWish): readonly Capacity[] {
+  const { job } = request;
+  const fitting = workers.filter(({ limitsJobs, mountPoint }) => {
     if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
-    return limitsJobs || !isLimited(wish);
+    return limitsJobs || !isLimited(request);
   });
-  // Where none can run it as it asks, one of them is to say so.
-  return fitting.length > 0 ? fitting : rooms;
+  // If none qualifies, use any worker so that it rejects the job with a clear error.
+  return fitting.length > 0 ? fitting : workers;
 }
 
-/** The room that a job gets now, if any. */
-function spaceFor(
-  wish: JobWish,
-  rooms: readonly Capacity[],
+/** Returns the worker that should run the job now, if any. */
+function chooseWorker(
+  request: JobWish,
+  workers: readonly Capacity[],
   mayWait: boolean,
 ): Capacity | undefined {
-  const { prefer, avoid } = wish;
-  const able = ableOf(rooms, wish);
-  const open = able.filter(({ free }) => free > 0);
+  const { prefer, avoid } = request;
+  const eligible = eligibleWorkers(workers, request);
+  const open = eligible.filter(({ free }) => free > 0);
   for (const worker of prefer) {
     const preferred = open.find(({ id }) => id === worker);
     if (preferred !== undefined) return preferred;
   }
-  if (mayWait && able.some(({ id }) => prefer.includes(id))) return undefined;
+  if (mayWait && eligible.some(({ id }) => prefer.includes(id))) return undefined;
   const others = open.filter(({ id }) => id !== avoid);
   return (others.length > 0 ? others : open).reduce<Capacity | undefined>(
-    (best, space) => (best === undefined || space.free > best.free ? space : best),
+    (best, candidate) => (best === undefined || candidate.free > best.free ? candidate : best),
     undefined,
   );
 }

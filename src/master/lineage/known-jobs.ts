@@ -1,7 +1,7 @@
 /**
- * The recorded jobs whose outputs are in no store, as a leader knows them, and which of them read a file.
+ * The leader's index of jobs with unpersisted outputs, by id and by input file.
  *
- * Invariant: one turn looks at changed jobs for some milliseconds at most, however many there are; the others wait for the next.
+ * Invariant: each event loop iteration spends at most a few milliseconds refreshing changed jobs.
  */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
@@ -9,14 +9,14 @@ import type { PointReader } from "../metastore/types.ts";
 import type { TurnTime } from "../runtime/time-slice.ts";
 import { type KnownJob, unstoredJobOf } from "./unpersisted-jobs.ts";
 
-/** Jobs behind one that are looked at to see whether it is urgent. */
-const maxBehind = 20;
+/** Maximum number of ancestors that `isUrgent` examines. */
+const maxAncestors = 20;
 
 export class KnownJobs {
   readonly #reader: PointReader;
   readonly #time: TurnTime;
   readonly #jobs = new Map<LineageId, KnownJob>();
-  /** By file: the jobs here that read it. */
+  /** Maps each input file to the indexed jobs that read it. */
   readonly #readers = new Map<InodeId, Set<LineageId>>();
   readonly #changed = new Set<LineageId>();
   readonly #changedInputs = new Set<InodeId>();
@@ -32,17 +32,17 @@ export class KnownJobs {
     return this.#jobs;
   }
 
-  /** Those whose outputs are on their way to a store. */
+  /** Jobs whose outputs are being persisted. */
   get inTransit(): ReadonlySet<LineageId> {
     return this.#inTransit;
   }
 
-  /** How many jobs have outputs on their way to the mount. */
+  /** Returns the number of jobs whose outputs are being persisted to the mount. */
   inTransitTo(mount: MountId): number {
     return this.#inTransitTo.get(mount) ?? 0;
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "lineageRecorded" || event.kind === "lineageChanged") {
@@ -53,19 +53,19 @@ export class KnownJobs {
     }
   }
 
-  /** Has the next `catchUp` look at jobs whose inputs were changed: that is seldom needed soon, and there may be many of them. */
+  /** Queues jobs with changed inputs for `catchUp`. Deferred because there may be many of them. */
   noteChangedInputs(): void {
     for (const inode of this.#changedInputs) {
       if (this.#time.isSpent) return;
       this.#changedInputs.delete(inode);
       for (const id of this.#readers.get(inode) ?? []) {
-        // Nothing new is to be seen of one that lost an input before: a file that many read may be written all the time.
+        // Skip jobs that are already urgent: a widely read file may change constantly.
         if (this.#jobs.get(id)?.isUrgent === false) this.#changed.add(id);
       }
     }
   }
 
-  /** Looks at jobs that have changed, as far as this turn has time for it; whether none is left. */
+  /** Refreshes changed jobs within the time budget. Returns true if none remain. */
   catchUp(): boolean {
     for (const id of this.#changed) {
       if (this.#time.isSpent) return false;
@@ -95,7 +95,7 @@ export class KnownJobs {
     else this.#inTransit.delete(id);
   }
 
-  /** Whether one of them reads the file. */
+  /** Returns whether any indexed job reads the file. */
   hasReaders(inode: InodeId): boolean {
     return this.#readers.has(inode);
   }
@@ -107,7 +107,10 @@ export class KnownJobs {
     }
   }
 
-  /** Whether outputs that are there and in no store were made of the file, or of what was made of it and deleted. Yes, in doubt. */
+  /**
+   * Returns whether unpersisted outputs depend on the file, directly or through deleted
+   * intermediate files. Also returns true if the time budget runs out.
+   */
   isNeeded(inode: InodeId): boolean {
     const files = new Set([inode]);
     for (const file of files) {
@@ -119,13 +122,13 @@ export class KnownJobs {
     return false;
   }
 
-  /** Whether an input of the job was changed or removed, or one of those behind what it reads and was deleted. */
+  /** Returns whether an input of the job, or of an ancestor with deleted outputs, has changed. */
   isUrgent(id: LineageId): boolean {
     const seen = new Set([id]);
     for (const each of seen) {
       const job = this.#jobs.get(each);
       if (job?.isUrgent === true) return true;
-      if (seen.size > maxBehind) return false;
+      if (seen.size > maxAncestors) return false;
       for (const parent of job?.parents ?? []) {
         if ((this.#jobs.get(parent)?.deleted.length ?? 0) > 0) seen.add(parent);
       }
@@ -133,9 +136,9 @@ export class KnownJobs {
     return false;
   }
 
-  #count({ mounts }: KnownJob, more: 1 | -1): void {
+  #count({ mounts }: KnownJob, delta: 1 | -1): void {
     for (const mount of mounts) {
-      const now = this.inTransitTo(mount) + more;
+      const now = this.inTransitTo(mount) + delta;
       if (now === 0) this.#inTransitTo.delete(mount);
       else this.#inTransitTo.set(mount, now);
     }

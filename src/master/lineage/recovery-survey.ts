@@ -1,6 +1,6 @@
 /**
- * What it takes to have files again: walks back from them through what is missing, until it comes to data that is there or to jobs
- * that are in flight for others, and plans on what it found.
+ * Plans the recovery of lost files. Walks the lineage graph upstream through missing files until it
+ * reaches available data or jobs that are already running.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
@@ -14,9 +14,9 @@ import { shownPath } from "./attempt-verdict.ts";
 
 export interface RecoverySurveyOptions {
   readonly reader: StateReader;
-  /** Whether bytes of the file's content are nowhere: with no live holder, in no cache, in no store. */
+  /** Returns whether any part of the file is absent from all live workers and the UFS. */
   readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
-  /** Where the content is that a job was recorded with, of a file that has moved on: undefined where a job could not be given it. */
+  /** Returns the layout of a modified input's recorded version, or undefined if unavailable. */
   readonly formerLayoutOf: (
     inode: InodeId,
     input: { readonly version: number },
@@ -24,18 +24,18 @@ export interface RecoverySurveyOptions {
   ) => FileLayout | undefined;
 }
 
-/** How many extents of each input a job is told of at first: of all together no more than a page. */
+/** Returns how many extents to send per input so that all inputs fit in one layout page. */
 export function extentsPerInput({ inputs }: Pick<Lineage, "inputs">): number {
   return Math.max(1, Math.floor(layoutPageExtents / inputs.length));
 }
 
-/** What is to be done for files that are wanted. */
+/** The recovery plan for a set of files. */
 export interface Survey {
-  /** Nothing of them is missing. */
+  /** True if no data is missing. */
   readonly isWhole: boolean;
-  /** In topological order; each is also behind jobs that are in flight and make its inputs. */
+  /** Jobs to run, in topological order. Their dependencies may include running jobs. */
   readonly steps: readonly PlanStep[];
-  /** Jobs that are in flight and make wanted files. */
+  /** Already running jobs that produce the requested files. */
   readonly joined: readonly LineageId[];
 }
 
@@ -53,7 +53,7 @@ export class RecoverySurvey {
   }
 
   /**
-   * `isInFlight`: of a lineage whose job runs, or waits for its inputs; the walk goes no further there.
+   * Plans the recovery of `wanted`. The walk stops at lineages for which `isInFlight` is true.
    * @throws WeirError `Lost`, with the reason
    */
   async of(
@@ -62,30 +62,30 @@ export class RecoverySurvey {
   ): Promise<Survey> {
     const { plan, why, awaited } = await this.#plan(wanted, isInFlight);
     if (!plan.ok) throw this.#cannotRebuild(plan, why);
-    const makersOf = (inodes: readonly InodeId[]) =>
+    const producersOf = (inodes: readonly InodeId[]) =>
       new Set(inodes.flatMap((inode) => awaited.get(inode) ?? []));
     const steps = plan.steps.map(({ lineage, after }) => {
       const inputs = lineageOf(this.#reader, lineage)?.inputs ?? [];
-      return { lineage, after: [...after, ...makersOf(inputs.map(({ inode }) => inode))] };
+      return { lineage, after: [...after, ...producersOf(inputs.map(({ inode }) => inode))] };
     });
-    const joined = [...makersOf(wanted)];
+    const joined = [...producersOf(wanted)];
     return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
   }
 
-  /** `first` is the first page of its layout, where that is at hand. */
+  /** Returns whether the file needs recomputing. `first` is its first layout page, if known. */
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const found = inodeOf(this.#reader, inode);
     if (found === undefined || isUnmade(this.#reader, found)) return true;
     return this.#isLost(inode, first);
   }
 
-  /** A file as people know it. */
+  /** Returns the file's quoted path, or its inode number, for messages. */
   shownFile(inode: InodeId): string {
     const path = pathOf(this.#reader, inode);
     return path === undefined ? `file ${inode}` : shownPath(path);
   }
 
-  /** `why` is said of files without maker; `awaited` are files that are missing, with those in flight that make them. */
+  /** `why` explains each unrecoverable file. `awaited` maps missing files to their running jobs. */
   async #plan(
     wanted: readonly InodeId[],
     isInFlight: (lineage: LineageId) => boolean,
@@ -113,15 +113,15 @@ export class RecoverySurvey {
       missing.add(inode);
       const record = id === undefined ? undefined : lineageOf(reader, id);
       if (id === undefined || record === undefined) {
-        why.set(inode, this.#whyGone(inode));
+        why.set(inode, this.#lossReason(inode));
         continue;
       }
       if (record.committed && record.job.deterministic === false) {
-        why.set(inode, "its job makes other bytes each time: remove it, and record the job anew");
+        why.set(inode, "its job is not deterministic; remove the file and record the job again");
         continue;
       }
       if (nodes.has(id)) continue;
-      // An attempt that is in flight has its inputs already.
+      // A running attempt already has its inputs.
       const inputs = record.running === undefined ? record.inputs : [];
       nodes.set(id, {
         id,
@@ -133,14 +133,14 @@ export class RecoverySurvey {
       for (const input of inputs) {
         const found = inodeOf(reader, input.inode);
         if (found !== undefined && !isAsRecorded(found, input)) {
-          // As the job will ask: what it is not given then would be planned again and again.
+          // Use the same extent limit as the job will, or planning could repeat forever.
           const max = extentsPerInput(record);
           if (this.#formerLayoutOf(input.inode, input, max) !== undefined) continue;
           missing.add(input.inode);
           seen.add(input.inode);
           why.set(
             input.inode,
-            `its content is of version ${found.version}, the job was recorded with version ${input.version}`,
+            `it is at version ${found.version}, but the job was recorded with version ${input.version}`,
           );
         }
         open.push(input.inode);
@@ -150,22 +150,19 @@ export class RecoverySurvey {
     return { plan, why, awaited };
   }
 
-  #whyGone(inode: InodeId): string {
+  #lossReason(inode: InodeId): string {
     const file = inodeOf(this.#reader, inode);
     return file === undefined || file.isHollow === true
       ? "it was deleted"
-      : "every worker that kept it is lost, it is in no store, and no job is recorded that makes it";
+      : "every worker that held it is lost, it is not in the UFS, and no recorded job produces it";
   }
 
   #cannotRebuild(plan: Extract<Plan, { ok: false }>, why: ReadonlyMap<InodeId, string>): WeirError {
     const wanted = this.shownFile(plan.chain[0]!);
     if (plan.reason === "cycle") {
-      return new WeirError(
-        "Lost",
-        `Cannot rebuild ${wanted}: making it would need the file itself`,
-      );
+      return new WeirError("Lost", `Cannot rebuild ${wanted}: the file depends on itself`);
     }
-    const reason = why.get(plan.inode) ?? "it cannot be made";
+    const reason = why.get(plan.inode) ?? "it cannot be recomputed";
     const through =
       plan.chain.length === 1 ? "" : `its job needs ${this.shownFile(plan.inode)}, and `;
     return new WeirError("Lost", `Cannot rebuild ${wanted}: ${through}${reason}`);

@@ -1,15 +1,14 @@
 /**
- * Rebuilds lost files by running recorded jobs again, on workers. Lives on the leader, from the start of its term to its
- * end; what must outlive it (attempts, failures, who runs what) is in the replicated state.
+ * Recomputes lost files by rerunning recorded jobs on workers. Lives for one leader term; attempts,
+ * failures and assignments are in the replicated state. A "run" covers all attempts of one job.
  *
  * Invariants
- * 1. At most one flight per lineage at a time, however many readers wait for it; a job is not started again because
- *    somebody asks again.
- * 2. A job starts only when all its inputs are there; when a parent failed, its children never start, and those who wait
- *    for them are told at once.
- * 3. However many readers come at once, what is missing is looked for once: a reader goes along with the flights that are there.
- * 4. Who waits is told of what cannot be cured by waiting, and of nothing else: that workers go away, or that copies are lost while
- *    others are made, ends no wait. When this leader ends, he is told to ask the next one.
+ * 1. Each lineage has at most one run at a time, however many readers request it.
+ * 2. A job starts only when all its inputs are available. If a parent fails, its children never
+ *    start and their waiters are notified immediately.
+ * 3. Concurrent readers join existing runs, so missing data is searched for only once.
+ * 4. Waiters see only permanent errors. Losing workers or replicas does not end a wait. When the
+ *    leader term ends, waiters are redirected to the next leader.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -35,70 +34,73 @@ import { abortable } from "../runtime/signals.ts";
 
 export interface RecoveryOptions {
   readonly reader: StateReader;
-  /** Resolves with a result per command when they are applied; rejects `NotLeader` or `Busy`. */
+  /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
   /**
-   * Resolves with what the worker reports; rejects `Unavailable` when it goes silent, `NotLeader` when this leader ends. `cancel`: the
-   * worker is to end it.
+   * Runs an attempt on its worker; `cancel` aborts it there. Rejects with `Unavailable` if the
+   * worker stops responding, or `NotLeader` if the leader term ends.
    */
   runJob(assignment: JobAssignment, cancel: AbortSignal): Promise<TaskResult>;
-  /** Whether the worker may still run what a leader of before had it run. */
+  /** Returns whether the worker may still be running a previous leader's attempts. */
   mayResume(worker: WorkerId): Promise<boolean>;
-  /** Workers that run jobs now. */
+  /** Returns the workers that currently accept jobs. */
   hosts(): readonly JobHost[];
-  /** Whether a worker that can hold jobs to limits is there, or may soon be back. */
+  /** Returns whether a worker that can enforce resource limits is live or may return soon. */
   expectsLimits(): boolean;
-  /** The first `max` extents of a file's layout; the worker asks for the rest. */
+  /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
-  /** The layout of what a job was recorded with, of a file that has moved on; undefined where that is not to be had, or needless. */
+  /** Returns the layout of an input's recorded version. Undefined if unmodified or unavailable. */
   formerLayoutOf(
     inode: InodeId,
     input: { readonly version: number },
     max: number,
   ): FileLayout | undefined;
-  /** Whether bytes of the file's content are nowhere: with no live holder, in no cache, in no store. `first`: its first page, of now. */
+  /**
+   * Returns whether any part of the file is absent from all live workers and the UFS. `first` is
+   * the current first layout page, if known.
+   */
   isMissing(inode: InodeId, first?: FileLayout): Promise<boolean>;
-  /** Resolves when a job may run that never did: not before what it reads can be made again soon enough. */
+  /** Delays a job's first run until its inputs can be recomputed within the recovery bound. */
   untilMayRun(lineage: LineageId): Promise<void>;
-  /** Whether full tiers may soon have room, by checkpoints. */
+  /** Returns whether checkpoints may soon free space in full cache tiers. */
   readonly mayGetSpace: () => boolean;
-  /** How many workers are to keep what a job of such a duration made, until a store has it. */
+  /** Returns the number of write replicas for the outputs of a job with this duration. */
   writeReplicasFor(lineage: LineageId, durationMs: number): number;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Failures of a job in a row, by its own fault, after which its lineage is failed. */
+  /** Number of consecutive job-caused failures after which a lineage is marked failed. */
   readonly jobAttempts: number;
 }
 
 /**
- * What a flight came to. `inputsGone`: an input was lost meanwhile, so there is more to rebuild first. `cutShort`: its attempts
- * ended by no fault of the job. `noWorker`: none took it.
+ * The outcome of a run. `inputsGone`: an input was lost and must be rebuilt first. `cutShort`:
+ * attempts were interrupted through no fault of the job. `noWorker`: no worker accepted the job.
  */
-type FlightResult = "done" | "inputsGone" | "cutShort" | "noWorker";
+type RunResult = "done" | "inputsGone" | "cutShort" | "noWorker";
 
-/** The way of one lineage to its outputs. */
-interface Flight {
-  readonly ended: Promise<FlightResult>;
-  result: FlightResult | undefined;
-  readonly parents: readonly Flight[];
-  /** Somebody waits to read what comes of it. */
+/** One execution of a lineage, including the wait for its parents and all retries. */
+interface JobRun {
+  readonly ended: Promise<RunResult>;
+  result: RunResult | undefined;
+  readonly parents: readonly JobRun[];
+  /** Whether a reader is waiting for the outputs. */
   isRead: boolean;
-  /** What cut the last attempt short, by no fault of the job. */
+  /** The error that interrupted the last attempt through no fault of the job. */
   setback: WeirError | undefined;
 }
 
-/** Attempts in a row that ended by no fault of the job, after which nobody tries any more unless somebody waits. */
+/** Number of interrupted attempts after which a run ends. A waiting caller starts a new run. */
 const maxBlameless = 10;
-/** What cuts attempts short and passes with time, or on another worker. Of the rest who asked for the job is told. */
-const passing: readonly ErrorCode[] = [
+/** Errors that may clear with time or on another worker. Others are reported to the caller. */
+const transientCodes: readonly ErrorCode[] = [
   ...(["Unavailable", "Cancelled", "DeadlineExceeded", "Busy"] as const),
-  // A worker does not know the attempt any more, or an input has changed since it was located.
+  // The worker has lost the attempt, or an input has changed since it was located.
   ...(["NotFound", "Stale", "Corrupt", "Lost"] as const),
 ];
 const firstPauseMs = 200;
 const longestPauseMs = 5000;
-/** Between pages of lineages, of which one after the other is looked at when the leader term begins. */
+/** Pause between pages of the lineage scan at the start of a leader term. */
 const pagePauseMs = 20;
 const pageLimit = 500;
 
@@ -107,10 +109,10 @@ export class RecoveryService {
   readonly #survey: RecoverySurvey;
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
-  readonly #flights = new Map<LineageId, Flight>();
-  /** How many flights have a file as an input. */
+  readonly #runs = new Map<LineageId, JobRun>();
+  /** Number of active runs that read each file. */
   readonly #inputs = new Map<InodeId, number>();
-  /** The end of the last survey that was begun. */
+  /** Settles when the most recently started planning pass finishes. */
   #surveyed: Promise<unknown> = Promise.resolve();
 
   constructor(options: RecoveryOptions) {
@@ -127,32 +129,32 @@ export class RecoveryService {
     });
   }
 
-  /** Takes what an entry did. */
+  /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "lineageChanged") this.#attempts.changed(event.lineage);
     }
   }
 
-  /** Whether a job that runs, or waits for its turn, reads the file. */
+  /** Returns whether a running or queued job reads the file. */
   isInput(inode: InodeId): boolean {
     return this.#inputs.has(inode);
   }
 
   /**
-   * Makes a file whole again, at once if it is. `jobs` is the number of jobs that had to run.
-   * @throws WeirError `Lost` when it cannot be rebuilt, with the reason; `JobFailed` with the exit code and the end of the
-   * job's standard error; `Unavailable` when no worker takes jobs; what keeps the workers from running it, as `NoSpace`; `NotLeader`;
-   * `DeadlineExceeded` or `Cancelled` after the signal, while the jobs go on
+   * Recomputes a file if any of it is missing. Returns the number of jobs that ran.
+   * @throws WeirError `Lost` if the file cannot be rebuilt; `JobFailed` with the exit code and
+   *   stderr tail; `Unavailable` if no worker accepts jobs; a worker error such as `NoSpace`;
+   *   `NotLeader`; `DeadlineExceeded` or `Cancelled` if the signal aborts (the jobs continue)
    */
   recover(inode: InodeId, signal: AbortSignal): Promise<{ jobs: number }> {
     return this.#restore([inode], signal, { isRead: false });
   }
 
   /**
-   * The same for a reader, who has a deadline of his own: he waits for workers as well. Undefined when the file is whole, what
-   * that waits for when `attemptTimeoutMs` are over before.
-   * @throws WeirError as `recover`, but for what is the matter with the workers
+   * Like `recover`, but for a reader, and keeps waiting through worker problems. Returns undefined
+   * once the file is readable, or a progress message after `attemptTimeoutMs`.
+   * @throws WeirError as `recover`, except for worker errors
    */
   async untilReadable(
     inode: InodeId,
@@ -163,7 +165,9 @@ export class RecoveryService {
   ): Promise<string | undefined> {
     const attemptTimeout = new AbortController();
     const cancel = this.#options.clock.after(attemptTimeoutMs, () => {
-      attemptTimeout.abort(new WeirError("DeadlineExceeded", "The reader is to ask again"));
+      attemptTimeout.abort(
+        new WeirError("DeadlineExceeded", "Recovery is still running; retry the read"),
+      );
     });
     try {
       const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
@@ -178,8 +182,8 @@ export class RecoveryService {
   }
 
   /**
-   * Makes the outputs of a lineage that are not there, with what they need first; lets a failed lineage try again.
-   * @throws WeirError as `recover`; `NotFound` when the lineage, or all of its outputs, were deleted
+   * Computes a lineage's missing outputs and their missing inputs. Retries a failed lineage.
+   * @throws WeirError as `recover`; `NotFound` if the lineage or all of its outputs were deleted
    */
   async run(id: LineageId, signal: AbortSignal): Promise<{ jobs: number }> {
     const { reader } = this.#options;
@@ -193,7 +197,7 @@ export class RecoveryService {
     const hasFailed = record.state === "failed";
     if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
     if (outputs.length === 0) {
-      // It runs when a job needs what it makes.
+      // The lineage will run when another job needs its outputs.
       if (hasFailed) return { jobs: 0 };
       throw new WeirError(
         "NotFound",
@@ -203,17 +207,17 @@ export class RecoveryService {
     return this.#restore(outputs, signal, { isRead: false });
   }
 
-  /** What `recover` would run, were nothing in flight. @throws WeirError `Lost` */
+  /** Returns the steps that `recover` would run, ignoring active runs. @throws WeirError `Lost` */
   async plan(inode: InodeId): Promise<readonly PlanStep[]> {
     return (await this.#survey.of([inode])).steps;
   }
 
-  /** Goes on with all that leaders of before had in flight, whoever waits for it; resolves when each of these has a flight. */
+  /** Resumes all jobs that previous leaders left running. Resolves once each is tracked again. */
   takeOver(): Promise<void> {
     let after: LineageId | undefined;
     let isDone = false;
     return repeatWhileLeading(this.#options, {
-      operation: "Cannot look for jobs that are in flight",
+      operation: "Cannot scan for running jobs",
       pauseMs: pagePauseMs,
       beginsAtOnce: true,
       isDone: () => isDone,
@@ -221,7 +225,7 @@ export class RecoveryService {
         const page = { after, limit: pageLimit };
         const { lineages, more } = await lineagesPage(this.#options.reader, page);
         const running = lineages.filter(({ state }) => state === "running");
-        this.#fly(running.map(({ id }) => ({ lineage: id, after: [] })));
+        this.#startRuns(running.map(({ id }) => ({ lineage: id, after: [] })));
         after = lineages.at(-1)?.id;
         isDone = !more;
       },
@@ -236,27 +240,27 @@ export class RecoveryService {
     const file = this.#survey.shownFile(wanted[0]!);
     const operation = `Cannot wait for the recovery of ${file} any longer`;
     const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
-    const flown = new Set<Flight>();
+    const seenRuns = new Set<JobRun>();
     let wasDone = false;
     for (let pauseMs = firstPauseMs; ; ) {
-      const flights = await abortable(this.#flightsFor(wanted), waiting, operation);
-      if (flights === undefined) {
-        return { jobs: [...flown].filter(({ result }) => result === "done").length };
+      const runs = await abortable(this.#runsFor(wanted), waiting, operation);
+      if (runs === undefined) {
+        return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };
       }
-      if (isRead) for (const flight of flights) markRead(flight);
-      else addWithParents(flown, flights);
-      const ended = Promise.all(flights.map((flight) => flight.ended));
+      if (isRead) for (const run of runs) markRead(run);
+      else addWithParents(seenRuns, runs);
+      const ended = Promise.all(runs.map((run) => run.ended));
       const results = await abortable(ended, waiting, operation);
       if (!isRead && results.includes("noWorker")) {
         throw new WeirError("Unavailable", `Cannot rebuild ${file}: no live worker takes jobs`);
       }
-      const setback = isRead ? undefined : setbackOf(flown);
+      const setback = isRead ? undefined : persistentErrorOf(seenRuns);
       if (setback !== undefined) {
         const { code, message } = setback;
         throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: setback });
       }
       const isDone = results.every((result) => result === "done");
-      // What was made just now is there, unless it was lost at once.
+      // Recheck immediately after a first success. Back off if the outputs keep getting lost.
       if (!isDone || wasDone) {
         await abortable(this.#pause(pauseMs), waiting, operation);
         pauseMs = Math.min(2 * pauseMs, longestPauseMs);
@@ -265,44 +269,44 @@ export class RecoveryService {
     }
   }
 
-  /** The flights that the files wait for, new or in flight; undefined when nothing of them is missing. */
-  #flightsFor(wanted: readonly InodeId[]): Promise<readonly Flight[] | undefined> {
-    // One at a time: the next one finds these flights, and goes no further.
-    const flights = this.#surveyed.then(async () => {
-      const found = await this.#survey.of(wanted, (lineage) => this.#flights.has(lineage));
+  /** Starts or joins the runs that the files need. Returns undefined if nothing is missing. */
+  #runsFor(wanted: readonly InodeId[]): Promise<readonly JobRun[] | undefined> {
+    // Serialize planning, so that the next caller finds these runs and joins them.
+    const runs = this.#surveyed.then(async () => {
+      const found = await this.#survey.of(wanted, (lineage) => this.#runs.has(lineage));
       if (found.isWhole) return undefined;
-      const joined = found.joined.flatMap((lineage) => this.#flights.get(lineage) ?? []);
-      return [...joined, ...this.#fly(found.steps)];
+      const joined = found.joined.flatMap((lineage) => this.#runs.get(lineage) ?? []);
+      return [...joined, ...this.#startRuns(found.steps)];
     });
-    this.#surveyed = flights.catch(() => undefined);
-    return flights;
+    this.#surveyed = runs.catch(() => undefined);
+    return runs;
   }
 
-  /** The flights of all steps. */
-  #fly(steps: readonly PlanStep[]): Flight[] {
+  /** Returns a run for each step, starting it if necessary. */
+  #startRuns(steps: readonly PlanStep[]): JobRun[] {
     return steps.map(({ lineage, after }) => {
-      const present = this.#flights.get(lineage);
+      const present = this.#runs.get(lineage);
       if (present !== undefined) return present;
-      // Steps come in topological order: the flights of parents are there.
-      const parents = after.flatMap((parent) => this.#flights.get(parent) ?? []);
+      // Steps are in topological order, so the parents' runs already exist.
+      const parents = after.flatMap((parent) => this.#runs.get(parent) ?? []);
       const inputs = lineageOf(this.#options.reader, lineage)?.inputs ?? [];
       this.#countInputs(inputs, 1);
-      const ended = this.#flight(lineage, parents, () => flight)
-        .then((result) => (flight.result = result))
+      const ended = this.#execute(lineage, parents, () => run)
+        .then((result) => (run.result = result))
         .finally(() => {
-          this.#flights.delete(lineage);
+          this.#runs.delete(lineage);
           this.#countInputs(inputs, -1);
         });
       const start = { result: undefined, isRead: false, setback: undefined };
-      const flight: Flight = { ended, parents, ...start };
-      // Whoever waits gets the error from the flight itself; nobody may be waiting any more.
+      const run: JobRun = { ended, parents, ...start };
+      // Waiters get the error from `ended`. Log it too, because there may be no waiter left.
       ended.catch((thrown: unknown) => {
         if (this.#options.leaderTerm.signal.aborted) return;
         const { message } = toWeirError(thrown, `Cannot run lineage ${lineage}`);
         this.#options.logger.warn({ lineage, reason: message }, "a lineage could not be run");
       });
-      this.#flights.set(lineage, flight);
-      return flight;
+      this.#runs.set(lineage, run);
+      return run;
     });
   }
 
@@ -314,33 +318,29 @@ export class RecoveryService {
     }
   }
 
-  /** For people: how many jobs the file waits for, and what cut one of them short. */
+  /** Describes how many jobs the file is waiting for, and the latest interruption. */
   #progressOf(inode: InodeId): string {
-    const maker = inodeOf(this.#options.reader, inode)?.lineageId;
-    const flight = maker === undefined ? undefined : this.#flights.get(maker);
-    const all = new Set<Flight>();
-    addWithParents(all, flight === undefined ? [] : [flight]);
+    const producer = inodeOf(this.#options.reader, inode)?.lineageId;
+    const run = producer === undefined ? undefined : this.#runs.get(producer);
+    const all = new Set<JobRun>();
+    addWithParents(all, run === undefined ? [] : [run]);
     const left = [...all].filter(({ result }) => result !== "done").length;
     if (left === 0) return "its jobs are being planned";
-    const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to end`;
+    const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to finish`;
     const setback = [...all].findLast((each) => each.setback !== undefined)?.setback;
     if (setback === undefined) return progress;
-    return `${progress}, after one was cut short: ${setback.message}`;
+    return `${progress}, after one was interrupted: ${setback.message}`;
   }
 
-  /** `own` is there as soon as this has returned. */
-  async #flight(
-    id: LineageId,
-    parents: readonly Flight[],
-    own: () => Flight,
-  ): Promise<FlightResult> {
-    const made = await this.#whenMade(id, parents);
+  /** Runs a job with retries. `own` returns its record and is only valid after the first await. */
+  async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
+    const made = await this.#awaitParents(id, parents);
     if (made !== "done") return made;
     const { committed, running } = this.#lineage(id);
     if (!committed && running === undefined) await this.#options.untilMayRun(id);
     let blameless = 0;
-    let lasting = 0;
-    /** Where it was tried the last time. */
+    let persistentErrors = 0;
+    /** The worker of the previous attempt. */
     let avoid: WorkerId | undefined;
     for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
       const record = this.#lineage(id);
@@ -356,14 +356,14 @@ export class RecoveryService {
       if (end !== "failed") {
         own().setback = end;
         const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
-        if (!passing.includes(end.code) && !isSpaceComing) lasting++;
-        // A reader goes on waiting, and would only begin anew.
-        const isInVain = lasting >= this.#options.jobAttempts && !own().isRead;
-        if (++blameless >= maxBlameless || isInVain) return "cutShort";
+        if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
+        // Continue if a reader is waiting, because it would only start another run.
+        const shouldStop = persistentErrors >= this.#options.jobAttempts && !own().isRead;
+        if (++blameless >= maxBlameless || shouldStop) return "cutShort";
       }
       avoid = slot.worker;
       const after = this.#lineage(id);
-      // Told at once: no pause before the reader learns of it.
+      // Report a final failure without waiting for the backoff.
       if (after.state === "failed") throw this.#failedBefore(after);
       await this.#pause(pauseMs);
     }
@@ -371,28 +371,28 @@ export class RecoveryService {
 
   async #slotFor(
     record: Lineage,
-    how: Pick<JobWish, "avoid" | "isRead">,
+    options: Pick<JobWish, "avoid" | "isRead">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
-    const prefer = holdersOf(inputs).filter((worker) => worker !== how.avoid);
-    const wish = { ...how, prefer, job: record.job };
-    return (await this.#scheduler.take(wish)) ?? "noWorker";
+    const prefer = holdersOf(inputs).filter((worker) => worker !== options.avoid);
+    const request = { ...options, prefer, job: record.job };
+    return (await this.#scheduler.take(request)) ?? "noWorker";
   }
 
-  /** One attempt on a worker that has a slot for it: that of a leader of before, if there is one. */
+  /** Runs one attempt in a reserved slot, or resumes a previous leader's attempt. */
   async #attempt(id: LineageId, worker: WorkerId): Promise<AttemptEnd | "inputsGone"> {
     const record = this.#lineage(id);
     if (record.running !== undefined) {
       return this.#attempts.resume(id, record, record.running);
     }
-    // Where they are may have changed while the job waited for the slot.
+    // Input locations may have changed while the job waited for the slot.
     const inputs = await this.#inputsOf(record);
     return inputs === undefined ? "inputsGone" : this.#attempts.run(id, record, { worker, inputs });
   }
 
-  /** Waits for the parents; their failure becomes the child's, with the reason. */
-  async #whenMade(id: LineageId, parents: readonly Flight[]): Promise<FlightResult> {
+  /** Waits for the parent jobs. A parent's failure also fails this job. */
+  async #awaitParents(id: LineageId, parents: readonly JobRun[]): Promise<RunResult> {
     try {
       const results = await Promise.all(parents.map(({ ended }) => ended));
       return results.find((result) => result !== "done") ?? "done";
@@ -401,13 +401,13 @@ export class RecoveryService {
       if (cause.code === "NotLeader") throw cause;
       throw new WeirError(
         cause.code,
-        `Cannot rebuild ${shownOutputs(this.#lineage(id))}: an input could not be made: ${cause.message}`,
+        `Cannot rebuild ${shownOutputs(this.#lineage(id))}: an input could not be rebuilt: ${cause.message}`,
         { cause },
       );
     }
   }
 
-  /** Paths and layouts of the inputs, together no larger than a page, or undefined when one is not there as it was recorded. */
+  /** Returns the inputs' paths and layouts, or undefined if a recorded version is unavailable. */
   async #inputsOf(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
     const max = extentsPerInput(record);
     const inputs = await Promise.all(
@@ -418,14 +418,14 @@ export class RecoveryService {
         if (inodeOf(this.#options.reader, inode) === undefined) return undefined;
         const layout = await this.#options.layoutOf(inode, max);
         if (await this.#survey.isMissing(inode, layout)) return undefined;
-        // The layout may be of a later version than what was looked at before.
+        // The file may have changed while its layout was being fetched.
         const file = inodeOf(this.#options.reader, inode);
-        const isOfNow = file?.version === layout.status.version;
-        return isOfNow && isAsRecorded(file, input) ? { path, layout } : undefined;
+        const isCurrent = file?.version === layout.status.version;
+        return isCurrent && isAsRecorded(file, input) ? { path, layout } : undefined;
       }),
     );
-    const there = inputs.filter((input) => input !== undefined);
-    return there.length === inputs.length ? there : undefined;
+    const available = inputs.filter((input) => input !== undefined);
+    return available.length === inputs.length ? available : undefined;
   }
 
   #failedBefore(record: Lineage): WeirError {
@@ -442,7 +442,7 @@ export class RecoveryService {
     throw new WeirError("NotFound", `Cannot run lineage ${id}: there is no such lineage`);
   }
 
-  /** One command; a leader that is too busy is asked again. */
+  /** Proposes a command, retrying with backoff while the leader is busy. */
   async #propose(command: Command): Promise<CommandResult> {
     for (let pauseMs = 50; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
       try {
@@ -454,7 +454,7 @@ export class RecoveryService {
     }
   }
 
-  /** @throws WeirError `NotLeader` when the leader term is over */
+  /** Sleeps. @throws WeirError `NotLeader` when the leader term ends */
   async #pause(delayMs: number): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     await sleepOn(this.#options.clock, delayMs, signal);
@@ -462,18 +462,18 @@ export class RecoveryService {
   }
 }
 
-/** What keeps workers from running one of these jobs, and does not pass by itself. */
-function setbackOf(flights: Iterable<Flight>): WeirError | undefined {
-  for (const { result, setback } of flights) {
+/** Returns a non-transient worker error that ended one of these runs, if any. */
+function persistentErrorOf(runs: Iterable<JobRun>): WeirError | undefined {
+  for (const { result, setback } of runs) {
     if (result !== "cutShort" || setback === undefined) continue;
-    if (!passing.includes(setback.code)) return setback;
+    if (!transientCodes.includes(setback.code)) return setback;
   }
   return undefined;
 }
 
-/** Notes that somebody waits to read what comes of a flight, and so of those that it waits for. */
-function markRead(flight: Flight): void {
-  const open = [flight];
+/** Marks a run and its ancestors as having a waiting reader. */
+function markRead(run: JobRun): void {
+  const open = [run];
   for (let next = open.pop(); next !== undefined; next = open.pop()) {
     if (next.isRead) continue;
     next.isRead = true;
@@ -481,9 +481,9 @@ function markRead(flight: Flight): void {
   }
 }
 
-/** Adds flights and all that they wait for. */
-function addWithParents(to: Set<Flight>, flights: readonly Flight[]): void {
-  const open = [...flights];
+/** Adds runs and all their ancestors to a set. */
+function addWithParents(to: Set<JobRun>, runs: readonly JobRun[]): void {
+  const open = [...runs];
   for (let next = open.pop(); next !== undefined; next = open.pop()) {
     if (to.has(next)) continue;
     to.add(next);
@@ -491,7 +491,7 @@ function addWithParents(to: Set<Flight>, flights: readonly Flight[]): void {
   }
 }
 
-/** Workers that hold bytes of the inputs, those with most bytes first. */
+/** Returns the workers that cache input data, ordered by bytes held, largest first. */
 function holdersOf(inputs: JobAssignment["inputs"]): WorkerId[] {
   const held = new Map<WorkerId, number>();
   for (const { layout } of inputs) {

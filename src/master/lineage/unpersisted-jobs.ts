@@ -1,4 +1,4 @@
-/** What the state says of a recorded job and its outputs, as far as the choice of checkpoints goes by it. */
+/** Reads the facts about a job and its outputs that checkpoint selection needs. */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { UnstoredJob } from "../../lineage/recovery-time.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -6,21 +6,21 @@ import { inodeOf, isAsRecorded, lineageOf, mountOf, refusalOf } from "../state/c
 import type { PointReader } from "../metastore/types.ts";
 
 export interface KnownJob extends UnstoredJob {
-  /** Cluster time at which its last run had ended; 0 before. */
+  /** Cluster time at which the last successful run finished, or 0. */
   readonly madeAtMs: number;
-  /** All that can go to a store is on its way there. */
+  /** True if every output that can be persisted is queued for write-back. */
   readonly isInTransit: boolean;
-  /** Each with the version that the job was recorded with. */
+  /** The input files and their recorded versions. */
   readonly inputs: readonly { readonly inode: InodeId; readonly version: number }[];
-  /** Outputs that were deleted, and that other jobs read. */
+  /** Deleted outputs that other jobs use as inputs. */
   readonly deleted: readonly InodeId[];
-  /** Where its outputs go that are in no store yet, and could be: each mount once. */
+  /** The distinct mounts of the outputs that can still be persisted. */
   readonly mounts: readonly MountId[];
-  /** One of these was changed or removed: soon nobody can make the outputs again. */
+  /** True if recomputation is at risk, for example because an input was changed or removed. */
   readonly isUrgent: boolean;
 }
 
-/** Undefined where nobody has to run the job again: all that it made is in its store, or nothing needs it. */
+/** Describes a job, or returns undefined if all its outputs are persisted or no longer needed. */
 export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | undefined {
   const record = lineageOf(reader, id);
   if (record === undefined) return undefined;
@@ -33,10 +33,10 @@ export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | un
     if (file?.lineageId !== id) continue;
     found.readers += file.readers ?? 0;
     const isDeleted = file.nlink === 0;
-    if (isDeleted ? file.readers === undefined : record.committed && isStored(file)) continue;
+    if (isDeleted ? file.readers === undefined : record.committed && isPersisted(file)) continue;
     isNeeded = true;
     if (isDeleted) deleted.push(inode);
-    if (isDeleted || !mayBeStored(reader, file)) {
+    if (isDeleted || !canPersist(reader, file)) {
       found.isStorable = false;
     } else {
       if (record.committed) mounts.add(file.mountId);
@@ -46,43 +46,43 @@ export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | un
   }
   if (!isNeeded) return undefined;
   if (mounts.size === 0) found.isInTransit = false;
-  const makers: LineageId[] = [];
-  // Until a store has it, nothing that is made of it can be promised.
-  const isUnique = record.committed && record.job.deterministic === false;
-  let isUrgent = isUnique;
+  const producers: LineageId[] = [];
+  // Non-deterministic outputs cannot be recomputed, so they must be persisted urgently.
+  const isIrreproducible = record.committed && record.job.deterministic === false;
+  let isUrgent = isIrreproducible;
   for (const input of record.inputs) {
     const file = inodeOf(reader, input.inode);
-    if (file?.lineageId !== undefined) makers.push(file.lineageId);
+    if (file?.lineageId !== undefined) producers.push(file.lineageId);
     if (file === undefined || (file.nlink === 0 && file.lineageId === undefined)) isUrgent = true;
     else if (!isAsRecorded(file, input)) isUrgent = true;
   }
   const last = record.attempts.findLast(({ exitCode, error }) => {
     return exitCode === 0 && error === undefined;
   });
-  const tookMs = isUnique ? Number.MAX_SAFE_INTEGER : (last?.durationMs ?? 0);
+  const tookMs = isIrreproducible ? Number.MAX_SAFE_INTEGER : (last?.durationMs ?? 0);
   const durationMs = record.committed ? tookMs : undefined;
   const madeAtMs = last === undefined ? 0 : last.startedMs + (last.durationMs ?? 0);
-  const parents = [...new Set(makers)];
+  const parents = [...new Set(producers)];
   const inputs = record.inputs.map(({ inode, version }) => ({ inode, version }));
   const files = { inputs, deleted, mounts: [...mounts] };
   return { id, parents, durationMs, madeAtMs, isUrgent, ...files, ...found };
 }
 
-/** The outputs of a job that could go to their store, and are not on their way there. */
+/** Returns the job's outputs that can be persisted and are not yet queued for write-back. */
 export function outputsToStore(reader: PointReader, id: LineageId): readonly Inode[] {
   const outputs = lineageOf(reader, id)?.outputs ?? [];
   return outputs.flatMap(({ inode }: { inode: InodeId }) => {
     const file = inodeOf(reader, inode);
-    if (file?.lineageId !== id || file.nlink === 0 || isStored(file)) return [];
-    return file.persistence !== "pending" && mayBeStored(reader, file) ? [file] : [];
+    if (file?.lineageId !== id || file.nlink === 0 || isPersisted(file)) return [];
+    return file.persistence !== "pending" && canPersist(reader, file) ? [file] : [];
   });
 }
 
-/** Of an empty file nothing can be lost. */
-function isStored({ size, persistence }: Inode): boolean {
+/** An empty file counts as persisted, because it has no data to lose. */
+function isPersisted({ size, persistence }: Inode): boolean {
   return size === 0 || persistence === "persisted";
 }
 
-function mayBeStored(reader: PointReader, file: Inode): boolean {
+function canPersist(reader: PointReader, file: Inode): boolean {
   return mountOf(reader, file.mountId)?.readOnly === false && refusalOf(reader, file) === undefined;
 }

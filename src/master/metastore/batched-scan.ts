@@ -1,19 +1,21 @@
 /**
- * Many ranges that lie close together, read as one. LevelDB goes through every removed row between a key and the next one that
- * lives, whatever the bounds of the question: the 500 ranges of a commit, in a file that had just lost all its extents, went through
- * the same hundred thousand each, and nothing was applied for a minute.
+ * Reads many nearby key ranges with one scan. A LevelDB seek steps over all tombstones up to the
+ * next live key, regardless of the range bounds. After a mass deletion, separate scans would each
+ * traverse the same tombstones and stall the state machine.
  */
 import type { KeyValue, ReachingRange, ScanRange } from "./types.ts";
 
-/** Of so many ranges in a row one at least is where a reading begins; fewer are read one by one. */
+/** Minimum number of ranges per combined scan. Fewer ranges are read individually. */
 const stride = 16;
-/** Of one reading: where rows are many, it is of no use. */
+/** Row limit of a combined scan. Combining does not help where live rows are dense. */
 const maxRows = 64;
 
-/** The first `limit` rows of a range, behind the one that reaches into it. */
+/** Reads the row that precedes a range, followed by the range's first `limit` rows. */
 type Read = (range: ReachingRange, limit: number) => Promise<readonly KeyValue[]>;
 
-/** The rows of those ranges between which there are few. Nothing may change meanwhile. */
+/**
+ * Returns the rows of the ranges that combined scans cover. The state must not change meanwhile.
+ */
 export async function survey(
   ranges: readonly ScanRange[],
   read: Read,

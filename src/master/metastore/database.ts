@@ -1,10 +1,10 @@
 /**
- * One LevelDB directory: its rows, batches that carry the log position of what they hold, and a count of those who read.
+ * Wraps one LevelDB database with checksummed rows, write batches and reader tracking.
  *
  * Invariants
- * 1. Every batch is synced, and says where it leads to.
- * 2. LevelDB is not closed under an open cursor (that crashes the process): `close` waits for all, and for snapshots.
- * 3. Whatever makes LevelDB hold a state for a reader, and every write, goes through `WriteOrder`.
+ * 1. Every batch is synced and records the log position of the resulting state.
+ * 2. `close` waits for cursors and snapshots, because closing LevelDB under a cursor crashes.
+ * 3. Every write, and every read that pins a LevelDB snapshot, goes through `WriteOrder`.
  */
 import assert from "node:assert/strict";
 import { Level } from "level";
@@ -38,20 +38,20 @@ import { currentBoot, VerifiedTables } from "./leveldb/verified-tables.ts";
 import { WriteBatches } from "./leveldb/write-batches.ts";
 import { WriteOrder } from "./leveldb/write-order.ts";
 
-/** Changes that reach the disk together. */
+/** A set of changes that is written atomically. */
 export interface Batch {
-  /** `hash` is that of the row. */
+  /** Adds a row. `hash` must be the hash of this key and value. */
   put(key: string, value: Uint8Array, hash: RowHash): void;
   delete(key: string): void;
-  /** With the place that they lead to; resolves when all is on disk. */
+  /** Durably writes the changes together with the resulting log position and state hash. */
   write(place: Place): Promise<void>;
 }
 
 export interface DatabaseOptions {
-  /** Of blocks of tables. */
+  /** Size of LevelDB's block cache. */
   readonly cacheBytes: number;
   readonly logger: Logger;
-  /** For what is done in the background; undefined: nothing is. */
+  /** Clock for background tasks. Undefined disables them. */
   readonly clock: Clock | undefined;
 }
 
@@ -59,15 +59,15 @@ const scratchHash: RowHash = { low: 0, high: 0 };
 
 export class Database {
   readonly path: string;
-  /** Where the state stood when it was opened. */
+  /** The log position and state hash at the time of opening. */
   readonly place: Place;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #batches: WriteBatches;
   readonly #order = new WriteOrder();
-  /** Whether snapshots are read by threads of their own. */
+  /** Whether snapshots are read on worker threads. */
   readonly #hasThreads: boolean;
-  /** What the last batch has led to. */
+  /** The log position and state hash after the last batch. */
   #written: Place;
   #scrub: TableScrub | undefined;
   #files: HeldFiles | undefined;
@@ -91,7 +91,7 @@ export class Database {
   static async open(path: string, options: DatabaseOptions): Promise<Database> {
     const { clock, logger } = options;
     const verified = await VerifiedTables.load(path, await currentBoot());
-    await assertSound(path, verified);
+    await assertNotCorrupt(path, verified);
     const level: Ldb = new Level(path, {
       ...encodings,
       cacheSize: options.cacheBytes,
@@ -105,7 +105,7 @@ export class Database {
     }
     try {
       const database = new Database(path, level, clock !== undefined);
-      await database.#assertWhole();
+      await database.#assertHasPosition();
       await verified.save();
       if (clock !== undefined) {
         database.#files = new HeldFiles(path, clock);
@@ -119,24 +119,24 @@ export class Database {
     }
   }
 
-  /** Every batch says where it leads to: rows without that are what is left of a loss. */
-  async #assertWhole(): Promise<void> {
+  /** Every batch records its log position, so rows without a position indicate data loss. */
+  async #assertHasPosition(): Promise<void> {
     if (this.#level.getSync(bytesOf(appliedKey)) !== undefined) return;
     const [first] = await this.#level.keys({ limit: 1 }).all();
     if (first !== undefined) throw this.#rows.damaged(`its "${appliedKey}" is missing`);
   }
 
-  /** Called when what is read is not what was written: the process is to exit. */
-  set onDamage(told: (error: WeirError) => void) {
-    this.#rows.onDamage = told;
+  /** Sets the callback for detected corruption, after which the process must exit. */
+  set onDamage(callback: (error: WeirError) => void) {
+    this.#rows.onDamage = callback;
   }
 
-  /** The value under a key, with the hash of the row in `hash`. */
+  /** Returns a key's value and stores the row's hash in `hash`. */
   get(key: string, hash: RowHash): Uint8Array | undefined {
     return this.#rows.get(key, hash);
   }
 
-  /** As `get` for many rows, read by another thread: their values in order, the hash of each in its place. */
+  /** Reads many rows off the main thread. Returns their values in order and sets their hashes. */
   async getMany(
     rows: readonly (RowHash & { readonly key: string })[],
   ): Promise<(Uint8Array | undefined)[]> {
@@ -148,10 +148,10 @@ export class Database {
     }
   }
 
-  /** Begins a batch of changes; nobody waits for one that is given up. */
+  /** Starts a batch. An abandoned batch needs no cleanup. */
   batch(): Batch {
     const batch = this.#batches.take();
-    const putOwn = (key: string, value: Uint8Array) => {
+    const putInternal = (key: string, value: Uint8Array) => {
       hashRow(key, value, scratchHash);
       batch.put(keyBytes(key), rowWithChecksum(value, scratchHash));
     };
@@ -163,8 +163,8 @@ export class Database {
         batch.delete(keyBytes(key));
       },
       write: async (place) => {
-        putOwn(appliedKey, appliedValue(place));
-        putOwn(hashKey, bytesOf(place.hash));
+        putInternal(appliedKey, appliedValue(place));
+        putInternal(hashKey, bytesOf(place.hash));
         this.#enter();
         try {
           await this.#order.write(async () => {
@@ -179,18 +179,18 @@ export class Database {
     };
   }
 
-  /** The rows of a range as they are now; at most `limit`. Writes wait for a cursor that stays open. */
+  /** Opens a cursor over up to `limit` rows of a range. A long-lived cursor blocks writes. */
   open(range: KeyRange, limit: number): Cursor {
     return this.#cursor(range, { limit, highWaterMarkBytes: 65_536 });
   }
 
-  /** The rows of a range as they are now, the last one first, for who needs few of them. */
+  /** Opens a descending cursor, tuned for reading only a few rows. */
   openBackwards(range: KeyRange): Cursor {
-    // A step back searches anew for each former value and each removed row on its way, of which a file that is overwritten has many.
+    // Reverse iteration seeks once per old value or tombstone, and overwritten files have many.
     return this.#cursor(range, { reverse: true, highWaterMarkBytes: 65_536, firstRows: 2 });
   }
 
-  /** The state as it is now; its rows are read by a thread of its own where things are done in the background. */
+  /** Takes a snapshot. Its rows are read on a worker thread if background tasks are enabled. */
   async snapshot(): Promise<Required<MetastoreSnapshot>> {
     this.#enter();
     try {
@@ -216,8 +216,8 @@ export class Database {
   }
 
   /**
-   * Reads all rows in one turn.
-   * @throws WeirError `Corrupt` where one is damaged, or they do not sum up to what the last batch has said
+   * Verifies all rows, blocking the event loop.
+   * @throws WeirError `Corrupt` if a row is corrupt or the rows do not match the state hash
    */
   async assertChecksum(): Promise<void> {
     const { checkpoint, source } = await this.#checkpoint();
@@ -248,7 +248,7 @@ export class Database {
     return { next: () => cursor.next(), close: () => cursor.close().finally(end) };
   }
 
-  /** LevelDB holds a state for a reader, until the returned function is called. */
+  /** Registers a reader until the returned function is called. */
   #read(): () => void {
     this.#enter();
     const end = this.#order.read();
@@ -268,7 +268,7 @@ export class Database {
     if (this.#users === 0) this.#onIdle?.();
   }
 
-  /** Waits for cursors, snapshots and writes, then closes; nothing new may be begun. */
+  /** Waits for cursors, snapshots and writes, then closes. No new operation may start. */
   async close(): Promise<void> {
     await new Promise<void>((resolve) => {
       this.#onIdle = resolve;
@@ -280,8 +280,8 @@ export class Database {
   }
 }
 
-/** LevelDB would not find all damage, and some of it would end the process. */
-async function assertSound(path: string, verified: VerifiedTables): Promise<void> {
+/** Checks the files before opening, because LevelDB misses some corruption and crashes on some. */
+async function assertNotCorrupt(path: string, verified: VerifiedTables): Promise<void> {
   const found = await findDamage(path, verified).catch((thrown: unknown) => {
     if (thrown instanceof Error && "code" in thrown && thrown.code === "ENOENT") return undefined;
     throw toWeirError(thrown, `Cannot read "${path}"`);

@@ -1,12 +1,12 @@
 /**
- * Writes the overlay to the database in the background, one sealed generation after the other, each as one synced batch;
- * and keeps the sum over what it wrote.
+ * Flushes the overlay to the database in the background, one synced batch per sealed generation,
+ * and maintains the running state hash.
  *
  * Invariants
- * 1. One batch is in flight at a time. One that fails is not retried: nothing is written from then on (`flush` rejects)
- *    and the process is to exit, since LevelDB's log may end anywhere.
- * 2. The running hash is that of the database and of what of a sealed generation was counted; each cell knows its own part
- *    in it. The hash of the newest state follows from that and the overlay.
+ * 1. One batch is in flight at a time. After a failure, LevelDB's log is in an unknown state, so
+ *    nothing more is written, `flush` rejects and the process must exit.
+ * 2. The running hash covers the database plus the rows added to the current batch. Each cell
+ *    stores its own contribution, so the latest hash can be derived using the overlay.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Clock } from "../../lib/clock.ts";
@@ -19,23 +19,23 @@ import type { Overlay, Sealed } from "./cache/overlay.ts";
 import { hashRow, StateHash } from "./state-hash.ts";
 
 /**
- * Bytes in the heap of the rows that are encoded in one turn of the event loop: about 1,200 small ones, or a few large ones,
- * in about two milliseconds. That is twice what the entries of a turn make, so that writing keeps up with them.
+ * Heap bytes of rows to encode per event loop iteration. This is about twice the amount that one
+ * iteration can apply, so flushing keeps up.
  */
 const bytesPerTurn = 600 * 1024;
 /**
- * While the disk has nothing to do, this part of `flushBytes` is worth a batch. Most rows that are made by the thousand then leave the
- * heap within two collections of young objects, before they get old. A slow disk gets larger batches.
+ * Fraction of `flushBytes` that triggers a flush while the disk is idle. Early flushes let V8
+ * collect most new rows in its young generation. A slow disk gets larger batches.
  */
 const idlePart = 1 / 4;
 
 export interface FlusherOptions {
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Called once: the process is to exit. */
+  /** Called on the first failure, after which the process must exit. */
   readonly onFailure: ((error: WeirError) => void) | undefined;
-  /** Called in the turn in which a generation leaves the overlay, with the keys of rows that need no room in the heap. */
-  readonly onFlushed: (generation: Generation, needless: readonly string[]) => void;
+  /** Called synchronously when a flushed generation is dropped, with the keys to evict. */
+  readonly onFlushed: (generation: Generation, evictable: readonly string[]) => void;
   readonly flushIntervalMs: number;
   readonly flushBytes: number;
 }
@@ -52,7 +52,7 @@ export class Flusher {
   #cancelTimer: (() => void) | undefined;
   #inFlight: Promise<void> | undefined;
   #waiters: { readonly index: number; resolve: () => void; reject: (error: Error) => void }[] = [];
-  #isHeld = false;
+  #isPaused = false;
   #failure: WeirError | undefined;
 
   constructor(options: FlusherOptions, overlay: Overlay, database: Database) {
@@ -66,7 +66,7 @@ export class Flusher {
     this.#digest = hash;
   }
 
-  /** Log position of what is on disk. */
+  /** Log index of the state on disk. */
   get index(): number {
     return this.#index;
   }
@@ -75,7 +75,7 @@ export class Flusher {
     return this.#term;
   }
 
-  /** The sum over what is on disk. */
+  /** Hash of the state on disk. */
   get digest(): string {
     return this.#digest;
   }
@@ -84,7 +84,7 @@ export class Flusher {
     return this.#failure;
   }
 
-  /** The sum over the newest state. */
+  /** Returns the hash of the latest state, including unflushed changes. */
   hash(): string {
     const hash = new StateHash(this.#hash.digest());
     for (const cell of new Set(this.#overlay.cells())) {
@@ -95,9 +95,9 @@ export class Flusher {
     return hash.digest();
   }
 
-  /** To be called when an entry was applied: seals the active generation and writes it now, or when the timer says so. */
+  /** Starts or schedules a flush. Call after each applied entry. */
   wake(): void {
-    if (this.#failure !== undefined || this.#isHeld) return;
+    if (this.#failure !== undefined || this.#isPaused) return;
     if (this.#overlay.canSeal) {
       if (this.#isDue) this.#seal();
       else this.#startTimer();
@@ -105,7 +105,7 @@ export class Flusher {
     if (this.#inFlight === undefined) this.#writeFirst();
   }
 
-  /** Whether the active generation is to be sealed before its time. */
+  /** Whether to seal the active generation without waiting for the timer. */
   get #isDue(): boolean {
     const share = this.#overlay.activeWeight / this.#options.flushBytes;
     if (this.#waiters.length > 0 && this.#inFlight === undefined) return true;
@@ -117,9 +117,9 @@ export class Flusher {
     const dueInMs = this.#lastFlushMs + flushIntervalMs - clock.monotonicMs();
     this.#cancelTimer ??= clock.after(Math.max(0, dueInMs), () => {
       this.#cancelTimer = undefined;
-      // In flight: its end wakes what follows. Within an entry: the entry's end does.
+      // If a flush or an entry is in progress, its completion calls `wake` again.
       if (this.#inFlight !== undefined || !this.#overlay.canSeal) return;
-      if (this.#failure !== undefined || this.#isHeld) return;
+      if (this.#failure !== undefined || this.#isPaused) return;
       this.#seal();
       this.#writeFirst();
     });
@@ -146,7 +146,7 @@ export class Flusher {
     );
   }
 
-  /** Resolves with the sum over what is on disk then. */
+  /** Writes a generation and returns the resulting state hash. */
   async #write({ generation, index, term }: Sealed): Promise<string> {
     const batch = this.#database.batch();
     let bytes = 0;
@@ -165,7 +165,7 @@ export class Flusher {
     return hash;
   }
 
-  /** Takes a row into the running hash and into a batch. */
+  /** Adds a row to the running hash and to the batch. */
   #count(cell: Cell, bytes: Uint8Array | null, batch: Batch): void {
     this.#hash.removeRow(cell);
     if (bytes === null) {
@@ -192,7 +192,7 @@ export class Flusher {
     this.wake();
   }
 
-  /** Nothing is written any more; `onFailure` hears of the first error. */
+  /** Stops all further writes and reports the first error to `onFailure`. */
   fail(error: WeirError): void {
     if (this.#failure !== undefined) return;
     this.#failure = error;
@@ -201,7 +201,7 @@ export class Flusher {
     this.#options.onFailure?.(error);
   }
 
-  /** Resolves when all that was applied before the call is on disk. */
+  /** Resolves when all entries applied before the call are on disk. */
   async flush(): Promise<void> {
     const index = this.#overlay.appliedIndex;
     if (this.#index >= index) return;
@@ -211,18 +211,18 @@ export class Flusher {
     });
   }
 
-  /** Waits for the batch in flight; none begins until `resume`. */
+  /** Pauses flushing until `resume`, and waits for the in-flight batch. */
   async hold(): Promise<void> {
-    this.#isHeld = true;
+    this.#isPaused = true;
     await this.#inFlight;
   }
 
   resume(): void {
-    this.#isHeld = false;
+    this.#isPaused = false;
     this.wake();
   }
 
-  /** Goes over to another database, when it is held: the overlay has begun anew above it. */
+  /** Switches to another database. Flushing must be paused and the overlay reset. */
   changeOver(fresh: Database, place: { index: number; term: number; hash: StateHash }): void {
     this.#database = fresh;
     this.#hash = place.hash;
@@ -232,9 +232,9 @@ export class Flusher {
     for (const waiter of this.#waiters.splice(0)) waiter.resolve();
   }
 
-  /** Nothing begins any more; resolves when nothing is in flight. Who waits for more is told that it does not come. */
+  /** Stops flushing, waits for the in-flight batch and rejects the remaining waiters. */
   async close(): Promise<void> {
-    this.#isHeld = true;
+    this.#isPaused = true;
     this.#cancelTimer?.();
     await this.#inFlight;
     const closed = new WeirError("Unavailable", "Cannot flush the metadata store: it is closed");

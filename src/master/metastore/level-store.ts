@@ -1,14 +1,14 @@
 /**
- * The replicated state in LevelDB under a write-behind overlay. Writes go to the active generation of the overlay; when it
- * is old or large enough it is sealed, and a new one takes what follows. Sealed ones are written in the background.
- * Nobody waits for that: the log is the durability of what is not flushed yet.
+ * The metastore: replicated state in LevelDB with a write-behind overlay. Writes go to the
+ * overlay's active generation, which is sealed by age or size and flushed in the background. The
+ * Raft log provides durability until then.
  *
- * Records stay values until their generation is written: what changes a thousand times between two flushes is encoded
- * and hashed once, and what came and went between them never. Rows that are made or changed by the million leave the heap as they are
- * written (`Cell.isPassing`): few of them are read soon, and V8's full collections go through all that is kept.
+ * Records stay decoded until flushed, so a row is encoded and hashed at most once per flush. Rows
+ * from bulk operations are evicted when flushed (`Cell.isPassing`), because they are rarely read
+ * soon and would slow down full garbage collections.
  *
- * Invariant: reads go to the table of rows, then to LevelDB. The table has one cell for a key, with the newest contents,
- * and all that is not on disk.
+ * Invariant: reads try the row cache, then LevelDB. The cache has at most one cell per key, with
+ * the latest contents, and includes every dirty row.
  */
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
@@ -46,41 +46,41 @@ import {
 } from "./types.ts";
 import type { Metastore, MetastoreSnapshot } from "./types.ts";
 
-/** Fewer rows are read sooner than another thread is asked for them. */
-const fewRows = 8;
+/** Below this many rows, synchronous reads are faster than using the thread pool. */
+const minReadAheadRows = 8;
 
-/** Ranges that are being read at once: one that begins takes some of this turn. */
-const loadLanes = 32;
+/** Maximum concurrent range reads. Starting each one costs time on the event loop. */
+const loadConcurrency = 32;
 
 export interface MetastoreOptions {
-  /** Made with its parents when it is missing. */
+  /** Created, with its parents, if missing. */
   readonly directory: string;
   readonly clock: Clock;
   readonly logger: Logger;
   /**
-   * Whether threads share the work: one reads each snapshot, and LevelDB's tables are read in the background, so that what
-   * damages them shows, and the next start need not.
+   * Enables snapshot reader threads and background scrubbing of LevelDB tables. Scrubbing detects
+   * corruption early and shortens verification at the next start.
    */
   readonly scrubs?: boolean;
-  /** Called once when a flush failed, or the disk gave back what was not written: the process is to exit. */
+  /** Called once on a failed flush or detected corruption, after which the process must exit. */
   readonly onFailure?: (error: WeirError) => void;
-  /** Shortest time between the starts of two flushes: 500. Longer ones write fewer rows that soon change again. */
+  /** Minimum interval between timed flushes. Longer intervals coalesce more writes. Default 500. */
   readonly flushIntervalMs?: number;
   /**
-   * Bytes in the active generation (in the heap, roughly) that end it before that: 4 MiB, or a quarter while nothing is being written.
-   * Who scans first sorts all of its keys.
+   * Heap size of the active generation that forces an early flush (a quarter of it while the disk
+   * is idle). Larger values make the first scan slower. Default 4 MiB.
    */
   readonly flushBytes?: number;
-  /** Bytes in the overlay from which on the store is `full`: 64 MiB. */
+  /** Overlay size at which the metastore reports `full`. Default 64 MiB. */
   readonly maxOverlayBytes?: number;
-  /** Bound of the rows in the heap that are on disk too: 128 MiB; LevelDB's own cache of blocks gets half as much. */
+  /** Cache size for clean rows. LevelDB's block cache gets half as much again. Default 128 MiB. */
   readonly cacheBytes?: number;
 }
 
 /**
- * Opens the state in a directory.
+ * Opens the metastore in a directory.
  * @throws WeirError `Busy`: another process has it open
- * @throws WeirError `Corrupt`: it cannot be read; the message says the ways back
+ * @throws WeirError `Corrupt`: it is unreadable; the message lists the recovery options
  */
 export async function openMetastore(options: MetastoreOptions): Promise<Metastore> {
   const directory = resolvePath(options.directory);
@@ -108,15 +108,15 @@ class LevelMetastore implements Metastore {
   readonly #overlay: Overlay;
   readonly #flusher: Flusher;
   readonly #rows: RowTable;
-  /** For rows that are kept as bytes. */
+  /** Shared buffer for rows that are cached in encoded form. */
   readonly #writer = new Writer();
   readonly #pins = new PinnedRanges();
   rowsWaitedFor = 0;
   /** While a snapshot is being installed nothing is applied or flushed. */
   #installing: Promise<void> | undefined;
-  /** From its beginning on nothing new is begun. */
+  /** Once set, new operations are rejected. */
   #closing: Promise<void> | undefined;
-  /** Replaced databases that wait for their readers. */
+  /** Replaced databases that will be deleted when their readers finish. */
   readonly #retiring = new Set<Promise<void>>();
 
   constructor(
@@ -134,8 +134,8 @@ class LevelMetastore implements Metastore {
     this.#database = database;
     this.#overlay = new Overlay(database.place);
     this.#rows = new RowTable(options.cacheBytes, randomInt(2 ** 32));
-    const onFlushed = (generation: Generation, needless: readonly string[]) => {
-      this.#flushed(generation, needless);
+    const onFlushed = (generation: Generation, evictable: readonly string[]) => {
+      this.#flushed(generation, evictable);
     };
     this.#flusher = new Flusher(
       { clock, logger, onFailure, onFlushed, flushIntervalMs, flushBytes },
@@ -204,7 +204,7 @@ class LevelMetastore implements Metastore {
     for (const key of keys) {
       if (this.#rows.get(key) === undefined) cells.push(new Cell(key));
     }
-    return cells.length < fewRows ? undefined : this.#readCells(cells);
+    return cells.length < minReadAheadRows ? undefined : this.#readCells(cells);
   }
 
   async #readCells(cells: readonly Cell[]): Promise<void> {
@@ -212,7 +212,7 @@ class LevelMetastore implements Metastore {
     const { appliedIndex } = this;
     const database = this.#database;
     const values = await database.getMany(cells);
-    // What was applied since may have changed them. It is in the table as long as it is not on disk, and may have left it then.
+    // A row may have been changed, flushed and evicted during the read, making the value stale.
     if (this.flushedIndex > appliedIndex || this.#database !== database) return;
     for (const [i, cell] of cells.entries()) {
       if (this.#rows.get(cell.key) !== undefined) continue;
@@ -246,7 +246,7 @@ class LevelMetastore implements Metastore {
     this.#changed(cell, weight);
   }
 
-  /** A cell of the table was changed, which weighed so much before. */
+  /** Accounts for a changed cell, given its previous weight. */
   #changed(cell: Cell, weight: number): void {
     const grownBytes = cell.weight - weight;
     this.#overlay.grew(grownBytes);
@@ -254,7 +254,7 @@ class LevelMetastore implements Metastore {
   }
 
   add<T>(schema: Schema<T>, key: string, value: T): void {
-    // What the table may have under the key says that there is no row: the new cell does so too.
+    // The key is new, so any cached cell marks it as absent and can safely be replaced.
     checkKey(key);
     const cell = new Cell(key);
     const { weight } = cell;
@@ -293,7 +293,7 @@ class LevelMetastore implements Metastore {
         await this.#pins.pin(range, async () => known.get(range) ?? (await this.#rowsOf(range)));
       }
     };
-    await Promise.all(Array.from({ length: Math.min(loadLanes, ranges.length) }, lane));
+    await Promise.all(Array.from({ length: Math.min(loadConcurrency, ranges.length) }, lane));
   }
 
   async #rowsOf(range: ScanRange): Promise<readonly KeyValue[]> {
@@ -308,15 +308,15 @@ class LevelMetastore implements Metastore {
   }
 
   /**
-   * The rows of a range as they are on disk, from the last one in [since, from) that lives on. They are read from the end:
-   * undefined where there are more than `max`.
+   * Returns a range's on-disk rows, preceded by the last live row in [since, from). Reads
+   * backwards, and returns undefined if the range has more than `max` rows.
    */
   async #withTheRowBefore(
     { from, to }: KeyRange,
     since: string,
     max = Number.MAX_SAFE_INTEGER,
   ): Promise<KeyValue[] | undefined> {
-    // What hides rows on disk is looked at in the turn in which their reading begins.
+    // Capture the overlay and open the cursor with no await in between, for a consistent view.
     const generations = this.#overlay.generations();
     const last = lastLiving(generations, this.#newest, { from: since, to: from });
     const between = { from: last ?? since, to: from };
@@ -349,7 +349,7 @@ class LevelMetastore implements Metastore {
     return this.#pins.scan(range, this.#overlay.generations(), this.#newest);
   }
 
-  /** The value of a key that a generation has changed; undefined: it is on disk as it is. */
+  /** Returns a key's unflushed value: null if deleted, undefined if the key is clean. */
   readonly #newest = (key: string): Uint8Array | null | undefined => {
     const cell = this.#rows.get(key);
     return cell === undefined || cell.generation === 0 ? undefined : bytesOf(cell);
@@ -359,20 +359,21 @@ class LevelMetastore implements Metastore {
     this.#assertOpen();
     if (range.since !== undefined) {
       const { since, from, to } = range;
-      // Both begin in this turn.
+      // Start both reads before awaiting, so that they see the same state.
       const before = this.#withTheRowBefore({ from, to: from }, since);
       const after = this.iterate({ from, to }, limit);
       return [...(await before)!, ...(await after)];
     }
     if (limit <= 0 || range.from >= range.to) return [];
-    // Both are taken in this turn. Each change hides one row at most, and two rows may be the store's own.
+    // Capture the overlay and cursor together. Read extra rows, because each change may shadow one
+    // and two may be internal.
     const changes = changesIn(this.#overlay.generations(), this.#newest, range, limit);
     const cursor = this.#database.open(range, limit + changes.length + 2);
     return readAll(cursor, new Merge(changes, limit));
   }
 
-  #flushed(generation: Generation, needless: readonly string[]): void {
-    for (const key of needless) this.#rows.delete(key);
+  #flushed(generation: Generation, evictable: readonly string[]): void {
+    for (const key of evictable) this.#rows.delete(key);
     this.#pins.flushed(generation);
   }
 
@@ -384,9 +385,9 @@ class LevelMetastore implements Metastore {
 
   async snapshot(): Promise<MetastoreSnapshot> {
     await this.flush();
-    // It may be closing by now.
+    // The metastore may have started closing during the flush.
     this.#assertOpen();
-    // A batch that is in flight by now is in it or is not: the snapshot itself says where it stands.
+    // The snapshot records its own log position, so a concurrent flush is harmless.
     return this.#database.snapshot();
   }
 
@@ -422,10 +423,13 @@ class LevelMetastore implements Metastore {
     await this.#flusher.hold();
     const options = databaseOptionsOf(this.#options);
     const next = await openNext(this.#directory, this.#name, options, { wanted, contents });
-    this.#changeOver(next, wanted);
+    this.#switchDatabase(next, wanted);
   }
 
-  #changeOver({ name, database, sum }: Named & { sum: StateHash }, { index, term }: Wanted): void {
+  #switchDatabase(
+    { name, database, sum }: Named & { sum: StateHash },
+    { index, term }: Wanted,
+  ): void {
     const replaced = this.#database;
     this.#name = name;
     this.#database = database;
@@ -459,7 +463,7 @@ class LevelMetastore implements Metastore {
   async #close(): Promise<void> {
     await this.#installing?.catch(() => undefined);
     try {
-      // An entry that was begun and not ended cannot be flushed; the log has it.
+      // A partially applied entry cannot be flushed. It will be replayed from the log.
       if (this.#flusher.failure === undefined && !this.#overlay.isWithinEntry) {
         await this.#flusher.flush();
       }
@@ -486,7 +490,8 @@ async function readAll(cursor: Cursor, merge: Merge): Promise<KeyValue[]> {
 
 function checkKey(key: string): void {
   const first = key.charCodeAt(0);
-  // Only own keys begin like "meta/", among those within the range.
+  // Fast path: internal keys start with "meta/", so most first bytes need no further check.
   if (first > 0 && first < 0xff && first !== 0x6d) return;
-  if (isOwnKey(key) || key < "\x01" || key >= everything.to) assert.fail(`"${key}" is no key`);
+  if (isOwnKey(key) || key < "\x01" || key >= everything.to)
+    assert.fail(`"${key}" is not a valid key`);
 }

@@ -1,11 +1,10 @@
 /**
- * Ranges that were read ahead from LevelDB so that apply can scan them without waiting.
+ * Key ranges prefetched from LevelDB, so that the state machine can scan them synchronously.
  *
  * Invariants
- * 1. The rows of a pin are those of LevelDB at the moment of `load`; what is flushed since is kept beside them, in order,
- *    until the pin is released. So a scan is right whatever was flushed between.
- * 2. A pin of a part of a range (`since`, `limit`) has the rows that the part was made of at the moment of `load`: it
- *    answers that very question alone.
+ * 1. A pin holds LevelDB's rows as of `load`, plus every generation flushed since then. Scans are
+ *    therefore correct across flushes.
+ * 2. A partial pin (`since` or `limit`) serves only the exact query that it was loaded for.
  */
 import assert from "node:assert/strict";
 import { bytesOf } from "./cache/cell.ts";
@@ -15,7 +14,7 @@ import type { KeyValue, ScanRange } from "./types.ts";
 
 interface Pin {
   readonly range: ScanRange;
-  /** Undefined while they are being read. */
+  /** Undefined while the rows are loading. */
   rows: readonly KeyValue[] | undefined;
   readonly flushedSince: Generation[];
 }
@@ -25,23 +24,23 @@ interface LoadedPin {
   readonly rows: readonly KeyValue[];
 }
 
-/** Pins that are looked at for one key: a whole range and parts of it may lie over each other. */
+/** Maximum number of overlapping pins searched for one key. */
 const maxOverlapping = 8;
 
 export class PinnedRanges {
-  /** Those of each range, by its name: an entry may have very many. */
+  /** Pins indexed by range, because one log entry may need very many. */
   readonly #pins = new Map<string, Pin[]>();
-  /** That are no parts. */
+  /** Pins that cover a complete range. */
   readonly #whole = new Set<Pin>();
-  /** That have rows, all still as they are on disk, in the order of their first keys. */
+  /** Non-empty pins with no flush since loading, sorted by first key. */
   #asOnDisk: LoadedPin[] = [];
 
-  /** Pins a range; `read` is called at once and gives its rows as they are in LevelDB now. */
+  /** Pins a range. `read` is called immediately and returns its current rows from LevelDB. */
   async pin(range: ScanRange, read: () => Promise<readonly KeyValue[]>): Promise<void> {
     const pin: Pin = { range, rows: undefined, flushedSince: [] };
     const name = nameOf(range);
     this.#pins.set(name, [...(this.#pins.get(name) ?? []), pin]);
-    if (!isPart(range)) this.#whole.add(pin);
+    if (!isPartial(range)) this.#whole.add(pin);
     try {
       const rows = await read();
       pin.rows = rows;
@@ -75,7 +74,7 @@ export class PinnedRanges {
     }
   }
 
-  /** How many of those in `#asOnDisk` begin before the key. */
+  /** Returns the number of pins in `#asOnDisk` that start before the key. */
   #countBefore(key: string): number {
     let [low, high] = [0, this.#asOnDisk.length];
     while (low < high) {
@@ -86,22 +85,19 @@ export class PinnedRanges {
     return low;
   }
 
-  /**
-   * The value of a row that was read ahead, for who looks at it or takes it away by its key, and does not find it in the heap: so
-   * nothing but what was flushed can have changed it. Undefined says nothing.
-   */
+  /** Returns a prefetched on-disk value after a cache miss. Undefined means unknown, not absent. */
   valueOf(key: string): Uint8Array | undefined {
     if (this.#asOnDisk.length === 0) return undefined;
     const end = this.#countBefore(`${key}\0`);
     for (let i = end - 1; i >= 0 && i >= end - maxOverlapping; i--) {
       const { rows } = this.#asOnDisk[i]!;
-      const row = rows[placeOf(rows, key)];
+      const row = rows[lowerBound(rows, key)];
       if (row?.[0] === key) return row[1];
     }
     return undefined;
   }
 
-  /** Told of each generation in the turn in which it leaves the overlay. */
+  /** Must be called synchronously whenever a flushed generation leaves the overlay. */
   flushed(generation: Generation): void {
     for (const same of this.#pins.values()) {
       for (const pin of same) pin.flushedSince.push(generation);
@@ -116,8 +112,8 @@ export class PinnedRanges {
   }
 
   /**
-   * The rows of a range within a pinned one, under what `generations` changed since. `newest` knows the values of all keys
-   * that they changed. What it costs depends on the rows that it gives, not on those that are pinned.
+   * Returns a pinned range's rows merged with later changes, whose values `newest` supplies. The
+   * cost depends on the number of rows returned, not the number pinned.
    */
   scan(
     range: ScanRange,
@@ -136,7 +132,7 @@ export class PinnedRanges {
     const from = before ?? range.from;
     const max = limit + (before === undefined ? 0 : 1);
     const merge = new Merge(changesIn(all, known, { from, to }, max), max);
-    for (let i = placeOf(rows, from); i < rows.length && !merge.isFull; i++) {
+    for (let i = lowerBound(rows, from); i < rows.length && !merge.isFull; i++) {
       const row = rows[i]!;
       if (row[0] >= to) break;
       merge.add(row);
@@ -155,7 +151,7 @@ export class PinnedRanges {
   }
 }
 
-/** The key of the last row in [since, from) that lives: of those on disk, and of those that were changed. */
+/** Returns the last live key in [since, from), considering both disk rows and changes. */
 function lastBefore(
   from: string,
   since: string,
@@ -164,7 +160,7 @@ function lastBefore(
   known: (key: string) => Uint8Array | null | undefined,
 ): string | undefined {
   const changed = lastLiving(generations, known, { from: since, to: from });
-  for (let i = placeOf(rows, from) - 1; i >= 0; i--) {
+  for (let i = lowerBound(rows, from) - 1; i >= 0; i--) {
     const key = rows[i]![0];
     if (key < (changed ?? since)) break;
     if (known(key) === undefined) return key;
@@ -172,8 +168,8 @@ function lastBefore(
   return changed;
 }
 
-/** The place of the first row that is not before `key`. */
-function placeOf(rows: readonly KeyValue[], key: string): number {
+/** Returns the index of the first row whose key is not less than `key`. */
+function lowerBound(rows: readonly KeyValue[], key: string): number {
   let low = 0;
   let high = rows.length;
   while (low < high) {
@@ -188,7 +184,7 @@ function nameOf({ from, to, since = "", limit = 0 }: ScanRange): string {
   return `${from.length}/${to.length}/${limit}/${from}${to}${since}`;
 }
 
-/** The value of a key that is not in the overlay any more: its last cell has not changed since. */
+/** Returns a key's value from the newest flushed generation that changed it. */
 function lastOf(generations: readonly Generation[], key: string): Uint8Array | null | undefined {
   for (let i = generations.length - 1; i >= 0; i--) {
     const cell = generations[i]!.cellOf(key);
@@ -199,11 +195,11 @@ function lastOf(generations: readonly Generation[], key: string): Uint8Array | n
 
 const everyRow = Number.MAX_SAFE_INTEGER;
 
-function isPart({ since, limit }: ScanRange): boolean {
+function isPartial({ since, limit }: ScanRange): boolean {
   return since !== undefined || limit !== undefined;
 }
 
-/** Whether all rows of `inner` are among those of `outer`, as far as it is no part. */
+/** Returns whether `outer` is a complete range that contains `inner`. */
 function isWithin(inner: ScanRange, outer: ScanRange): boolean {
-  return !isPart(outer) && (inner.since ?? inner.from) >= outer.from && inner.to <= outer.to;
+  return !isPartial(outer) && (inner.since ?? inner.from) >= outer.from && inner.to <= outer.to;
 }

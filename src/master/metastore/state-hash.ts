@@ -1,11 +1,9 @@
 /**
- * A sum over all keys and values of the state, kept up with each change, so that masters at equal index can compare what
- * they hold at no cost. Pure.
+ * An incremental hash of all rows, which lets masters compare their state at a log index. Pure.
  *
- * Each (key, value) is mixed to 64 bits, in two lanes of 32, and added modulo 2^32 per lane: the order of writes does
- * not matter, and what is overwritten is subtracted. Two states that differ by accident have equal sums with a
- * probability of about 2^-64. It finds bugs and rot; it is no defence against someone who builds values to collide.
- * (Sums of crc32 under two seeds would not do: crc32 is linear, the second lane would follow from the first.)
+ * Each row hashes to two 32-bit lanes that are summed modulo 2^32, so write order is irrelevant and
+ * old values can be subtracted. Accidental collisions have a probability of about 2^-64, but the
+ * hash is not cryptographic. Two seeded CRCs would not work, because CRC is linear.
  */
 export class StateHash {
   #low: number;
@@ -36,13 +34,13 @@ export class StateHash {
     this.#high = (this.#high - row.high) | 0;
   }
 
-  /** 16 hex digits. */
+  /** Returns the hash as 16 hex digits. */
   digest(): string {
     return hex(this.#high) + hex(this.#low);
   }
 }
 
-/** What one row adds to the sum; zeros for a row that is not there. */
+/** One row's contribution to the state hash. Zero for an absent row. */
 export interface RowHash {
   low: number;
   high: number;
@@ -54,9 +52,9 @@ function hex(word: number): string {
   return (word >>> 0).toString(16).padStart(8, "0");
 }
 
-/** Mixes a row into `row`. */
+/** Hashes a key and value into `row`. */
 export function hashRow(key: string, value: Uint8Array, row: RowHash): void {
-  // The lengths come first: "ab" + "c" is not "a" + "bc".
+  // Include the lengths, so that "ab" + "c" differs from "a" + "bc".
   let low = Math.imul(key.length ^ 0x9e3779b9, 0x85ebca77);
   let high = Math.imul(value.length ^ 0x27d4eb2f, 0xc2b2ae3d);
   for (let i = 0; i < key.length; i++) {
@@ -81,7 +79,7 @@ export function hashRow(key: string, value: Uint8Array, row: RowHash): void {
   row.high = high;
 }
 
-/** Lets every bit of a word decide about every other. */
+/** Avalanche step: makes each input bit affect every output bit. */
 function spread(word: number): number {
   let mixed = Math.imul(word ^ (word >>> 16), 0x85ebca6b);
   mixed = Math.imul(mixed ^ (mixed >>> 13), 0xc2b2ae35);

@@ -1,10 +1,9 @@
 /**
- * Reading a LevelDB directory: keys as latin1 strings, rows with their sums.
+ * Reads checksummed rows from LevelDB, with keys as latin1 strings.
  *
  * Invariants
- * 1. No row is handed out that was not written under its key: a wrong sum is `Corrupt`, and `onDamage` is told.
- * 2. Every batch contains `meta/applied` and `meta/hash`, so any checkpoint is the state at exactly the index that
- *    it says.
+ * 1. Every returned row is verified. A checksum mismatch calls `onDamage` and throws `Corrupt`.
+ * 2. Every batch contains `meta/applied` and `meta/hash`, so a checkpoint records its exact index.
  */
 import type { Level } from "level";
 import { WeirError } from "../../lib/errors.ts";
@@ -18,15 +17,15 @@ export const hashKey = "meta/hash";
 const appliedBytes = 13;
 const hashDigits = 16;
 
-/** Rows that are taken over from LevelDB, checked and handed on in one turn of the event loop: about a millisecond. */
+/** Maximum rows read and verified per event loop iteration. */
 const rowsPerTurn = 300;
 /**
- * The binding keeps the last page of a cursor until V8 collects that: after a long list it freed a thousand pages in one turn. A page
- * of so many rows is replaced by a single row first, in another thread. (One that has reached the end of its range cannot be.)
+ * The binding retains a cursor's last page until garbage collection, which causes pauses. If the
+ * page has this many rows, closing reads one more row to free it on a background thread.
  */
 const heavyPageRows = 64;
 
-/** What a batch brings the state to. */
+/** The log position and hash of the state after a batch. */
 export interface Place {
   readonly index: number;
   readonly term: number;
@@ -34,11 +33,11 @@ export interface Place {
   readonly hash: string;
 }
 
-/** Rows of a range as of the moment when it was opened. */
+/** Iterates over a range as it was when the cursor was opened. */
 export interface Cursor {
-  /** The next rows in order; empty at the end. */
+  /** Returns the next rows in order, or an empty array at the end. */
   next(): Promise<KeyValue[]>;
-  /** To be called exactly once. */
+  /** Must be called exactly once. */
   close(): Promise<void>;
 }
 
@@ -48,14 +47,14 @@ export interface CursorOptions {
   readonly limit?: number;
   readonly reverse?: boolean;
   readonly highWaterMarkBytes: number;
-  /** Rows of the first page, for who may need no more; each further one has twice as many. */
+  /** Number of rows in the first page. Each later page doubles in size. */
   readonly firstRows?: number;
 }
 
-/** How a directory is opened, by whoever opens it. */
+/** The encodings that every user of the database must open it with. */
 export const encodings = { keyEncoding: "view", valueEncoding: "view" } as const;
 
-/** True for the store's own keys, which are no part of the state. */
+/** Returns whether a key is internal to the metastore rather than replicated state. */
 export function isOwnKey(key: string): boolean {
   return key === appliedKey || key === hashKey;
 }
@@ -65,10 +64,10 @@ export function bytesOf(key: string): Buffer {
 }
 
 const keyScratch = Buffer.allocUnsafeSlow(1024);
-/** Views of the scratch by length. */
+/** Cached views of the scratch buffer, indexed by length. */
 const keyViews: Buffer[] = [];
 
-/** The bytes of a key until the next call: for calls into LevelDB that copy them at once. */
+/** Encodes a key into a buffer that is valid until the next call. */
 export function keyBytes(key: string): Buffer {
   const { length } = key;
   if (length > keyScratch.length) return bytesOf(key);
@@ -78,7 +77,7 @@ export function keyBytes(key: string): Buffer {
 
 const scratchHash: RowHash = { low: 0, high: 0 };
 
-/** What is said of such a row: ids in its key are bytes. */
+/** Returns the message for a corrupt row, escaping the binary parts of its key. */
 export function notWritten(key: string): string {
   const escaped = (char: string) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
   return `the row "${key.replace(/[^!-~]/g, escaped)}" is not what was written`;
@@ -88,7 +87,7 @@ function stringOf(key: Uint8Array): string {
   return Buffer.from(key.buffer, key.byteOffset, key.length).toString("latin1");
 }
 
-/** The value of `meta/applied`. */
+/** Encodes the value of `meta/applied`. */
 export function appliedValue({ index, term }: Place): Uint8Array {
   const applied = Buffer.alloc(appliedBytes);
   applied[0] = formatVersion;
@@ -99,17 +98,17 @@ export function appliedValue({ index, term }: Place): Uint8Array {
 
 export class StoredRows {
   readonly path: string;
-  /** Called when what is read is not what was written: the process is to exit. */
+  /** Called when corruption is detected, after which the process must exit. */
   onDamage: ((error: WeirError) => void) | undefined;
   readonly #level: Ldb;
 
-  /** `level` is open, and stays so while this is used. */
+  /** `level` must remain open while this object is in use. */
   constructor(path: string, level: Ldb) {
     this.path = path;
     this.#level = level;
   }
 
-  /** Where the state stands. */
+  /** Returns the stored log position and state hash. */
   place(): Place {
     const applied = this.#level.getSync(bytesOf(appliedKey));
     if (applied === undefined) return { index: 0, term: 0, hash: "0".repeat(hashDigits) };
@@ -127,7 +126,7 @@ export class StoredRows {
     };
   }
 
-  /** The value under a key, with the hash of the row in `hash`. */
+  /** Returns a key's value and stores the row's hash in `hash`. */
   get(key: string, hash: RowHash): Uint8Array | undefined {
     let row: Uint8Array | undefined;
     try {
@@ -138,7 +137,7 @@ export class StoredRows {
     return row === undefined ? undefined : this.#checked(key, row, hash);
   }
 
-  /** As `get` for many rows, read by another thread: their values in order, the hash of each in its place. */
+  /** Reads many rows off the main thread. Returns their values in order and sets their hashes. */
   async getMany(
     rows: readonly (RowHash & { readonly key: string })[],
   ): Promise<(Uint8Array | undefined)[]> {
@@ -189,7 +188,7 @@ export class StoredRows {
     return value;
   }
 
-  /** The error for it, of which `onDamage` has been told. */
+  /** Creates a `Corrupt` error and reports it to `onDamage`. */
   damaged(reason: string, cause?: unknown): WeirError {
     const error = damage(this.path, reason, cause);
     this.onDamage?.(error);
@@ -200,8 +199,8 @@ export class StoredRows {
 export function damage(path: string, reason: string, cause?: unknown): WeirError {
   return new WeirError(
     "Corrupt",
-    `Cannot read the metadata store "${path}": ${reason}. Two ways back: ` +
-      "start this master with an empty data directory and let it join anew as a learner (weir cluster replace NAME); " +
+    `Cannot read the metadata store "${path}": ${reason}. To recover: ` +
+      "start this master with an empty data directory and let it rejoin as a learner (weir cluster replace NAME); " +
       "or, when no majority has the data any more, restore a backup into a new cluster (weir backup restore FILE)",
     { cause },
   );

@@ -1,11 +1,11 @@
 /**
- * The replicated state as sorted keys and values. Keys are latin1 strings, one character per byte, so that comparing
- * strings is comparing bytes.
+ * The metastore interface: replicated state as a sorted key-value store. Keys are latin1 strings,
+ * so string order equals byte order.
  *
  * Invariants of an implementation
- * 1. What was put is seen by every later `get`, `scan` and `iterate`, flushed or not.
- * 2. What is on disk is the state at exactly one applied index, which is stored in the same batch.
- * 3. `hash` depends on keys and values alone, not on the order in which they were written.
+ * 1. A write is visible to every later `get`, `scan` and `iterate`, flushed or not.
+ * 2. The disk holds the state at exactly one applied index, which is stored in the same batch.
+ * 3. `hash` depends only on the keys and values, not on write order.
  */
 import type { Schema } from "../../lib/codec/schema.ts";
 
@@ -16,22 +16,22 @@ export interface KeyRange {
   readonly to: string;
 }
 
-/** A range, and what may reach into it from before. */
+/** A key range that can include the preceding row, such as an extent that overlaps its start. */
 export interface ReachingRange extends KeyRange {
-  /** With the last row in [since, from) besides. */
+  /** If set, also returns the last row in [since, from). */
   readonly since?: string | undefined;
 }
 
-/** What apply asks for: a range, or the part of it that a command needs whatever the range holds. */
+/** A range that the state machine scans, optionally limited in length. */
 export interface ScanRange extends ReachingRange {
-  /** At most so many rows from `from` on, the first ones. */
+  /** Maximum number of rows, counted from `from`. */
   readonly limit?: number | undefined;
 }
 
-/** Every key of the state: `put` takes no other. */
+/** The range of all valid keys. */
 export const everything: KeyRange = { from: "", to: "\xff" };
 
-/** The range of all keys that begin with `prefix` (whose last character is below 0xff). */
+/** Returns the range of keys that start with `prefix`, whose last byte must be below 0xff. */
 export function prefixRange(prefix: string): KeyRange {
   const last = prefix.charCodeAt(prefix.length - 1);
   return { from: prefix, to: prefix.slice(0, -1) + String.fromCharCode(last + 1) };
@@ -42,70 +42,64 @@ export type KeyValue = readonly [key: string, value: Uint8Array];
 /** Point reads, synchronous: overlay, then cache, then LevelDB. */
 export interface PointReader {
   get(key: string): Uint8Array | undefined;
-  /** The record under a key; a value that many share, not to be changed. */
+  /** Returns the decoded record for a key. The object is shared and must not be modified. */
   read<T>(schema: Schema<T>, key: string): T | undefined;
 }
 
 export interface StateReader extends PointReader {
-  /**
-   * Keys of a range in order, `limit` at most (a row before it besides), as of the moment of the call, whatever is applied
-   * while the promise is pending.
-   */
+  /** Returns up to `limit` rows in order, plus any preceding row, as of the time of the call. */
   iterate(range: ReachingRange, limit: number): Promise<readonly KeyValue[]>;
-  /**
-   * Has another thread read rows that are on disk alone, so that whoever asks for them next does not; undefined: there are none,
-   * or so few that it is not worth it. A hint: it may come to nothing while much is applied.
-   */
+  /** Prefetches rows into the cache, best effort. Returns undefined if too few are uncached. */
   readAhead(keys: readonly string[]): Promise<void> | undefined;
-  /** For who goes through more rows than the heap should hold: those that came there by `readAhead`, and are as on disk, leave it. */
+  /** Evicts unmodified rows loaded by `readAhead`, so that large scans do not fill the cache. */
   leaveBehind(keys: readonly string[]): void;
 }
 
-/** What apply() works on. Records and bytes belong to the store from then on: nobody changes them. */
+/** The state machine's write interface. Values must not be modified after they are passed in. */
 export interface StateWriter extends PointReader {
   put(key: string, value: Uint8Array): void;
   write<T>(schema: Schema<T>, key: string, value: T): void;
-  /** `write` under a key that no row ever had, as the caller knows (a new id): nothing is looked up. */
+  /** Like `write`, but skips the lookup. The key must never have been used (a new id). */
   add<T>(schema: Schema<T>, key: string, value: T): void;
   delete(key: string): void;
   /**
-   * Keys of a range in order. It must have been handed to `load` before this entry is applied, or lie within a range that
-   * was, without `since` and `limit`.
+   * Returns a range's rows in order. The range, or an enclosing one without `since` and `limit`,
+   * must have been passed to `load` before this entry is applied.
    */
   scan(range: ScanRange): readonly KeyValue[];
 }
 
 export interface Metastore extends StateReader, StateWriter {
-  /** Log position on disk, as it moves; 0 for an empty store. */
+  /** Index of the last entry flushed to disk, or 0 if the metastore is empty. */
   readonly flushedIndex: number;
   readonly flushedTerm: number;
-  /** `hash()` as it was at `flushedIndex`; known without computing anything. */
+  /** The cached value of `hash()` at `flushedIndex`. */
   readonly flushedHash: string;
   readonly appliedIndex: number;
   /**
-   * Makes `scan` of these ranges possible until `release` is called with the same list. One with `since` or `limit` is good
-   * for one scan, before the entry changes a row of it: another command that needs the rows needs the whole range. Nothing
-   * is to be changed until this resolves.
+   * Prefetches ranges for `scan` until `release` is called with the same list. A range with `since`
+   * or `limit` is valid for one scan, before any of its rows change. The state must not be modified
+   * until this resolves.
    */
   load(ranges: readonly ScanRange[]): Promise<void>;
   release(ranges: readonly ScanRange[]): void;
-  /** Rows that were read from disk while the event loop waited, since the store was opened. */
+  /** Number of rows read from disk synchronously since the metastore was opened. */
   readonly rowsWaitedFor: number;
-  /** Starts an undo log; `rollback` takes back all puts and deletes since, `commit` forgets the undo log. */
+  /** Opens a savepoint. `rollback` undoes all later writes, and `commit` retains them. */
   savepoint(): { rollback(): void; commit(): void };
-  /** All writes since the call before belong to the entry (index, term); flushes run in the background. */
+  /** Attributes all writes since the previous call to this entry, and schedules their flush. */
   applied(index: number, term: number): void;
-  /** True while the overlay is too full: proposals are to be refused with `Busy`. */
+  /** True while the overlay is full. Proposals must then be rejected with `Busy`. */
   readonly full: boolean;
-  /** 16 hex digits over all keys and values; computes the part of all that is not flushed in this turn. */
+  /** Returns the state hash as 16 hex digits. Hashes all unflushed rows synchronously. */
   hash(): string;
   /** Waits until everything applied so far is on disk; resolves with that index. */
   flush(): Promise<{ index: number; term: number }>;
-  /** The whole state at one flushed index, in chunks. */
+  /** Takes a snapshot of the whole state at a flushed index. */
   snapshot(): Promise<MetastoreSnapshot>;
   /**
-   * Replaces everything by a snapshot; the store on disk changes over atomically. Rejects with `Corrupt`, the state
-   * unchanged, where the rows do not sum to `hash`, if that is given.
+   * Atomically replaces the state with a snapshot. If the rows do not match `hash`, rejects with
+   * `Corrupt` and changes nothing.
    */
   install(
     index: number,
@@ -113,7 +107,10 @@ export interface Metastore extends StateReader, StateWriter {
     chunks: AsyncIterable<readonly KeyValue[]>,
     hash?: string,
   ): Promise<void>;
-  /** The same from what `MetastoreSnapshot.files` gave; also `Corrupt` where those are damaged, and `Unavailable` where they cannot be checked. */
+  /**
+   * Like `install`, for the output of `MetastoreSnapshot.files`. Also rejects with `Corrupt` if the
+   * files are corrupt, or `Unavailable` if they cannot be verified.
+   */
   installFiles(
     index: number,
     term: number,
@@ -126,14 +123,14 @@ export interface Metastore extends StateReader, StateWriter {
 export interface MetastoreSnapshot {
   readonly index: number;
   readonly term: number;
-  /** `hash()` as of the index: what the rows must sum up to. */
+  /** The state hash at `index`. */
   readonly hash: string;
-  /** The files in which the state lies, where it has any, in chunks (snapshot/checkpoint.ts). Nobody has checked them. */
+  /** Yields the raw, unverified database files in chunks (snapshot/checkpoint.ts), if supported. */
   readonly files?: () => AsyncIterable<Uint8Array>;
-  /** All rows in order, in chunks (snapshot/chunk-codec.ts). */
+  /** Yields all rows in order as encoded chunks (snapshot/chunk-codec.ts). */
   chunks(): AsyncIterable<Uint8Array>;
-  /** The rows of a range in order, or all of them, in pages. Several ranges may be read at once. */
+  /** Yields pages of a range's rows (default: all) in order. Concurrent reads are allowed. */
   rows(range?: KeyRange): AsyncIterable<readonly KeyValue[]>;
-  /** To be called exactly once; the store does not close before. */
+  /** Must be called exactly once. Closing the metastore waits for it. */
   close(): Promise<void>;
 }

@@ -1,11 +1,11 @@
 /**
- * Members that have moved: they say with each connection where their own configuration file has them, and the leader
- * writes it into the log, so that new members and clients look for them there.
+ * Records member address changes in the log. Each member advertises its configured address when it
+ * connects, and the leader commits it so that clients and new members can find it.
  *
  * Invariants
- * 1. Only a member itself says where it is, and the leader has seen it there; where the log has it, it is not any more.
- *    So two names of one place, or a file with a place of that machine alone, change nothing.
- * 2. One look at a time, and a pause after each.
+ * 1. An address changes only if the member advertises it, is reachable there, and is not reachable
+ *    at the old address. Aliases and loopback addresses therefore change nothing.
+ * 2. Checks run one at a time, with a pause after each.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -17,7 +17,7 @@ import type { MemberChanges } from "./member-changes.ts";
 import type { Members } from "./members.ts";
 
 const pauseMs = 1000;
-/** Hosts that mean another machine on each. */
+/** Loopback and wildcard hosts, which other machines cannot use. */
 const ownMachine = /^(localhost|127\..*|::1|0\.0\.0\.0|::)$/;
 
 export interface MovesOptions {
@@ -32,28 +32,28 @@ export interface MovesOptions {
 
 export class Moves {
   readonly #options: MovesOptions;
-  #isLooking = false;
-  /** What the last look could not write down, in sentences. */
+  #isChecking = false;
+  /** Reasons why the previous check rejected address changes. */
   #refused: ReadonlySet<string> = new Set();
-  #nextLookMs = 0;
+  #nextCheckMs = 0;
 
   constructor(options: MovesOptions) {
     this.#options = options;
   }
 
-  /** Once per turn: a leader looks for members that have moved, now and then. */
+  /** Periodically checks for changed addresses on the leader. Called after each driver cycle. */
   observe(): void {
     const { clock, driver } = this.#options;
-    if (this.#isLooking || driver.core.role !== "leader") return;
-    if (clock.monotonicMs() < this.#nextLookMs) return;
-    this.#isLooking = true;
-    void this.#look().finally(() => {
-      this.#isLooking = false;
-      this.#nextLookMs = clock.monotonicMs() + pauseMs;
+    if (this.#isChecking || driver.core.role !== "leader") return;
+    if (clock.monotonicMs() < this.#nextCheckMs) return;
+    this.#isChecking = true;
+    void this.#check().finally(() => {
+      this.#isChecking = false;
+      this.#nextCheckMs = clock.monotonicMs() + pauseMs;
     });
   }
 
-  async #look(): Promise<void> {
+  async #check(): Promise<void> {
     const { members, transport, self } = this.#options;
     const claims = new Map(transport.claims);
     if (transport.place !== undefined) claims.set(self, transport.place);
@@ -67,7 +67,7 @@ export class Moves {
     if (possible.length > 0) await this.#move(possible);
   }
 
-  /** Those of the moves that can be made together; who does not move for that may be in the way of another one. */
+  /** Returns the moves that do not conflict. Repeats, since rejecting one may block another. */
   #possible(moves: readonly Move[]): readonly Move[] {
     const { members, transport } = this.#options;
     const refused = new Set<string>();
@@ -78,7 +78,7 @@ export class Moves {
         const reason = whyNotMoved(members.active, move, all);
         if (reason === undefined) return true;
         refused.add(reason);
-        // Not at once: whoever is in the way may have moved, too, and be about to connect.
+        // Report only repeated conflicts: the other member may have moved and be about to connect.
         const { nodeId } = move;
         if (before.has(reason)) transport.complain(members.nameOf(nodeId) ?? nodeId, reason);
         return false;
@@ -97,15 +97,15 @@ export class Moves {
         logger.info({ member: names[i], ...place }, "a member has moved");
       }
     } catch (error) {
-      // Whatever hinders it passes, or is said where an operator asks for a change.
-      logger.debug({ members: names, error: String(error) }, "moves wait");
+      // The cause is transient, or is reported when an operator requests a membership change.
+      logger.debug({ members: names, error: String(error) }, "address changes postponed");
     }
   }
 
   async #hasMoved(member: Member, claimed: Place): Promise<boolean> {
     const { host, raftPort } = member;
     if (ownMachine.test(claimed.host) && !ownMachine.test(host)) return false;
-    // Found where the log says: then so is what it says of its other port.
+    // The Raft address is unchanged, so trust the advertised RPC port.
     if (claimed.host === host && claimed.raftPort === raftPort) return true;
     return !(await this.#isAt(member, member)) && (await this.#isAt(member, claimed));
   }

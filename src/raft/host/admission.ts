@@ -1,4 +1,4 @@
-/** How a leader admits a new, empty master: it says which cluster it is, and gets the id that the master draws. */
+/** The leader's side of admitting an empty master: sends the cluster id and receives a node id. */
 import { WeirError } from "../../lib/errors.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { Refusal, type Transport } from "./transport.ts";
@@ -6,15 +6,14 @@ import type { NodeId } from "../types.ts";
 import { admitted, bootstrap, type Bootstrap } from "./handshake.ts";
 import type { Peer } from "./link.ts";
 
-/** The new master writes the first record of its journal meanwhile. */
+/** Allows time for the new master to initialize its journal. */
 const replyTimeoutMs = 10_000;
 
 /**
- * Admits the master at `peer`, and returns the id of its data, which must be none that was a member's, but for those that
- * are members `now`. Asked again, it answers the same.
- * @throws WeirError `Unavailable` when it cannot be reached, or begins a cluster of its own
- * @throws WeirError `InvalidArgument` when it is another master than is meant, has data of another cluster, or was removed
- * @throws WeirError `NotSupported` when it does not speak all that this one does: it could not read what the log may hold
+ * Admits the master at `peer` and returns its node id. Idempotent. A previously used id is accepted
+ * only if it is among the current members, `now`.
+ * @throws WeirError `Unavailable` if the master is unreachable
+ * @throws WeirError `InvalidArgument` if it has the wrong name, cluster or version, or was removed
  */
 export async function admit(
   transport: Transport,

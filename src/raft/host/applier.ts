@@ -1,16 +1,14 @@
 /**
- * Hands committed entries to the state machine, one call after the other, without holding up the consensus turns: the
- * machine may work through a call without a pause, so a backlog is cut, and the sockets are read between its pieces. A
- * snapshot is installed in the same queue, so that the state machine never does two things at once.
+ * Feeds committed entries to the state machine in small batches, yielding to network I/O between
+ * them so that Raft stays responsive. Snapshot installation shares the queue and never overlaps.
  */
 import type { Entry, Index } from "../types.ts";
 
-/** Most entries, and bytes of payload, in one call (but always one entry): work for some milliseconds. */
+/** Batch limits, worth a few milliseconds of work. A batch always has at least one entry. */
 const maxEntriesPerCall = 128;
 const maxBytesPerCall = 16 * 1024;
 /**
- * Until it has applied so much, a process has the machine's code interpreted, at a tenth of the speed: and just then a master that
- * has started, or has installed a snapshot, has a backlog.
+ * Use smaller batches until the JIT has warmed up, because a starting master often has a backlog.
  */
 const cold = { bytes: 4 * 1024 * 1024, maxBytesPerCall: 2 * 1024 };
 
@@ -19,7 +17,7 @@ export interface ApplierOptions {
     readonly appliedIndex: number;
     apply(entries: readonly Entry[]): Promise<void>;
   };
-  /** Calls back after the sockets that are readable now were read: `setImmediate`. */
+  /** Runs a callback after pending socket reads, like `setImmediate`. */
   readonly afterPoll: (callback: () => void) => void;
   readonly onApplied: (index: Index) => void;
   readonly onFatal: (error: unknown) => void;
@@ -32,29 +30,29 @@ export class Applier {
   #running: Promise<void> | undefined;
   #appliedBytes = 0;
   #isStopped = false;
-  /** Ends the pause between two calls. */
-  #goOn: () => void = () => undefined;
+  /** Ends the pause between two batches. */
+  #resume: () => void = () => undefined;
 
   constructor(options: ApplierOptions) {
     this.#options = options;
   }
 
-  /** Takes entries that follow those taken before. */
+  /** Queues the next committed entries. */
   push(entries: readonly Entry[]): void {
     for (const entry of entries) this.#entries.push(entry);
     this.#run();
   }
 
-  /** Runs `task` between two calls of the state machine. It deals with its own errors. */
+  /** Runs `task` between two batches. The task must handle its own errors. */
   between(task: () => Promise<void>): void {
     this.#tasks.push(task);
     this.#run();
   }
 
-  /** Starts nothing new; resolves when the call in flight is over. */
+  /** Stops applying and waits for the current batch. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    this.#goOn();
+    this.#resume();
     await this.#running;
   }
 
@@ -84,14 +82,14 @@ export class Applier {
       if (hasApplied) {
         hasApplied = false;
         await new Promise<void>((resolve) => {
-          this.#goOn = resolve;
+          this.#resume = resolve;
           afterPoll(resolve);
         });
         continue;
       }
       hasApplied = true;
-      const all = this.#entries.splice(0, this.#callLength());
-      // A snapshot installed meanwhile may have brought some of them.
+      const all = this.#entries.splice(0, this.#batchLength());
+      // Skip entries that a newly installed snapshot already covers.
       const { appliedIndex } = machine;
       const entries =
         all[0]!.index > appliedIndex ? all : all.filter((e) => e.index > appliedIndex);
@@ -101,8 +99,8 @@ export class Applier {
     }
   }
 
-  /** How many of the entries go into the next call. */
-  #callLength(): number {
+  /** Returns the number of entries in the next batch. */
+  #batchLength(): number {
     const limit = Math.min(this.#entries.length, maxEntriesPerCall);
     const maxBytes = this.#appliedBytes < cold.bytes ? cold.maxBytesPerCall : maxBytesPerCall;
     let bytes = 0;

@@ -1,17 +1,15 @@
 /**
- * How a cluster begins, and how a master comes to one that has begun.
+ * Bootstraps a new cluster, or joins an existing one.
  *
- * The master whose name comes first draws up who the members are, with a random id for the data of each, once every
- * configured master is reachable and empty. Each writes that as the first record of its journal (`forming`), and takes
- * part (`member`) once it has seen that all others have written it too. A master that is empty while others have data
- * waits: the leader admits it when a person says so, and it draws an id of its own then.
+ * Once all configured masters are reachable and empty, the first by name assigns each a random node
+ * id. Each master journals that list (stage `forming`) and becomes a `member` after all have done
+ * so. If other masters already have data, an empty master waits for an operator to add it.
  *
  * Invariants
- * 1. An id belongs to one set of data for ever: a master whose journal was lost cannot come back under its old id, since
- *    it may have forgotten votes and entries that others count on. Only while nobody takes part may an id be handed out
- *    again.
- * 2. A node takes part in consensus only in stage `member`, which its journal shows as a term above 0.
- * 3. No cluster begins while a listed master is away or has data.
+ * 1. A master that lost its journal never reuses its node id, because it has forgotten votes and
+ *    entries. An id may be offered again only while no node has reached stage `member`.
+ * 2. A node takes part in consensus only in stage `member`, recorded as a term above 0.
+ * 3. Bootstrap does not start while a configured master is unreachable or has data.
  */
 import { randomUUID } from "node:crypto";
 import { sleep } from "../../lib/clock.ts";
@@ -36,10 +34,13 @@ const pollMs = 100;
 const replyTimeoutMs = 5000;
 const written = Buffer.from("written");
 
-/** What a poll of one other master found. `refused` is final. */
-type View = Accepted | { readonly kind: "away" } | { readonly kind: "refused"; reason: string };
+/** The result of polling another master. `refused` is permanent. */
+type PollResult =
+  | Accepted
+  | { readonly kind: "away" }
+  | { readonly kind: "refused"; reason: string };
 
-/** What an empty master has found out: whether it begins a cluster with others, or is to be added to one. */
+/** Whether an empty master will bootstrap a new cluster or join an existing one. */
 export type Prospect = "forming" | "joining";
 
 export interface FormingOptions {
@@ -48,9 +49,9 @@ export interface FormingOptions {
   readonly peers: readonly Peer[];
   readonly journal: Journal;
   readonly logger: Logger;
-  /** Called after each look at the others, until this node takes part. */
+  /** Called after each poll of the other masters, until this node is a member. */
   readonly onProspect: (prospect: Prospect) => void;
-  /** Whether this node's data is or was a member's, as far as its log tells; undefined while that is not read. */
+  /** Returns whether this node id is or was a member. Undefined until the log has been read. */
   readonly wasMember: () => boolean | undefined;
 }
 
@@ -58,10 +59,10 @@ export class Forming {
   readonly #options: FormingOptions;
   #identity: Identity;
   #isWriting = false;
-  /** Admitted by this process: the log cannot tell of it yet. */
+  /** True if the node was admitted since this process started, so its log has no history yet. */
   #isNew = false;
-  /** Said already, so that it is said once. */
-  readonly #told = new Set<string>();
+  /** Messages already logged, to avoid repeating them. */
+  readonly #logged = new Set<string>();
 
   /** @throws WeirError `ConfigInvalid` when the journal belongs to a master of another name */
   constructor(options: FormingOptions) {
@@ -88,7 +89,7 @@ export class Forming {
     return this.#identity;
   }
 
-  /** Answers what other masters ask while they form the cluster. */
+  /** Handles a bootstrap connection from another master. */
   async serve(socket: FramedSocket): Promise<void> {
     try {
       for (;;) {
@@ -101,7 +102,7 @@ export class Forming {
     }
   }
 
-  /** Answers a leader that wants to add this master: with the id of its data, which it draws when it is empty. */
+  /** Handles a leader's admission request. Responds with the node id, generating it if needed. */
   async serveAdmission(socket: FramedSocket): Promise<void> {
     try {
       const request = await socket.next(replyTimeoutMs);
@@ -109,7 +110,7 @@ export class Forming {
       const wasMember = this.#options.wasMember() ?? (this.#isNew ? false : undefined);
       if (wasMember === undefined) throw new WeirError("Unavailable", "The log is not read yet");
       socket.write([encode(admitted, { nodeId, wasMember })]);
-      // The leader closes once it has read that.
+      // The leader closes the connection after reading the response.
       await socket.next(replyTimeoutMs);
     } catch (error) {
       this.#options.logger.debug({ error: String(error) }, "an admission ended");
@@ -119,44 +120,44 @@ export class Forming {
   }
 
   /**
-   * Resolves when this node may take part; at once when it did before.
-   * @throws WeirError `ConfigInvalid` when no cluster can be formed of the masters that are listed
+   * Resolves once this node may take part in consensus.
+   * @throws WeirError `ConfigInvalid` if the configured masters cannot form a cluster
    */
   async run(transport: Transport, signal: AbortSignal): Promise<void> {
     let rounds = 0;
     while (this.#identity.stage !== "member") {
       signal.throwIfAborted();
       const others = this.#options.peers.filter((peer) => peer.name !== this.#options.name);
-      const views = new Map<Peer, View>();
+      const views = new Map<Peer, PollResult>();
       await Promise.all(
         others.map(async (peer) => views.set(peer, await this.#poll(transport, peer))),
       );
       signal.throwIfAborted();
       if (await this.#act(transport, views)) return;
-      if (rounds++ % 50 === 10) this.#tellWaiting(views);
+      if (rounds++ % 50 === 10) this.#logWaiting(views);
       await sleep(pollMs, signal);
     }
   }
 
-  /** Does what the views allow; returns whether this node may take part now. */
-  async #act(transport: Transport, views: ReadonlyMap<Peer, View>): Promise<boolean> {
+  /** Advances bootstrap using the poll results. Returns true once this node is a member. */
+  async #act(transport: Transport, views: ReadonlyMap<Peer, PollResult>): Promise<boolean> {
     const all = [...views.values()];
     this.#checkNotRefused(all);
     if (this.#identity.stage === "empty") {
-      const isFormed = this.#tellFormed(views);
+      const isFormed = this.#reportExistingCluster(views);
       this.#options.onProspect(isFormed ? "joining" : "forming");
       if (isFormed || all.some((view) => view.kind !== "accepted" || view.stage !== "empty")) {
         return false;
       }
       this.#checkCount();
       if (!this.#isFirst) return false;
-      await this.#adopt(this.#draw());
+      await this.#adopt(this.#assignIds());
     } else {
       this.#options.onProspect("forming");
     }
     const { clusterId } = this.#identity;
-    const isBound = (view: View) => view.kind === "accepted" && view.clusterId === clusterId;
-    // One that takes part has seen that all had written it.
+    const isBound = (view: PollResult) => view.kind === "accepted" && view.clusterId === clusterId;
+    // A peer in stage `member` has already confirmed that all masters journaled the list.
     const isBegun = all.some(
       (view) => isBound(view) && view.kind === "accepted" && view.stage === "member",
     );
@@ -164,7 +165,7 @@ export class Forming {
       await this.#begin();
       return true;
     }
-    // An id may be handed out again only while nobody takes part (invariant 1).
+    // An id may be offered again only while no node is a member (invariant 1).
     const mayOffer = all.every(
       (view) => view.kind === "accepted" && (view.stage === "empty" || isBound(view)),
     );
@@ -175,13 +176,13 @@ export class Forming {
     return false;
   }
 
-  /** The order of names decides who draws up the members, so that two never do at once. */
+  /** The first master by name assigns the node ids, so that there is only one coordinator. */
   get #isFirst(): boolean {
     const names = this.#options.peers.map((peer) => peer.name).sort();
     return names[0] === this.#options.name;
   }
 
-  #draw(): Bootstrap {
+  #assignIds(): Bootstrap {
     const names = this.#options.peers.map((peer) => peer.name).sort();
     return {
       clusterId: randomUUID(),
@@ -209,10 +210,10 @@ export class Forming {
     logger.info({ clusterId, nodeId }, "the members of the new cluster are written");
   }
 
-  /** Becomes a member of a cluster that is formed, and returns the id of this node's data. */
+  /** Joins an existing cluster and returns this node's id. */
   async #join({ clusterId, members, lastIndex: admittedAt }: Bootstrap): Promise<string> {
     const { name, clusterName, journal, logger } = this.#options;
-    // Asked again: the answer was lost, or the leader changed before it had written who is new.
+    // A retry: the response was lost, or the leader changed before logging the new member.
     if (this.#identity.clusterId === clusterId && this.#identity.stage === "member") {
       return this.#identity.nodeId!;
     }
@@ -220,7 +221,7 @@ export class Forming {
       throw new WeirError("Stale", "Cannot join a cluster: this master is not empty");
     }
     const nodeId = randomUUID();
-    // The members do not name this one: until the log says so it is none, and must not count itself as one.
+    // `members` excludes this node, which must not count itself until the log adds it.
     this.#isWriting = true;
     try {
       await journal.initialize({ nodeId, clusterId, members, admittedAt });
@@ -245,7 +246,7 @@ export class Forming {
     return this.#options.journal.append({ hardState, entries: [] });
   }
 
-  async #poll(transport: Transport, peer: Peer): Promise<View> {
+  async #poll(transport: Transport, peer: Peer): Promise<PollResult> {
     try {
       const { socket, accepted } = await transport.connect(peer, "bootstrap");
       socket.close();
@@ -267,28 +268,31 @@ export class Forming {
       await socket.next(replyTimeoutMs);
       socket.close();
     } catch (error) {
-      this.#options.logger.warn({ peer: peer.name, error: String(error) }, "an offer failed");
+      this.#options.logger.warn(
+        { peer: peer.name, error: String(error) },
+        "cannot send the bootstrap member list",
+      );
     }
   }
 
-  #checkNotRefused(all: readonly View[]): void {
+  #checkNotRefused(all: readonly PollResult[]): void {
     const reasons = all.flatMap((view) => (view.kind === "refused" ? [view.reason] : []));
     if (reasons.length > 0 && reasons.length === all.length) {
       throw new WeirError("ConfigInvalid", reasons.join("; "));
     }
   }
 
-  /** A majority of an even number is no smaller than that of one more: such a cluster is a mistake. */
+  /** Rejects an even number of masters, which tolerates no more failures than one fewer. */
   #checkCount(): void {
     const names = this.#options.peers.map((peer) => peer.name);
     if (names.length % 2 === 1) return;
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot form a cluster of ${names.length} masters (${names.join(", ")}): wanted an odd number (1, 3, 5 or 7)`,
+      `Cannot form a cluster of ${names.length} masters (${names.join(", ")}): expected an odd number (1, 3, 5 or 7)`,
     );
   }
 
-  /** Refuses members that are not those of the configuration. */
+  /** Rejects a member list that differs from the configuration file. */
   #checkListed(members: readonly Binding[]): void {
     const { name, peers } = this.#options;
     const drawn = members.map((member) => member.name).sort();
@@ -300,8 +304,8 @@ export class Forming {
     );
   }
 
-  /** Whether a cluster is there that this empty master could only be added to; says what to do about it. */
-  #tellFormed(views: ReadonlyMap<Peer, View>): boolean {
+  /** Returns whether a cluster already exists, and logs instructions for joining it. */
+  #reportExistingCluster(views: ReadonlyMap<Peer, PollResult>): boolean {
     const { name, clusterName, peers } = this.#options;
     const own = peers.find((peer) => peer.name === name);
     const options =
@@ -315,30 +319,30 @@ export class Forming {
       const holders = clusters.get(view.clusterId);
       if (holders === undefined) clusters.set(view.clusterId, [peer.name]);
       else holders.push(peer.name);
-      const says =
+      const advice =
         view.boundTo === undefined
           ? `"${peer.name}" holds data of cluster ${view.clusterId}, which does not have a member of that ` +
             `name; run "weir cluster add ${name}${options}", or start with empty masters only`
           : `"${peer.name}" knows that name as node ${view.boundTo}, whose data is not here; restore the data ` +
             `directory, or run "weir cluster replace ${name}${options}"`;
-      this.#tellOnce(`Cannot join cluster "${clusterName}" as "${name}" yet: ${says}`);
+      this.#logOnce(`Cannot join cluster "${clusterName}" as "${name}" yet: ${advice}`);
     }
     if (clusters.size > 1) {
       const held = [...clusters].map(([id, holders]) => `${id} (${holders.join(", ")})`);
-      this.#tellOnce(
+      this.#logOnce(
         `Cannot tell which cluster "${name}" is to join: the configuration lists masters of ${held.join(" and ")}`,
       );
     }
     return clusters.size > 0;
   }
 
-  #tellOnce(message: string): void {
-    if (this.#told.has(message)) return;
-    this.#told.add(message);
+  #logOnce(message: string): void {
+    if (this.#logged.has(message)) return;
+    this.#logged.add(message);
     this.#options.logger.error({ stage: this.#identity.stage }, message);
   }
 
-  #tellWaiting(views: ReadonlyMap<Peer, View>): void {
+  #logWaiting(views: ReadonlyMap<Peer, PollResult>): void {
     const waitsFor = [...views]
       .filter(([, view]) => view.kind !== "accepted")
       .map(([peer]) => peer.name);
@@ -359,7 +363,7 @@ export class Forming {
   }
 }
 
-/** Refuses a journal that is another master's. The members of one that was admitted do not name itself. */
+/** Rejects another master's journal. A master that joined later is absent from its own list. */
 function checkOwn(name: string, members: readonly Binding[], nodeId: string): void {
   const owner = members.find((member) => member.nodeId === nodeId)?.name;
   if (owner === undefined || owner === name) return;

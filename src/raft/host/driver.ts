@@ -1,10 +1,10 @@
 /**
- * One node's turns: everything that has arrived goes into the core, then one output comes out and is carried out. Turns
- * run after the sockets were read, so that what came in together is handled together.
+ * Drives the Raft core. Each cycle feeds it all pending inputs and executes its output. Cycles run
+ * after socket reads, so messages that arrive together are batched.
  *
  * Invariants
- * 1. Messages that have arrived go into the core before a tick does.
- * 2. After an error nothing is carried out any more.
+ * 1. Received messages reach the core before a pending tick.
+ * 2. No output is executed after an error.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -22,13 +22,13 @@ import { LogWeight } from "./log-size.ts";
 import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
 
-/** A follower that gets a snapshot, or goes on behind one, keeps so many times the bytes in memory that are kept anyway. */
+/** Multiple of `retainedBytes` held in memory for followers catching up from a snapshot. */
 const heldFactor = 2;
-/** What an entry takes besides its payload, about. */
+/** Approximate memory per entry beyond its payload. */
 const entryOverheadBytes = 128;
-/** Entries are forgotten in steps of this share of those that are kept, not one by one. */
+/** The log is compacted in steps of this fraction of `retainedEntries`. */
 const compactionStep = 0.1;
-/** Reads that go on in one turn of the event loop: each looks at the state and is answered at once. */
+/** Maximum reads released per event loop iteration, since each is served immediately. */
 const readsPerTurn = 200;
 
 export interface DriverOptions {
@@ -43,29 +43,29 @@ export interface DriverOptions {
   readonly logger: Logger;
   readonly tickMs: number;
   readonly electionTicks: number;
-  /** Kept behind what is flushed, for slow followers, whichever is less: so many entries, and bytes of payload. */
+  /** Limits on the flushed entries retained for slow followers. The stricter limit applies. */
   readonly retainedEntries: number;
   readonly retainedBytes: number;
-  /** Calls back after the sockets that are readable now were read: `setImmediate`. */
+  /** Runs a callback after pending socket reads, like `setImmediate`. */
   readonly afterPoll: (callback: () => void) => void;
   readonly send: (messages: readonly Message[]) => void;
   readonly sendSnapshot: (to: NodeId) => void;
   /**
-   * Lowest index that the log is to begin behind for those who get a snapshot, or got one and do not hold the log up to
-   * `caughtUp` yet; infinite when there are none.
+   * Returns the highest base index that still lets snapshot recipients catch up to `caughtUp`, or
+   * infinity if there are none.
    */
   readonly snapshotFloor: (caughtUp: number) => number;
-  /** Takes what they need beyond what memory holds for them. */
+  /** Spills entries to disk that snapshot recipients need but that do not fit in memory. */
   readonly overflow?: Pick<LogOverflow, "keep" | "forget">;
-  /** Role, term or leader changed. */
+  /** Called when the role, term or leader changes. */
   readonly onChange: () => void;
-  /** A turn is over: its output was carried out. */
+  /** Called after each cycle's output has been executed. */
   readonly onTurn?: () => void;
   readonly onFatal: (error: Error) => void;
 }
 
-/** The reads of one turn, or as many of them as may go on together. */
-interface Reader {
+/** A batch of reads that share one read index. */
+interface ReadBatch {
   count: number;
   readonly index: Promise<Index>;
   resolve(index: Index): void;
@@ -78,24 +78,24 @@ export class Driver {
   readonly #ticker: Ticker;
   readonly #persister: Persister;
   readonly #applier: Applier;
-  /** Of what was applied. */
+  /** Tracks the size of applied entries against `retainedBytes`. */
   readonly #weight: LogWeight;
-  /** As much of it as is held for snapshots at most. */
+  /** Tracks the same entries against the larger limit for snapshot recipients. */
   readonly #heldWeight: LogWeight;
   #inbox: Message[] = [];
   /** Members whose process has ended. */
   #gone: NodeId[] = [];
   #isTickDue = false;
-  #isTurnDue = false;
+  #isCycleDue = false;
   #isStopped = false;
-  /** To be called at the start of the next turn. */
+  /** Callbacks to run in the next cycle. */
   #beforeTurn: (() => void)[] = [];
-  /** All reads that wait for the next turn; those before by the id under which the core was asked. */
-  #newReaders: Reader[] = [];
-  readonly #readers = new Map<number, Reader>();
+  /** Reads waiting for the next cycle. `#readers` holds those already submitted, by id. */
+  #newReaders: ReadBatch[] = [];
+  readonly #readers = new Map<number, ReadBatch>();
   #readId = 0;
-  /** What the core has answered, and the readers do not know yet. */
-  readonly #answers: ReadResult[] = [];
+  /** Read results that have not been delivered yet. */
+  readonly #readResults: ReadResult[] = [];
   #shown = "";
 
   constructor(options: DriverOptions) {
@@ -136,14 +136,14 @@ export class Driver {
     });
   }
 
-  /** Takes a message that has arrived; it is looked at in the next turn. */
+  /** Queues a received message for the next cycle. */
   receive(message: Message): void {
     if (this.#isStopped) return;
     this.#inbox.push(message);
     this.#wake();
   }
 
-  /** Takes that a member's process has ended; it is looked at after all that it had sent. */
+  /** Reports that a member's process has exited. Its queued messages are handled first. */
   peerGone(node: NodeId): void {
     if (this.#isStopped) return;
     this.#gone.push(node);
@@ -162,35 +162,32 @@ export class Driver {
     return proposed;
   }
 
-  /** Begins a change of the members: see RaftCore. */
+  /** See `RaftCore.changeMembers`. */
   changeMembers(change: MemberChange): MembersChanged {
     const changed = this.core.changeMembers(change);
     this.#wake();
     return changed;
   }
 
-  /** Begins to hand the leadership over: see RaftCore. */
+  /** See `RaftCore.transfer`. */
   transfer(to: NodeId | undefined): TransferStarted {
     const started = this.core.transfer(to);
     this.#wake();
     return started;
   }
 
-  /** Calls back at the start of the next turn, after the sockets were read: what is proposed then is part of that turn. */
+  /** Runs a callback in the next cycle, in time for its proposals to join that cycle's batch. */
   beforeTurn(callback: () => void): void {
     this.#beforeTurn.push(callback);
     this.#wake();
   }
 
-  /**
-   * The point of the log that a linearizable read must reach. All calls of a turn share one round, and its promise, unless they are
-   * very many.
-   */
+  /** Returns the index that a linearizable read must wait for. Concurrent calls are batched. */
   readIndex(): Promise<Index> {
     if (this.#isStopped) return Promise.reject(notLeader());
     let reader = this.#newReaders.at(-1);
     if (reader === undefined || reader.count === readsPerTurn) {
-      reader = newReader();
+      reader = newReadBatch();
       this.#newReaders.push(reader);
       this.#wake();
     }
@@ -198,26 +195,26 @@ export class Driver {
     return reader.index;
   }
 
-  /** Runs `task` while the state machine does nothing else. */
+  /** Runs `task` with exclusive access to the state machine. */
   betweenApplies(task: () => Promise<void>): void {
     this.#applier.between(task);
   }
 
-  /** Resolves when no call to the journal or to the state machine is in flight any more. */
+  /** Stops the driver and waits for in-flight journal and state machine calls. */
   async stop(): Promise<void> {
     this.#halt();
     await Promise.all([this.#persister.stop(), this.#applier.stop()]);
   }
 
   #wake(): void {
-    if (this.#isTurnDue || this.#isStopped) return;
-    this.#isTurnDue = true;
+    if (this.#isCycleDue || this.#isStopped) return;
+    this.#isCycleDue = true;
     this.#options.afterPoll(() => {
-      if (!this.#isStopped) this.#guard(() => this.#turn());
+      if (!this.#isStopped) this.#guard(() => this.#cycle());
     });
   }
 
-  #turn(): void {
+  #cycle(): void {
     const { core } = this;
     const inbox = this.#inbox;
     this.#inbox = [];
@@ -232,10 +229,10 @@ export class Driver {
       this.#readers.set(id, reader);
       core.step({ kind: "read", id });
     }
-    // Whatever wakes it from here on is work for another turn.
-    this.#isTurnDue = false;
-    this.#carryOut(core.take());
-    this.#showChange();
+    // Any later wake-up schedules a new cycle.
+    this.#isCycleDue = false;
+    this.#execute(core.take());
+    this.#reportChange();
     this.#options.onTurn?.();
   }
 
@@ -252,29 +249,29 @@ export class Driver {
       );
       core.step({ kind: "stepDown" });
     } else if (core.role === "leader" && this.#persister.fullDiskAgeMs() > longestTimeoutMs) {
-      // Goes to a follower only if that one has written everything, so it has room.
+      // The transfer succeeds only if a follower has written the whole log, so it has free space.
       core.step({ kind: "transfer", to: undefined });
     }
     core.step({ kind: "tick", hold: isStalled });
     this.#compact();
   }
 
-  #carryOut(output: Output): void {
+  #execute(output: Output): void {
     this.#options.send(output.send);
     this.#persister.submit(output.persist, output.sendAfterPersist);
     if (output.apply.length > 0) {
       for (const entry of output.apply) this.#weigh(entry);
       this.#applier.push(output.apply);
     }
-    this.#answers.push(...output.reads);
+    this.#readResults.push(...output.reads);
     this.#answerReads();
     for (const to of output.snapshots) this.#options.sendSnapshot(to);
   }
 
-  /** Lets readers go on: those that are too many for this turn do in the next ones. */
+  /** Delivers read results, deferring any excess to the next cycle. */
   #answerReads(): void {
     for (let count = 0; count < readsPerTurn; ) {
-      const answer = this.#answers.shift();
+      const answer = this.#readResults.shift();
       if (answer === undefined) return;
       const reader = this.#readers.get(answer.id);
       this.#readers.delete(answer.id);
@@ -282,7 +279,7 @@ export class Driver {
       if (answer.index === undefined) reader?.reject(notLeader());
       else reader?.resolve(answer.index);
     }
-    if (this.#answers.length > 0) this.#wake();
+    if (this.#readResults.length > 0) this.#wake();
   }
 
   #weigh({ index, payload }: Entry): void {
@@ -291,8 +288,8 @@ export class Driver {
   }
 
   /**
-   * Forgets what the state machine has on disk, but for a tail for slow followers. With a full disk the tail is in memory
-   * alone, so that no follower gets a snapshot, which its disk may have no room for either, for want of a few entries.
+   * Compacts flushed entries, retaining a tail for slow followers. On a full disk the tail stays in
+   * memory only, which still avoids sending a snapshot that may not fit on the follower.
    */
   #compact(): void {
     const { journal, machine, retainedEntries, snapshotFloor, overflow } = this.#options;
@@ -302,7 +299,7 @@ export class Driver {
     if (journal.diskFull) this.#compactJournal(limit as Index);
     const byBytes = this.#weight.forgettable(limit);
     const tail = Math.max(Math.min(flushed - retainedEntries, limit), byBytes);
-    // Followers that are being brought up to date hold it back, but not without end.
+    // Followers catching up from a snapshot delay compaction, up to a memory limit.
     const atMostHeld = this.#heldWeight.forgettable(limit);
     const needed = snapshotFloor((tail + core.lastIndex) / 2);
     overflow?.forget(needed);
@@ -327,7 +324,7 @@ export class Driver {
     this.#persister.compact(index, (at) => this.core.termAt(at));
   }
 
-  #showChange(): void {
+  #reportChange(): void {
     const { role, term, leader } = this.core;
     const shown = `${role} ${term} ${leader ?? ""}`;
     if (shown === this.#shown) return;
@@ -359,9 +356,9 @@ export class Driver {
   }
 }
 
-function newReader(): Reader {
-  let resolve: Reader["resolve"] = () => undefined;
-  let reject: Reader["reject"] = () => undefined;
+function newReadBatch(): ReadBatch {
+  let resolve: ReadBatch["resolve"] = () => undefined;
+  let reject: ReadBatch["reject"] = () => undefined;
   const index = new Promise<Index>((...settle) => {
     [resolve, reject] = settle;
   });

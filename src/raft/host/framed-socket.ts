@@ -1,9 +1,9 @@
 /**
- * Frames over one socket, pulled one by one (`next`) or pushed to a handler (`onFrame`).
+ * A socket that carries frames, either pulled with `next` or pushed to an `onFrame` handler.
  *
  * Invariants
- * 1. While frames are pulled, the socket is paused when some wait: a slow reader slows the sender, not the heap.
- * 2. A damaged frame, or one that is too long, ends the connection.
+ * 1. In pull mode, queued frames pause the socket, so a slow reader applies backpressure.
+ * 2. A corrupt or oversized frame closes the connection.
  */
 import type { Socket } from "node:net";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -11,10 +11,10 @@ import { FrameGatherer, FrameReader, maxFrameBytes } from "../../lib/codec/frami
 
 /** Frames that may wait to be pulled before the socket is paused. */
 const maxWaitingFrames = 4;
-/** Above this many unsent bytes a writer that waits should wait. */
+/** `writeSlowly` waits while more than this many bytes are unsent. */
 const highWaterBytes = 1024 * 1024;
 
-/** A connection on which nothing passes for so long is asked whether the other machine is still there. */
+/** Idle time before TCP keep-alive probes start. */
 const keepAliveMs = 10_000;
 
 const noHead = new Uint8Array(0);
@@ -27,11 +27,11 @@ export class FramedSocket {
   #handler: ((payload: Buffer) => void) | undefined;
   #wake: (() => void) | undefined;
   #isClosed = false;
-  /** What was wrong with the frame that ended the connection. */
-  #damage: WeirError | undefined;
+  /** The framing error that closed the connection, if any. */
+  #frameError: WeirError | undefined;
   #closeCallbacks: (() => void)[] = [];
 
-  /** Takes over a connected socket, whose first `strangerFrames` frames are to be short: see `FrameReader`. */
+  /** Wraps a connected socket. The first `strangerFrames` frames must be small (`FrameReader`). */
   constructor(socket: Socket, strangerFrames = 0) {
     this.#socket = socket;
     this.#reader = new FrameReader(maxFrameBytes, strangerFrames);
@@ -56,12 +56,12 @@ export class FramedSocket {
     else this.#closeCallbacks.push(callback);
   }
 
-  /** It is known who is there: frames may be long from now on. */
+  /** Allows full-size frames once the peer has been identified. */
   trust(): void {
     this.#reader.trust();
   }
 
-  /** From now on every frame goes to `handler`, those that wait first. */
+  /** Delivers all queued and future frames to `handler`. */
   onFrame(handler: (payload: Buffer) => void): void {
     this.#handler = handler;
     const waiting = this.#waiting;
@@ -71,9 +71,8 @@ export class FramedSocket {
   }
 
   /**
-   * The next frame.
-   * @throws WeirError `Unavailable` when the connection ends first, or after `timeoutMs`; its cause is what was wrong with a
-   *   frame, if that was why
+   * Returns the next frame.
+   * @throws WeirError `Unavailable` on close or timeout, with any framing error as its cause
    */
   async next(timeoutMs: number): Promise<Buffer> {
     const timer = setTimeout(() => this.close(), timeoutMs);
@@ -82,8 +81,8 @@ export class FramedSocket {
         const payload = this.#waiting.shift();
         if (payload !== undefined) return payload;
         if (this.#isClosed) {
-          const why = "Cannot read: the connection ended";
-          throw new WeirError("Unavailable", why, { cause: this.#damage });
+          const message = "Cannot read: the connection ended";
+          throw new WeirError("Unavailable", message, { cause: this.#frameError });
         }
         this.#socket.resume();
         await new Promise<void>((resolve) => {
@@ -95,10 +94,7 @@ export class FramedSocket {
     }
   }
 
-  /**
-   * Sends frames in one write, at once, as far as the kernel takes them; without effect once closed. The payloads must
-   * not change any more.
-   */
+  /** Sends frames in one write, unless closed. The payloads must not be modified afterwards. */
   write(payloads: readonly Uint8Array[]): void {
     if (this.#isClosed) return;
     for (const payload of payloads) this.#gatherer.add(noHead, 0, payload);
@@ -108,7 +104,7 @@ export class FramedSocket {
     if (pieces.length > 1) this.#socket.uncork();
   }
 
-  /** Sends one frame, and waits while too much is unsent. */
+  /** Sends one frame, then waits if the send buffer is above the high-water mark. */
   async writeSlowly(payload: Uint8Array, timeoutMs: number): Promise<void> {
     this.write([payload]);
     if (this.unsentBytes > highWaterBytes) await this.#drained(timeoutMs);
@@ -133,7 +129,7 @@ export class FramedSocket {
         else this.#waiting.push(payload);
       }
     } catch (error) {
-      this.#damage = toWeirError(error, "Cannot read a frame");
+      this.#frameError = toWeirError(error, "Cannot read a frame");
       this.close();
       return;
     }

@@ -1,12 +1,12 @@
 /**
- * Who is at the other end. Both sides of every connection say which version they speak, which cluster, which name and
- * which data they are, and a connection that does not fit is refused with a reason, before anything else is said.
+ * The handshake between masters. It checks the format version, cluster, name and node id, and
+ * rejects a mismatch with a reason before any other traffic.
  *
  * Invariants
- * 1. Who is of the same cluster is heard, even if this node's configuration does not name it: that configuration may be
- *    an old one, and the caller its leader (section 4.1 of the dissertation).
- * 2. A caller is called removed only when a configuration that is committed here, and newer than the one that it knows
- *    itself a member of, leaves it out. Ids are never used again, so that is final.
+ * 1. A node of the same cluster is accepted even if the local configuration omits it. That
+ *    configuration may be stale and the caller may be the leader (section 4.1 of the dissertation).
+ * 2. A caller counts as removed only if a committed configuration newer than its `knownAt` omits
+ *    it. Node ids are never reused, so removal is final.
  */
 import {
   boolean,
@@ -24,10 +24,10 @@ import type { Place } from "../member-change.ts";
 import type { NodeId } from "../types.ts";
 import { formatVersion } from "../../lib/codec/format-version.ts";
 
-/** A node's way into its cluster: no data yet; members agreed on and written; taking part. */
+/** Bootstrap progress: no data yet, member list journaled, or taking part in consensus. */
 export type Stage = "empty" | "forming" | "member";
 
-/** What a node is, by its configuration and its journal. */
+/** A node's identity, from its configuration file and journal. */
 export interface Identity {
   readonly name: string;
   readonly clusterName: string;
@@ -38,56 +38,56 @@ export interface Identity {
   readonly members: readonly Binding[] | undefined;
 }
 
-/** A configured name and the data that it is bound to. */
+/** Associates a master's name with its node id. */
 export interface Binding {
   readonly name: string;
   readonly nodeId: NodeId;
 }
 
-/** What a node knows of the members when it judges a caller. */
+/** The membership information used to accept or reject a caller. */
 export interface Roster {
-  /** Data that a name is bound to. */
+  /** Returns the node id bound to a name. */
   boundTo(name: string): NodeId | undefined;
   /** True when a committed configuration newer than `knownAt` leaves the node out (invariant 2). */
   wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
-  /** Index of the newest committed configuration that has this node itself; undefined when it knows of none. */
+  /** Index of the latest committed configuration that includes this node, if any. */
   readonly knownAt: number | undefined;
 }
 
-/** First frame, by the one who connects. */
+/** The first frame, sent by the connecting node. */
 export const hello = struct({
   /** The caller's `formatVersion`. It stays the first field in every version. */
   version: unsigned(),
-  /** `address`: only to see who is here. */
+  /** `address` only probes which node is listening. */
   purpose: word("messages", "snapshot", "bootstrap", "admission", "address"),
   clusterName: text,
   clusterId: optional(text),
   nodeId: optional(text),
   name: text,
-  /** Whom it believes to have reached. */
+  /** The name of the master that the caller expects to reach. */
   to: text,
   /** See `Roster.knownAt`. */
   knownAt: optional(unsigned()),
-  /** Where the caller listens, by its own configuration file. */
+  /** The caller's address according to its own configuration file. */
   place: optional(struct({ host: text, raftPort: unsigned(), rpcPort: unsigned() })),
 });
 export type Hello = Infer<typeof hello>;
 
-/** Second frame, by the other. */
+/** The response to `hello`. */
 export const helloReply = union({
   accepted: {
     stage: word("empty", "forming", "member"),
     clusterId: optional(text),
     nodeId: optional(text),
-    /** The data that the caller's name is bound to here. */
+    /** The node id that the responder associates with the caller's name. */
     boundTo: optional(text),
   },
-  /** `permanent`: waiting will not help, a person has to look. `removed`: the caller is no member any more. */
+  /** `permanent`: an operator must intervene. `removed`: the caller is no longer a member. */
   refused: {
     reason: text,
     permanent: boolean,
     removed: optional(boolean),
-    /** The data of the one that refuses, if it has any. */
+    /** The responder's node id, if it has one. */
     nodeId: optional(text),
   },
 });
@@ -95,19 +95,19 @@ export type HelloReply = Infer<typeof helloReply>;
 export type Refused = Extract<HelloReply, { kind: "refused" }>;
 export type Accepted = Extract<HelloReply, { kind: "accepted" }>;
 
-/** What is agreed on when a cluster begins, and what an empty master is told when it is admitted to one. */
+/** The cluster id and member list, sent during bootstrap and admission. */
 export const bootstrap = struct({
   clusterId: text,
   members: list(struct({ name: text, nodeId: text })),
-  /** Admission: the end of the leader's log. */
+  /** The leader's last log index. Set only for admission. */
   lastIndex: optional(unsigned()),
 });
 export type Bootstrap = Infer<typeof bootstrap>;
 
-/** The answer of an admitted master: the id of its data, and whether that was a member's already. */
+/** The response to an admission: the node id, and whether it has been a member before. */
 export const admitted = struct({ nodeId: text, wasMember: optional(boolean) });
 
-/** What a node says first. */
+/** Builds this node's `hello`. */
 export function helloOf(
   self: Identity,
   purpose: Hello["purpose"],
@@ -126,11 +126,11 @@ const helloVersion = struct({ version: unsigned() });
 export function versionRefusal(encoded: Uint8Array): Refused | undefined {
   const { version } = decode(helloVersion, encoded, "hello");
   if (version === formatVersion) return undefined;
-  const reason = `it has format version ${version}, wanted ${formatVersion}: run the same build of Weir on all masters`;
+  const reason = `it has format version ${version}, expected ${formatVersion}: run the same build of Weir on all masters`;
   return { kind: "refused", reason, permanent: true, removed: undefined, nodeId: undefined };
 }
 
-/** The answer to a caller, given who we are, whom the configuration file names, and the members that we know. */
+/** Accepts or rejects a `hello`, given this node's identity and the known members. */
 export function answerHello(
   self: Identity,
   knowledge: { names: readonly string[]; roster: Roster },
@@ -145,11 +145,11 @@ export function answerHello(
     nodeId: self.nodeId,
   });
   if (caller.clusterName !== self.clusterName) {
-    return refuse(`it belongs to cluster "${caller.clusterName}", wanted "${self.clusterName}"`);
+    return refuse(`it belongs to cluster "${caller.clusterName}", expected "${self.clusterName}"`);
   }
   if (caller.to !== self.name) {
-    // Waiting helps where a member has moved and the caller has yet to learn it.
-    return refuse(`it wanted "${caller.to}", but here is "${self.name}"`, false);
+    // Not permanent: a member may have moved without the caller knowing yet.
+    return refuse(`it expected "${caller.to}", but reached "${self.name}"`, false);
   }
   if (
     caller.nodeId !== undefined &&
@@ -164,7 +164,7 @@ export function answerHello(
     caller.clusterId !== self.clusterId
   ) {
     return refuse(
-      `its data is of cluster ${caller.clusterId}, wanted ${self.clusterId}; ` +
+      `its data is of cluster ${caller.clusterId}, expected ${self.clusterId}; ` +
         "to have it join this one, remove its data directory and add it",
     );
   }
@@ -180,9 +180,9 @@ export function answerHello(
       return caller.clusterId === undefined ? refuse("it has no cluster to admit to") : accept();
     case "bootstrap":
       if (caller.name === self.name) return refuse(`"${self.name}" is the name of another master`);
-      // A master that is to be added later may come before the others have begun.
+      // Not permanent: a master that will be added later may connect before bootstrap finishes.
       if (self.stage !== "member" && !names.includes(caller.name)) {
-        return refuse(`"${caller.name}" is no other master of the configuration`, false);
+        return refuse(`"${caller.name}" is not listed in the configuration`, false);
       }
       return accept();
     case "messages":

@@ -1,4 +1,4 @@
-/** A leadership that is being handed over: who is to have it, and whether it went. */
+/** Tracks a leadership transfer's target and waits for its outcome. */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { RaftCore } from "../core.ts";
@@ -11,21 +11,21 @@ export class HandOver {
   #heir: { readonly nodeId: NodeId; readonly untilMs: number } | undefined;
   readonly #waiting = new Set<() => void>();
 
-  /** `longestMs`: after that nobody has taken it, and nobody is expected to. */
+  /** `longestMs` is the transfer timeout. */
   constructor(options: { readonly clock: Clock; readonly longestMs: number }) {
     this.#clock = options.clock;
     this.#longestMs = options.longestMs;
   }
 
-  /** Whom the leadership was handed to, until somebody is known to lead or it has not worked. */
+  /** The transfer target, until a new leader is known or the transfer times out. */
   get heir(): NodeId | undefined {
     const heir = this.#heir;
     return heir === undefined || this.#clock.monotonicMs() > heir.untilMs ? undefined : heir.nodeId;
   }
 
   /**
-   * Hands it to `target`, or to whom the core chooses; resolves when this node leads no more.
-   * @throws WeirError what the core refuses with; `Unavailable` when nobody took it
+   * Transfers leadership to `target` or the best follower. Resolves when this node steps down.
+   * @throws WeirError the core's rejection, or `Unavailable` on timeout
    */
   async begin(
     driver: { readonly core: RaftCore; transfer(to: NodeId | undefined): TransferStarted },
@@ -55,12 +55,12 @@ export class HandOver {
     });
   }
 
-  /** To be called when role, term or leader changed, before others are told. */
+  /** Call when the role, term or leader changes, before notifying status listeners. */
   observe(core: RaftCore): void {
     if (core.leader !== undefined && core.leader !== core.id) this.#heir = undefined;
   }
 
-  /** To be called after others were told: who waits goes on. */
+  /** Resolves completed transfers. Call after notifying status listeners. */
   release(): void {
     for (const check of this.#waiting) check();
   }

@@ -1,4 +1,4 @@
-/** One outgoing connection for messages, kept alive: tried again when it ends, with growing pauses. */
+/** An outgoing connection for Raft messages that reconnects with exponential backoff. */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -8,22 +8,22 @@ import type { Accepted } from "./handshake.ts";
 
 const firstRetryMs = 20;
 const longestRetryMs = 500;
-/** A connection that lasted shorter than this is not tried again at once. */
+/** A connection that lasted less than this is reopened only after a backoff. */
 const settledMs = 1000;
-/** An empty frame goes both ways so often; after so many beats in silence a connection is given up. */
+/** Keep-alive interval. The connection closes after `maxSilentBeats` intervals without traffic. */
 const beatMs = 500;
 const maxSilentBeats = 6;
-/** Messages are dropped while this much to one peer is unsent. */
+/** Messages to a peer are dropped while this many bytes are unsent. */
 const maxUnsentBytes = 16 * 1024 * 1024;
-/** What keeps a quiet connection alive. */
+/** The keep-alive frame. */
 export const beat = new Uint8Array(0);
 
-/** Where a master listens for the others. */
+/** A master's name and Raft address. */
 export interface Peer {
   readonly name: string;
   readonly host: string;
   readonly port: number;
-  /** Where it listens for clients, as far as known; 0 otherwise. */
+  /** The client RPC port, or 0 if unknown. */
   readonly rpcPort?: number;
 }
 
@@ -32,20 +32,20 @@ export interface LinkOptions {
   readonly nodeId: NodeId;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** A connection whose handshake is done. */
+  /** Connects and completes the handshake. */
   readonly connect: () => Promise<{
     readonly socket: FramedSocket;
     readonly accepted: Accepted;
   }>;
-  /** A frame other than a beat came back. */
+  /** Called for each received frame except keep-alives. */
   readonly onFrame: (payload: Buffer) => void;
-  /** The attempt failed for a reason other than that the peer is away. */
+  /** Called when connecting fails for a reason other than an unreachable peer. */
   readonly onFailure: (error: unknown) => void;
-  /** Whether that error says that the peer does not want this node, however long it waits. */
+  /** Returns whether an error is a permanent rejection by the peer. */
   readonly isRefusal: (error: unknown) => boolean;
-  /** After a connection ended nobody listens there any more: the peer's machine says that its process is gone. */
+  /** Called when a previously connected peer refuses connections, so its process has exited. */
   readonly onGone: () => void;
-  /** Another master than the one that is meant listens there. */
+  /** Called when the master at the address has an unexpected node id. */
   readonly onStranger: (accepted: Accepted) => void;
 }
 
@@ -72,7 +72,7 @@ export class Link {
     return this.#socket !== undefined;
   }
 
-  /** Why the peer does not want this node, by its answer to the last attempt, and unless it has called since. */
+  /** The permanent rejection from the last attempt. Cleared when the peer connects to this node. */
   get refusal(): Error | undefined {
     return this.#refusal;
   }
@@ -81,7 +81,7 @@ export class Link {
     this.#socket?.write(payloads);
   }
 
-  /** The peer is known to be there: try now. */
+  /** Reconnects without waiting for the backoff, because the peer is known to be up. */
   hurry(): void {
     this.#refusal = undefined;
     this.#retryMs = firstRetryMs;
@@ -107,7 +107,7 @@ export class Link {
       } else if (accepted.nodeId === nodeId) {
         this.#use(socket);
       } else {
-        // Not for good: either side may have yet to learn who the members are.
+        // Retry, because either side may have a stale configuration.
         socket.close();
         onStranger(accepted);
         this.#retry();
@@ -149,17 +149,20 @@ export class Link {
   }
 }
 
-/** ECONNREFUSED: the machine is there and answers, and no process listens. */
+/** ECONNREFUSED means that the machine is up but no process is listening. */
 function isRefused(cause: unknown): boolean {
   return (cause as NodeJS.ErrnoException | undefined)?.code === "ECONNREFUSED";
 }
 
-/** True when messages to the peer need not be dropped. */
+/** Returns whether the socket is open and its send buffer is below the limit. */
 export function takesMessages(socket: FramedSocket | undefined): boolean {
   return socket !== undefined && !socket.isClosed && socket.unsentBytes < maxUnsentBytes;
 }
 
-/** Closes the socket when `heard` was not called for some beats; counts beats, so that a pause of this process is one. */
+/**
+ * Closes the socket unless the returned function is called regularly. Counts timer firings rather
+ * than elapsed time, so a pause of this process does not cause a timeout.
+ */
 export function watchSilence(socket: FramedSocket, clock: Clock, onBeat: () => void): () => void {
   let silentBeats = 0;
   const check = () => {

@@ -1,11 +1,12 @@
 /**
- * What has left the log in memory while a follower still needs it: the snapshot of a large state takes minutes, and commands go on.
- * Without it that follower would need the next snapshot when it has installed one, and so on for as long as the cluster is busy. It
- * lies in files without names, as the appends that the follower is to get.
+ * Spills compacted log entries to unlinked files while a follower still needs them. A large
+ * snapshot takes minutes, so on a busy cluster the follower would otherwise need one snapshot after
+ * another.
  *
  * Invariants
- * 1. All entries are committed, so whoever leads may send them in any term. The parts follow each other without a gap.
- * 2. Nothing depends on it: when it is too long, or its disk is full or fails, all of it goes, and the follower gets another snapshot.
+ * 1. All entries are committed, so a leader may send them in any term. The parts are contiguous.
+ * 2. The overflow is optional. If it grows too large or the disk fills or fails, it is discarded
+ *    and the follower gets another snapshot.
  */
 import { rm, statfs } from "node:fs/promises";
 import { join } from "node:path";
@@ -17,26 +18,26 @@ import { SnapshotSpool } from "./snapshot-spool.ts";
 
 type Append = Extract<Message, { kind: "append" }>;
 
-/** With payloads of so many bytes an append takes no further entry. */
+/** Target payload size of one append message. */
 const appendBytes = 512 * 1024;
-/** Of the most that it may take, so much stays free on its disk: journal and state come first. */
+/** Fraction of `maxBytes` that must remain free on disk for the journal and metastore. */
 const minFreePart = 1 / 4;
-/** With so much of the most that it may take, the rest is needed for the end of a snapshot, its installation, and catching up. */
+/** Fraction of `maxBytes` at which snapshot transfers become urgent. */
 const fillingPart = 1 / 2;
-/** Parts that may wait for the disk, in memory: as much again as the log holds. */
+/** Maximum number of parts waiting in memory to be written. */
 const maxUnwritten = 16;
 const nobody = "" as NodeId;
 
 export interface LogOverflowOptions {
-  /** Made when it is missing. */
+  /** Created if missing. */
   readonly directory: string;
-  /** It may have one part more. */
+  /** Size limit, which may be exceeded by one part. */
   readonly maxBytes: number;
   readonly isDiskFull: () => boolean;
   readonly logger: Logger;
 }
 
-/** What leaves the log at one time: at least one entry, behind that of `prevIndex` and `prevTerm`. */
+/** A non-empty range of compacted entries that follows `prevIndex` and `prevTerm`. */
 export interface Stretch {
   readonly prevIndex: Index;
   readonly prevTerm: Term;
@@ -44,21 +45,21 @@ export interface Stretch {
   readonly entries: Iterable<Entry>;
 }
 
-/** A stretch on disk, or on its way there. */
+/** A range of entries that is on disk or queued for writing. */
 interface Part {
   readonly prevIndex: number;
   readonly lastIndex: number;
-  /** Undefined: it could not be written. */
+  /** Resolves to undefined if the part was not written. */
   readonly spool: Promise<SnapshotSpool | undefined>;
 }
 
 export class LogOverflow {
   readonly #options: LogOverflowOptions;
   #parts: Part[] = [];
-  /** Files are written and removed one after the other. */
+  /** Serializes file writes and deletions. */
   #work: Promise<unknown> = Promise.resolve();
   #unwritten = 0;
-  /** Of the files that are open. */
+  /** Total size of the open files. */
   #bytes = 0;
   #isClosed = false;
 
@@ -66,24 +67,24 @@ export class LogOverflow {
     this.#options = options;
   }
 
-  /** Whether it has so much that the snapshots before it have to arrive soon. */
+  /** Whether the overflow is full enough that snapshot transfers must finish soon. */
   get isFilling(): boolean {
     return this.#bytes >= this.#options.maxBytes * fillingPart;
   }
 
-  /** Whether it has what follows that index. */
+  /** Returns whether the overflow contains the entry after `index`. */
   follows(index: number): boolean {
-    return this.#partBehind(index) !== undefined;
+    return this.#partAfter(index) !== undefined;
   }
 
-  /** Takes entries that leave the log. The slowest follower goes on behind `needed`. */
+  /** Stores entries being compacted. The slowest follower needs the entries after `needed`. */
   keep(stretch: Stretch, needed: number): void {
     const { prevIndex, lastIndex } = stretch;
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
-    // What lies between is gone already.
+    // These entries are useless if earlier ones that the follower needs are already gone.
     if (needed < (this.#parts[0]?.prevIndex ?? prevIndex) || this.#isClosed) return;
     if (this.#unwritten >= maxUnwritten) {
-      this.#giveUp("its disk is too slow");
+      this.#discard("its disk is too slow");
       return;
     }
     this.#unwritten++;
@@ -92,7 +93,7 @@ export class LogOverflow {
     this.#parts.push({ prevIndex, lastIndex, spool });
   }
 
-  /** Removes the parts that end at or before an index; by default, and when the disk is full, all. */
+  /** Removes the parts that end at or before `upTo`, or all parts if the disk is full. */
   forget(upTo = Number.POSITIVE_INFINITY): void {
     const { isDiskFull } = this.#options;
     while (this.#parts.length > 0 && (this.#parts[0]!.lastIndex <= upTo || isDiskFull())) {
@@ -101,9 +102,11 @@ export class LogOverflow {
     }
   }
 
-  /** The appends for a follower that has the log up to `match`, as far as there are any. Sender, receiver and term are the caller's to say. */
+  /**
+   * Yields the stored appends after `match`. The caller must set their sender, receiver and term.
+   */
   async *appendsBehind(match: number): AsyncGenerator<Append, void, undefined> {
-    for (let part = this.#partBehind(match); part !== undefined; ) {
+    for (let part = this.#partAfter(match); part !== undefined; ) {
       try {
         for await (const chunk of (await part.spool)?.chunks() ?? []) {
           const bytes = Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length);
@@ -111,45 +114,45 @@ export class LogOverflow {
           if (append.commit > match) yield append;
         }
       } catch (thrown) {
-        if (this.#parts.includes(part)) this.#giveUp(String(thrown));
+        if (this.#parts.includes(part)) this.#discard(String(thrown));
         return;
       }
-      part = this.#partBehind(part.lastIndex);
+      part = this.#partAfter(part.lastIndex);
     }
   }
 
-  /** Resolves when no file is open any more. */
+  /** Discards all parts and closes their files. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.forget();
     await this.#work;
   }
 
-  #partBehind(index: number): Part | undefined {
+  #partAfter(index: number): Part | undefined {
     return this.#parts.find(({ prevIndex, lastIndex }) => prevIndex <= index && index < lastIndex);
   }
 
   async #write(stretch: Stretch): Promise<SnapshotSpool | undefined> {
-    // It was forgotten before its turn.
+    // The part was discarded while queued.
     if (!this.follows(stretch.prevIndex)) return undefined;
     const path = join(this.#options.directory, "log.overflow");
     let spool: SnapshotSpool | undefined;
     try {
       spool = await SnapshotSpool.create(path);
       await rm(path);
-      await this.#needSpace();
+      await this.#requireSpace();
       for (const append of appendsOf(stretch)) await spool.add(encodeMessage(append));
       await spool.sync();
       this.#bytes += spool.bytes;
       return spool;
     } catch (thrown) {
       await spool?.remove().catch(() => undefined);
-      this.#giveUp(String(thrown));
+      this.#discard(String(thrown));
       return undefined;
     }
   }
 
-  async #needSpace(): Promise<void> {
+  async #requireSpace(): Promise<void> {
     const { directory, maxBytes } = this.#options;
     const operation = `Cannot keep more than ${this.#bytes} bytes of the log in "${directory}"`;
     if (this.#bytes >= maxBytes) {
@@ -164,18 +167,18 @@ export class LogOverflow {
   async #remove({ spool }: Part): Promise<void> {
     const written = await spool;
     this.#bytes -= written?.bytes ?? 0;
-    // Its room is given back with the process at the latest.
+    // The file is unlinked, so its space is freed at process exit at the latest.
     await written?.remove().catch(() => undefined);
   }
 
-  #giveUp(why: string): void {
+  #discard(why: string): void {
     const message = "the log behind a snapshot is kept no longer: its follower will need another";
     this.#options.logger.warn({ why }, message);
     this.forget();
   }
 }
 
-/** Each says that all of it is committed. */
+/** Splits a range into append messages, each marking its own entries as committed. */
 function* appendsOf(stretch: Stretch): Generator<Append, void, undefined> {
   let { prevIndex, prevTerm } = stretch;
   let entries: Entry[] = [];

@@ -1,46 +1,43 @@
-/**
- * How many bytes of payload lie behind a place of the log, known at marks that are a step apart: enough to keep about so
- * many bytes, without a number for every entry.
- */
+/** Samples the log's cumulative size, so that compaction can retain roughly a given byte count. */
 import type { Index } from "../types.ts";
 
-/** Marks for what is to be kept: its weight is known to one part in so many. */
+/** Number of samples across the retained bytes, which determines the precision. */
 const marksKept = 16;
 
 interface Mark {
   readonly index: Index;
-  /** Of all entries up to this one. */
+  /** Total size of all entries up to `index`. */
   readonly bytes: number;
 }
 
 export class LogWeight {
-  readonly #dirtyBytes: number;
+  readonly #retainedBytes: number;
   /** In ascending order. */
   #marks: Mark[] = [];
   #bytes = 0;
   #markedBytes = 0;
 
-  /** `dirtyBytes`: what is to stay behind `forgettable`. */
-  constructor(dirtyBytes: number) {
-    this.#dirtyBytes = dirtyBytes;
+  /** `retainedBytes` is the amount of log that compaction must leave. */
+  constructor(retainedBytes: number) {
+    this.#retainedBytes = retainedBytes;
   }
 
-  /** Takes the next entry of the log and its weight; those that may still be cut off are not to be told. */
+  /** Records the size of the next entry, which must be committed. */
   add(index: Index, bytes: number): void {
     this.#bytes += bytes;
-    if (this.#bytes - this.#markedBytes < this.#dirtyBytes / marksKept) return;
+    if (this.#bytes - this.#markedBytes < this.#retainedBytes / marksKept) return;
     this.#markedBytes = this.#bytes;
     this.#marks.push({ index, bytes: this.#bytes });
   }
 
   /**
-   * The highest marked index that is at most `limit` and has what is to be kept behind it; 0 when there is none. Marks below
-   * are dropped.
+   * Returns the highest sampled index up to `limit` that can be compacted, or 0. Drops older
+   * samples.
    */
   forgettable(limit: number): number {
     let place = -1;
     for (const { index, bytes } of this.#marks) {
-      if (index > limit || this.#bytes - bytes < this.#dirtyBytes) break;
+      if (index > limit || this.#bytes - bytes < this.#retainedBytes) break;
       place++;
     }
     if (place < 0) return 0;

@@ -1,8 +1,8 @@
 /**
- * What an operator asks a leader to do with the members: each change goes through the log, and is answered when it is
- * done. The rules are the core's; here are names, addresses, the first words with a new master, and the waiting.
+ * Executes an operator's membership changes on the leader: resolves names, admits new masters and
+ * waits for the commit. The core enforces the protocol rules.
  *
- * Invariant: a change that was begun is not given up because its caller is answered "unknown": whoever leads finishes it.
+ * Invariant: reporting an unknown outcome does not cancel a change. The current leader finishes it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -14,7 +14,7 @@ import { admit } from "./admission.ts";
 import type { Driver } from "./driver.ts";
 import type { Members, MemberStatus } from "./members.ts";
 
-/** Longest wait for a change that was begun: it needs a majority, and joint consensus two. */
+/** Timeout for a started change to commit. */
 const changeTimeoutMs = 30_000;
 
 /** A master that is to be added. */
@@ -27,7 +27,7 @@ export interface MemberChangesOptions {
   readonly clock: Clock;
   readonly self: NodeId;
   readonly clusterId: string;
-  /** What is thrown on a node that does not lead. */
+  /** Creates the error to throw if this node is not the leader. */
   readonly notLeader: () => WeirError;
 }
 
@@ -42,14 +42,14 @@ interface Waiting {
 export class MemberChanges {
   readonly #options: MemberChangesOptions;
   readonly #waiting = new Set<Waiting>();
-  /** A name that is being admitted now: the log does not show it yet. */
+  /** The name of the master being admitted, which is not in the log yet. */
   #admitting: string | undefined;
 
   constructor(options: MemberChangesOptions) {
     this.#options = options;
   }
 
-  /** Everybody of the active configuration; how far each is, only the leader knows. */
+  /** Lists the active members. Replication progress is included only on the leader. */
   list(): readonly MemberStatus[] {
     const { members, driver, self } = this.#options;
     const { core } = driver;
@@ -65,26 +65,26 @@ export class MemberChanges {
   }
 
   /** See RaftNode.addMember. */
-  async add(asked: NewMember): Promise<Member> {
+  async add(requested: NewMember): Promise<Member> {
     const { members } = this.#options;
     this.#requireLead();
-    const known = members.byName(asked.name);
+    const known = members.byName(requested.name);
     if (known !== undefined) {
       const { host, raftPort, rpcPort } = known;
       const isSame =
-        host === asked.host && raftPort === asked.raftPort && rpcPort === asked.rpcPort;
-      // Asked again, because the first answer was lost.
+        host === requested.host && raftPort === requested.raftPort && rpcPort === requested.rpcPort;
+      // A retry after a lost response.
       if (isSame && membersOf(members.committed.configuration).includes(known.nodeId)) return known;
       if (isSame) {
-        throw new WeirError("Busy", `Cannot add "${asked.name}": it is being added`);
+        throw new WeirError("Busy", `Cannot add "${requested.name}": it is being added`);
       }
       throw new WeirError(
         "AlreadyExists",
-        `Cannot add "${asked.name}": a member of that name is at "${host}:${raftPort}" already; ` +
+        `Cannot add "${requested.name}": a member of that name is at "${host}:${raftPort}" already; ` +
           "replace or remove it first",
       );
     }
-    const member = await this.#admit(asked);
+    const member = await this.#admit(requested);
     await this.#change({ kind: "addLearner", member }, (configuration) =>
       membersOf(configuration).includes(member.nodeId),
     );
@@ -99,8 +99,8 @@ export class MemberChanges {
     const leaving = members.committed.configuration.members?.find((each) => each.name === name);
     const { nodeId } = known ?? leaving ?? this.#find(name, "remove");
     const isGone = (configuration: Configuration) => !membersOf(configuration).includes(nodeId);
-    // Asked again, while the log has it and no majority does.
-    if (known === undefined) await this.#decided(this.#present, isGone);
+    // On a retry, the removal may be in the log but not yet committed.
+    if (known === undefined) await this.#awaitCommit(this.#latestChange, isGone);
     else await this.#change({ kind: "remove", nodeId }, isGone);
   }
 
@@ -111,7 +111,7 @@ export class MemberChanges {
     const { nodeId } = this.#find(name, "promote");
     const isVoter = ({ voters }: Configuration) => voters.includes(nodeId);
     if (isVoter(members.committed.configuration)) return;
-    if (isVoter(members.active)) await this.#decided(this.#present, isVoter);
+    if (isVoter(members.active)) await this.#awaitCommit(this.#latestChange, isVoter);
     else await this.#change({ kind: "promote", nodeId }, isVoter);
   }
 
@@ -122,32 +122,33 @@ export class MemberChanges {
     if (old === this.#options.self) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot replace "${name}": it leads now; its data is there`,
+        `Cannot replace "${name}": it is the current leader and still has its data`,
       );
     }
     const member = await this.#admit({ name, ...place, promote: true });
-    // It has the data of the member that is there: the first answer was lost, or nothing is to be replaced.
+    // An unchanged node id means that this is a retry or that there is nothing to replace.
     const isOnly = (configuration: Configuration) =>
       membersOf(configuration).includes(member.nodeId) &&
       (configuration.members ?? []).every(
         (each) => each.name !== name || each.nodeId === member.nodeId,
       );
-    if (member.nodeId === old) await this.#decided(this.#present, isOnly);
+    if (member.nodeId === old) await this.#awaitCommit(this.#latestChange, isOnly);
     else await this.#change({ kind: "replace", nodeId: old, member }, isOnly);
     return member;
   }
 
   /**
-   * Writes down that members listen elsewhere; resolves when that is committed. Nobody asks for it, so it waits for
-   * members that may not know how members change, where the others only need those that are there.
-   * @throws WeirError as the other changes; `InvalidArgument` when another member has that address
+   * Records new member addresses and waits for the commit.
+   * @throws WeirError as for other changes; `InvalidArgument` if another member has the address
    */
   async move(moves: readonly Move[]): Promise<void> {
     this.#requireLead();
     await this.#change({ kind: "move", moves }, () => true);
   }
 
-  /** Once per turn: answers what is decided. */
+  /**
+   * Settles pending changes that have committed or lost their leader. Called every driver cycle.
+   */
   observe(): void {
     if (this.#waiting.size === 0) return;
     const { members, driver } = this.#options;
@@ -157,19 +158,20 @@ export class MemberChanges {
       if (index >= waiting.index && waiting.isDone(configuration)) {
         waiting.resolve();
       } else if (core.role !== "leader" || core.term !== waiting.term) {
-        waiting.reject(undecided("the leadership was lost"));
+        waiting.reject(unknownOutcome("the leadership was lost"));
       }
     }
   }
 
-  /** Answers all who wait. */
+  /** Rejects all pending changes with an unknown outcome. */
   stop(): void {
-    for (const waiting of [...this.#waiting]) waiting.reject(undecided("this master stops"));
+    for (const waiting of [...this.#waiting])
+      waiting.reject(unknownOutcome("this master is stopping"));
   }
 
-  async #admit(asked: NewMember): Promise<Member> {
+  async #admit(requested: NewMember): Promise<Member> {
     const { transport, members, clusterId, driver } = this.#options;
-    const { name, host, raftPort: port } = asked;
+    const { name, host, raftPort: port } = requested;
     if (this.#admitting !== undefined) {
       throw new WeirError("Busy", `Cannot admit "${name}": "${this.#admitting}" is being admitted`);
     }
@@ -180,7 +182,7 @@ export class MemberChanges {
       const welcome = { clusterId, members: bindings, lastIndex };
       const now = membersOf(members.active);
       const nodeId = await admit(transport, { name, host, port }, welcome, now);
-      return { nodeId, ...asked };
+      return { nodeId, ...requested };
     } finally {
       this.#admitting = undefined;
     }
@@ -197,17 +199,17 @@ export class MemberChanges {
         ? notLeader()
         : new WeirError(changed.code, changed.reason);
     }
-    await this.#decided(changed, isDone);
+    await this.#awaitCommit(changed, isDone);
   }
 
-  /** The change that is in the log last. */
-  get #present(): { readonly index: number; readonly term: number } {
+  /** The position of the latest configuration change. */
+  get #latestChange(): { readonly index: number; readonly term: number } {
     const { core } = this.#options.driver;
     return { index: core.configurationIndex, term: core.term };
   }
 
-  /** Resolves when what this leader has in its log at that place is committed and done. */
-  async #decided(
+  /** Waits until the change at this log position is committed and complete. */
+  async #awaitCommit(
     { index, term }: { readonly index: number; readonly term: number },
     isDone: (configuration: Configuration) => boolean,
   ): Promise<void> {
@@ -233,7 +235,7 @@ export class MemberChanges {
         },
       };
       const cancel = clock.after(changeTimeoutMs, () => {
-        waiting.reject(undecided(`no majority took it within ${changeTimeoutMs} ms`));
+        waiting.reject(unknownOutcome(`the change did not commit within ${changeTimeoutMs} ms`));
       });
       this.#waiting.add(waiting);
     });
@@ -251,8 +253,8 @@ export class MemberChanges {
   }
 }
 
-function undecided(why: string): WeirError {
-  return new WeirError("Unavailable", `Cannot tell whether the members were changed: ${why}`, {
+function unknownOutcome(reason: string): WeirError {
+  return new WeirError("Unavailable", `Cannot tell whether the members were changed: ${reason}`, {
     outcome: "unknown",
   });
 }

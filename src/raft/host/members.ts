@@ -1,12 +1,12 @@
 /**
- * Who the members are, as this node's log tells: names, places, and who has gone. Configurations of the log say where
- * each is; of a cluster that has not changed its members yet, the configuration file does.
+ * This node's view of the members and their addresses. They come from the log, or from the
+ * configuration file until the first membership change.
  *
  * Invariants
- * 1. `active` is that of the core after its last turn; `committed` is never rolled back.
- * 2. A node is called removed only because of a committed configuration that came after one with it: a node that was just
- *    added, and that is not known here yet, is nobody who was removed. What a node knows of itself may be in its log alone,
- *    when it crashed before its state had it: a configuration that another one follows there was committed.
+ * 1. `active` matches the core as of the last driver cycle. `committed` is never rolled back.
+ * 2. A node counts as removed only if a committed configuration omits it after an earlier one
+ *    included it, so an unknown new node is not mistaken for a removed one. After a crash, a
+ *    superseded configuration in the log also proves this node's earlier membership.
  */
 import { membersOf } from "../configuration.ts";
 import { decodeConfiguration } from "../configuration-codec.ts";
@@ -15,24 +15,23 @@ import { type Configuration, type Member, type NodeId, zeroIndex, type Index } f
 import type { Binding, Roster } from "./handshake.ts";
 import type { Peer } from "./link.ts";
 
-/** A member as it stands now. */
 export interface MemberStatus extends Member {
-  /** `outgoing`: it decides until the change in flight is done, and then no more. */
+  /** An `outgoing` member votes only until the current change completes. */
   readonly role: "voter" | "learner" | "outgoing";
   readonly isLeader: boolean;
-  /** On the leader: how much of the log the member is known to hold. */
+  /** Highest index known to be replicated on the member. Set only on the leader. */
   readonly matchIndex?: number;
   /** On the leader: whether the member was heard from within an election timeout. */
   readonly isActive?: boolean;
 }
 
-/** A configuration, and the index of the entry that brought it (0: the one that the cluster began with). */
+/** A configuration and its log index (0 for the bootstrap configuration). */
 export interface PlacedConfiguration {
   readonly index: Index;
   readonly configuration: Configuration;
 }
 
-/** What the core starts with: what the state machine last saw committed, or the members of the beginning. */
+/** Returns the state machine's stored configuration, or else the bootstrap configuration. */
 export function startingConfiguration(
   stored: { readonly index: number; readonly payload: Uint8Array } | undefined,
   bindings: readonly Binding[],
@@ -57,15 +56,15 @@ export function startingConfiguration(
 export interface MembersOptions {
   readonly self: NodeId;
   readonly start: PlacedConfiguration;
-  /** Of the journal: who began the cluster, or who was there when this node was admitted. */
+  /** The members journaled at bootstrap or when this node was admitted. */
   readonly bindings: readonly Binding[];
-  /** Index of the entry that brought the active configuration, at this very moment; 0 for the first one. */
+  /** Returns the log index of the active configuration (0 for the bootstrap configuration). */
   readonly activeIndex: () => number;
-  /** The active configuration is another one. */
+  /** Called when the active configuration changes. */
   readonly onActive: () => void;
-  /** The committed configuration is another one. */
+  /** Called when the committed configuration changes. */
   readonly onCommitted: () => void;
-  /** This node is no member any more, for good. */
+  /** Called when this node has been permanently removed. */
   readonly onRemoved: () => void;
 }
 
@@ -96,18 +95,18 @@ export class Members implements Roster {
   get isMember(): boolean {
     return this.#memberAt !== undefined;
   }
-  /** Whether this node is or was a member by a configuration that is committed: its id is of no use for another time. */
+  /** Whether a committed configuration ever included this node. If so, its id cannot be reused. */
   get wasMember(): boolean {
     const { voters, outgoing } = this.#active;
     const { self } = this.#options;
-    // Who votes was a learner before, and that was committed.
+    // A voter was previously a learner in a committed configuration.
     return this.#wasMember || voters.includes(self) || outgoing.includes(self);
   }
   get knownAt(): number | undefined {
     return this.#memberAt;
   }
 
-  /** Once per turn of the core. */
+  /** Picks up configuration changes from the core. Called after each driver cycle. */
   observe(core: RaftCore): void {
     const { configuration, configurationIndex: index } = core;
     if (configuration !== this.#active) {
@@ -138,36 +137,36 @@ export class Members implements Roster {
     return membersOf(this.#active).map((id) => this.byId(id) ?? this.#nameless(id));
   }
 
-  /** A member of the active configuration, when it is known where it is. */
+  /** Returns an active member if its address is known. */
   byId(id: NodeId): Member | undefined {
     return this.#active.members?.find((member) => member.nodeId === id);
   }
 
-  /** Name of a node, as far as known. */
+  /** Returns a node's name, if known. */
   nameOf(id: NodeId): string | undefined {
     return this.byId(id)?.name ?? this.#options.bindings.find(({ nodeId }) => nodeId === id)?.name;
   }
 
-  /** The member with that name; of two (one takes the place of the other) the one that stays. */
+  /** Looks up a member by name. During a replacement, returns the new member. */
   byName(name: string): Member | undefined {
     const named = this.all.filter((member) => member.name === name);
     return named.find(({ nodeId }) => this.roleOf(nodeId) !== "outgoing") ?? named[0];
   }
 
-  /** How a member takes part; of nodes that do not, "outgoing". */
+  /** Returns a member's role. Non-members are reported as "outgoing". */
   roleOf(id: NodeId): MemberStatus["role"] {
     if (this.#active.voters.includes(id)) return "voter";
     return this.#active.learners.includes(id) ? "learner" : "outgoing";
   }
 
-  /** `host:port` where a member listens for clients, as far as known. */
+  /** Returns a member's client RPC address as `host:port`, if known. */
   rpcAddressOf(id: NodeId | undefined): string | undefined {
     const member = id === undefined ? undefined : this.byId(id);
     if (member === undefined || member.rpcPort === 0) return undefined;
     return `${member.host}:${member.rpcPort}`;
   }
 
-  /** Where the other members are that can be connected to. */
+  /** The other members that have a known address. */
   get peers(): Map<NodeId, Peer> {
     const peers = new Map<NodeId, Peer>();
     for (const { nodeId, name, host, raftPort, rpcPort } of this.all) {
@@ -186,7 +185,7 @@ export class Members implements Roster {
     return knownAt !== undefined && index > knownAt && !has(configuration, nodeId);
   }
 
-  /** A member whose place nobody has written down: it is in the log by its id only, and not in the configuration file. */
+  /** Returns a placeholder for a member with no address in the log or configuration file. */
   #nameless(nodeId: NodeId): Member {
     const name = this.nameOf(nodeId) ?? nodeId;
     return { nodeId, name, host: "", raftPort: 0, rpcPort: 0, promote: false };

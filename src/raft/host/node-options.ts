@@ -1,4 +1,4 @@
-/** What a master's consensus is given, and what it tells of itself. */
+/** The options, status and state machine interface of a Raft node. */
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Stage } from "./handshake.ts";
@@ -6,55 +6,58 @@ import type { Peer } from "./link.ts";
 import type { Journal } from "../journal.ts";
 import type { Entry, Index, NodeId, Role, Term } from "../types.ts";
 
-/** What a snapshot stands for. */
+/** The log position and format of a snapshot. */
 export interface SnapshotMeta {
   readonly index: number;
   readonly term: number;
-  /** A sum over the state, for who installs it to compare. */
+  /** The state hash, which the receiver verifies. */
   readonly hash?: string | undefined;
-  /** Its chunks are those of `HeldSnapshot.files`. */
+  /** Whether the chunks come from `HeldSnapshot.files`. */
   readonly isFiles?: boolean | undefined;
 }
 
-/** A state that does not change while it is held; each call of `chunks` or `files` gives all of it, in the same pieces. */
+/** An immutable snapshot. Every call of `chunks` or `files` yields the same sequence of chunks. */
 export interface HeldSnapshot {
   readonly meta: SnapshotMeta;
   chunks(): AsyncIterable<Uint8Array>;
-  /** The same as it lies on disk, where the machine can give that: it costs next to nothing, and only who installs it checks it. */
+  /** Yields the raw database files, if supported. Cheaper, but verified only by the receiver. */
   readonly files?: (() => AsyncIterable<Uint8Array>) | undefined;
   close(): Promise<void>;
 }
 
-/** The replicated state machine, as the host drives it. Calls of `apply` and `install` never overlap. */
+/**
+ * The replicated state machine, as the host drives it. Calls of `apply` and `install` never
+ * overlap.
+ */
 export interface StateMachineHost {
-  /** Where the state stands, durably when the node starts; the term is that of this entry. */
+  /** Position of the last applied entry. It must be durable when the node starts. */
   readonly appliedIndex: number;
   readonly appliedTerm: number;
-  /** Committed entries of all kinds, in order; the next call comes only after this one resolved. Rejecting is fatal. */
+  /** Applies committed entries of all kinds in order. Calls never overlap. A rejection is fatal. */
   apply(entries: readonly Entry[]): Promise<void>;
-  /** The whole state as of one index that is durable. */
+  /** Takes a snapshot of the whole state at a durable index. */
   snapshot(): Promise<HeldSnapshot>;
   /**
-   * Replaces the state, durably when it resolves. Rejects, the state unchanged, when `chunks` throws; and so with `Corrupt` or
-   * `Unavailable` for files that are damaged, or that it cannot check.
+   * Durably replaces the state. Rejects without changing it if `chunks` throws, or if the files are
+   * corrupt (`Corrupt`) or cannot be verified (`Unavailable`).
    */
   install(meta: SnapshotMeta, chunks: AsyncIterable<Uint8Array>): Promise<void>;
-  /** What is durable: the log may be compacted behind it. */
+  /** Returns the last durably applied entry. The log may be compacted up to it. */
   flushedIndex(): { index: number; term: number };
-  /** Index and payload of the last entry of kind `configuration` that the state has seen, itself or in a snapshot. */
+  /** Returns the latest configuration entry that was applied or installed from a snapshot. */
   configuration(): { readonly index: number; readonly payload: Uint8Array } | undefined;
 }
 
 export interface RaftStatus {
   /** Empty until the cluster is formed. */
   readonly nodeId: NodeId;
-  /** `joining`: empty, and to be added to a cluster that is there. */
+  /** `joining` means that the node is empty and waiting to be added to an existing cluster. */
   readonly stage: Stage | "joining";
   readonly role: Role;
   readonly term: Term;
   /** Name of the leader, as far as known. */
   readonly leaderName: string | undefined;
-  /** `host:port` where the leader listens for clients; right after a transfer, where the one does that is to lead. */
+  /** The leader's client RPC `host:port`. Just after a transfer, that of the transfer target. */
   readonly leaderRpcAddress: string | undefined;
   readonly commitIndex: Index;
   readonly lastIndex: Index;
@@ -64,13 +67,10 @@ export interface RaftStatus {
 export interface RaftNodeOptions {
   readonly name: string;
   readonly clusterName: string;
-  /**
-   * The masters of the configuration file, this one included: who begins a cluster, and where they are until the log says
-   * otherwise.
-   */
+  /** All configured masters, including this one. Used until the log records a configuration. */
   readonly peers: readonly Peer[];
   readonly listen: { readonly host: string; readonly port: number };
-  /** Open; stays the caller's to close, after `stop`. */
+  /** An open journal. The caller closes it after `stop`. */
   readonly journal: Journal;
   readonly machine: StateMachineHost;
   readonly clock: Clock;
@@ -79,13 +79,13 @@ export interface RaftNodeOptions {
   readonly tickMs: number;
   readonly heartbeatTicks: number;
   readonly electionTicks: number;
-  /** Kept behind the flushed index for slow followers, whichever is less: so many entries, and bytes of payload. */
+  /** Limits on the flushed entries retained for slow followers. The stricter limit applies. */
   readonly retainedEntries: number;
   readonly retainedBytes: number;
-  /** For the file in which a snapshot comes in; made when it is missing. */
+  /** Directory for spooling incoming snapshots. Created if missing. */
   readonly snapshotDirectory: string;
   /** Called when role, term or leader changed. */
   onStatus(status: RaftStatus): void;
-  /** Called once at most: this node can take part no more. */
+  /** Called at most once, when the node can no longer take part in consensus. */
   onFatal(error: Error): void;
 }

@@ -1,9 +1,9 @@
 /**
- * A master's part in consensus: the core with its journal, its connections and its state machine.
+ * A master's Raft node, which connects the core to the journal, network and state machine.
  *
  * Invariants
- * 1. Nothing is voted, acknowledged or applied here before the journal holds it.
- * 2. After `onFatal` nothing happens any more: the process is to exit.
+ * 1. Votes and entries are journaled before they are sent as votes, acknowledged or applied.
+ * 2. The node does nothing after `onFatal`, and the process must exit.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { hasQuorum } from "../configuration.ts";
@@ -22,21 +22,18 @@ export type { MemberStatus } from "./members.ts";
 export type { RaftNodeOptions, RaftStatus, StateMachineHost } from "./node-options.ts";
 export type { Peer } from "./transport.ts";
 
-/** Longest payload of one entry, in bytes: it has to fit a frame. */
+/** Maximum entry payload size. An entry must fit in one network frame. */
 export const maxPayloadBytes = 32 * 1024 * 1024;
 
-/** Of a node that has no members yet. */
-const nobody: Roster = {
+/** The roster used before this node has joined a cluster. */
+const emptyRoster: Roster = {
   boundTo: () => undefined,
   wasRemoved: () => false,
   knownAt: undefined,
 };
 
 export class RaftNode {
-  /**
-   * Resolves when the node takes part, or waits for others to begin a cluster with; not while it is to be added to one
-   * that is there.
-   */
+  /** Resolves once the node is a member or is bootstrapping, but not while it waits to be added. */
   readonly ready: Promise<void>;
   readonly #options: RaftNodeOptions;
   readonly #forming: Forming;
@@ -44,7 +41,7 @@ export class RaftNode {
   #setReady: () => void = () => undefined;
   #isJoining = false;
   #transport!: Transport;
-  #part: Part | undefined;
+  #participant: Part | undefined;
   #starting: Promise<void> = Promise.resolve();
   #isFailed = false;
   /** Set once this node has learned that it was removed. */
@@ -61,16 +58,15 @@ export class RaftNode {
         this.#isJoining = prospect === "joining";
         if (!this.#isJoining) this.#setReady();
       },
-      wasMember: () => this.#cancelRemoval !== undefined || this.#part?.members.wasMember,
+      wasMember: () => this.#cancelRemoval !== undefined || this.#participant?.members.wasMember,
     });
   }
 
   /**
-   * Listens, and takes part as soon as the cluster is formed (which it was, if the journal is not empty) or this node is
-   * admitted to one. Until then the node is a follower of nobody.
-   * @throws WeirError `ConfigInvalid` when the journal is another master's
-   * @throws WeirError `Corrupt` when journal and state machine do not fit together
-   * @throws WeirError `Unavailable` when the address cannot be listened on
+   * Starts listening. The node is a leaderless follower until it has bootstrapped or been admitted.
+   * @throws WeirError `ConfigInvalid` if the journal belongs to another master
+   * @throws WeirError `Corrupt` if the journal and state machine are inconsistent
+   * @throws WeirError `Unavailable` if the address cannot be bound
    */
   static async start(options: RaftNodeOptions): Promise<RaftNode> {
     const node = new RaftNode(options);
@@ -82,18 +78,18 @@ export class RaftNode {
       clock,
       logger,
       identity: () => node.#forming.identity,
-      roster: () => node.#part?.members ?? nobody,
-      onMessage: (message) => node.#part?.driver.receive(message),
+      roster: () => node.#participant?.members ?? emptyRoster,
+      onMessage: (message) => node.#participant?.driver.receive(message),
       onSnapshot: (socket, from) => {
-        if (node.#part === undefined) socket.close();
-        else node.#part.receiver.receive(socket, from);
+        if (node.#participant === undefined) socket.close();
+        else node.#participant.receiver.receive(socket, from);
       },
       onBootstrap: (socket) => void node.#forming.serve(socket),
       onAdmission: (socket) => {
-        if (node.#isOver) socket.close();
+        if (node.#isStopped) socket.close();
         else void node.#forming.serveAdmission(socket);
       },
-      onGone: (nodeId) => node.#part?.driver.peerGone(nodeId),
+      onGone: (nodeId) => node.#participant?.driver.peerGone(nodeId),
       onRefused: (peer, refusal) => node.#noteRefusal(peer, refusal),
     });
     try {
@@ -106,7 +102,7 @@ export class RaftNode {
     return node;
   }
 
-  /** Where it listens. */
+  /** The bound Raft port. */
   get port(): number {
     return this.#transport.port;
   }
@@ -118,16 +114,16 @@ export class RaftNode {
 
   get status(): RaftStatus {
     const { nodeId = "", stage } = this.#forming.identity;
-    const core = this.#part?.driver.core;
+    const core = this.#participant?.driver.core;
     const leader = core?.leader;
-    const members = this.#part?.members;
+    const members = this.#participant?.members;
     return {
       nodeId,
       stage: stage === "empty" && this.#isJoining ? "joining" : stage,
       role: core?.role ?? "follower",
       term: core?.term ?? zeroTerm,
       leaderName: leader === undefined ? undefined : members?.nameOf(leader),
-      leaderRpcAddress: members?.rpcAddressOf(leader ?? this.#part?.handOver.heir),
+      leaderRpcAddress: members?.rpcAddressOf(leader ?? this.#participant?.handOver.heir),
       commitIndex: core?.commitIndex ?? zeroIndex,
       lastIndex: core?.lastIndex ?? zeroIndex,
       appliedIndex: core?.appliedIndex ?? zeroIndex,
@@ -135,17 +131,17 @@ export class RaftNode {
   }
 
   /**
-   * Appends to the leader's log; returns the entry's place. Whether it commits shows when `apply` gets an entry at this
-   * index: with this term it is this one, with another one this one is lost.
+   * Appends a command and returns its log position. The command has committed if `apply` later
+   * receives this index with the same term, and was lost if the term differs.
    * @throws WeirError `NotLeader`, `Busy`, `DiskFull` or `InvalidArgument`: nothing was appended
    */
   propose(payload: Uint8Array): { index: Index; term: Term } {
-    const driver = this.#part?.driver;
-    if (driver === undefined || this.#isOver) throw this.#notLeader();
+    const driver = this.#participant?.driver;
+    if (driver === undefined || this.#isStopped) throw this.#notLeader();
     if (payload.length > maxPayloadBytes) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot append ${payload.length} bytes to the log: wanted at most ${maxPayloadBytes}`,
+        `Cannot append ${payload.length} bytes to the log: expected at most ${maxPayloadBytes}`,
       );
     }
     if (this.#options.journal.diskFull && driver.core.role === "leader") {
@@ -154,66 +150,66 @@ export class RaftNode {
     const proposed = driver.propose(payload);
     if (proposed.ok) return { index: proposed.index, term: proposed.term };
     if (proposed.code === "NotLeader") throw this.#notLeader();
-    throw new WeirError("Busy", "Cannot append to the log: too much waits to be applied");
+    throw new WeirError(
+      "Busy",
+      "Cannot append to the log: too many entries are waiting to be applied",
+    );
   }
 
-  /**
-   * Calls back once what has arrived was read, right before consensus takes its turn: all that is proposed then leaves
-   * together.
-   */
+  /** Runs a callback in the next driver cycle, so that its proposals are sent as one batch. */
   beforeTurn(callback: () => void): void {
-    const driver = this.#part?.driver;
-    if (driver === undefined || this.#isOver) setImmediate(callback);
+    const driver = this.#participant?.driver;
+    if (driver === undefined || this.#isStopped) setImmediate(callback);
     else driver.beforeTurn(callback);
   }
 
   /**
-   * Linearizable read point: a read from a state that is applied up to the index reflects everything that was acknowledged
-   * before this call. All calls of one turn share a round.
+   * Returns a read index. State applied up to that index reflects every write acknowledged before
+   * this call. Concurrent calls share a heartbeat round.
    * @throws WeirError `NotLeader`
    */
   readIndex(): Promise<Index> {
-    const driver = this.#part?.driver;
-    if (driver === undefined || this.#isOver) return Promise.reject(this.#notLeader());
+    const driver = this.#participant?.driver;
+    if (driver === undefined || this.#isStopped) return Promise.reject(this.#notLeader());
     return driver.readIndex();
   }
 
   /** The members of the active configuration, voters first; empty until the cluster is formed. */
   members(): readonly MemberStatus[] {
-    return this.#part?.changes.list() ?? [];
+    return this.#participant?.changes.list() ?? [];
   }
 
   /**
-   * Admits the new, empty master that listens at that address, and adds it as a learner; with `promote` it becomes a voter
-   * by itself as soon as it has caught up. Resolves when that is committed; asked again, with the same member.
-   * @throws WeirError `NotLeader`; `Busy` while another change is in flight; `AlreadyExists` for a name that is a
-   *   member's; `InvalidArgument` when the master there has data, or is another one; `Unavailable` when it cannot be
-   *   reached, or (outcome `unknown`) when the leadership was lost before the change was decided
+   * Adds an empty master as a learner and waits for the commit. With `promote`, it becomes a voter
+   * automatically after catching up. Idempotent.
+   * @throws WeirError `NotLeader`; `Busy` during another change; `AlreadyExists` if the name is
+   *   taken; `InvalidArgument` if the master has data or a different name; `Unavailable` if it is
+   *   unreachable or (with outcome `unknown`) if leadership was lost before the commit
    */
   async addMember(member: NewMember): Promise<Member> {
     return this.#leading().changes.add(member);
   }
 
   /**
-   * Takes a member out for good; resolves when the others decide without it. The leader itself may be removed.
-   * @throws WeirError as `addMember`; `NotFound` for a name that is no member's; `InvalidArgument` for the last voter
+   * Permanently removes a member, which may be the leader, and waits for the commit.
+   * @throws WeirError as `addMember`; `NotFound` if unknown; `InvalidArgument` for the last voter
    */
   async removeMember(name: string): Promise<void> {
     return this.#leading().changes.remove(name);
   }
 
   /**
-   * Makes a learner a voter; resolves when it is one, at once if it was.
-   * @throws WeirError as `removeMember`; `Busy` while it is far behind
+   * Promotes a learner to voter and waits for the commit. Idempotent.
+   * @throws WeirError as `removeMember`; `Busy` while the learner is lagging
    */
   async promoteMember(name: string): Promise<void> {
     return this.#leading().changes.promote(name);
   }
 
   /**
-   * Puts the new, empty master that listens at that address in the place of a member whose data is gone: it takes over the
-   * name under an id of its own, as a learner that is promoted by itself. Resolves when the old one is out.
-   * @throws WeirError as `addMember`; `NotFound` for a name that is no member's
+   * Replaces a member that lost its data with an empty master of the same name. The new node joins
+   * as a learner and is promoted automatically. Resolves once the old node is removed.
+   * @throws WeirError as `addMember`; `NotFound` for an unknown name
    */
   async replaceMember(
     name: string,
@@ -223,35 +219,34 @@ export class RaftNode {
   }
 
   /**
-   * Hands the leadership to the member of that name, or to the follower that holds most of the log; resolves when this
-   * node leads no more.
-   * @throws WeirError `NotLeader`; `NotFound` for a name that is no member's; `InvalidArgument` for one that is no voter;
-   *   `Busy` when nobody else answers; `Unavailable` when nobody took it within two election timeouts
+   * Transfers leadership to the named or most up-to-date follower. Resolves after stepping down.
+   * @throws WeirError `NotLeader`; `NotFound` for an unknown name; `InvalidArgument` for a
+   *   non-voter; `Busy` if no voter responds; `Unavailable` after two election timeouts
    */
   async transferLeadership(toName?: string): Promise<void> {
     const { driver, members, handOver } = this.#leading();
     const target = toName === undefined ? undefined : members.byName(toName)?.nodeId;
     if (toName !== undefined && target === undefined) {
-      throw new WeirError("NotFound", `Cannot hand over to "${toName}": it is no member`);
+      throw new WeirError("NotFound", `Cannot hand over to "${toName}": it is not a member`);
     }
     await handOver.begin(driver, target);
   }
 
-  /** Was told to hand the leadership over and may still have it: nothing is taken meanwhile. */
+  /** Whether a leadership transfer is in progress. Proposals are rejected meanwhile. */
   get isHandingOver(): boolean {
-    return this.#part?.handOver.heir !== undefined;
+    return this.#participant?.handOver.heir !== undefined;
   }
 
-  /** Ends it as a crash would, but for waiting until the journal and the state machine are idle. */
+  /** Stops without notifying peers, then waits until the journal and state machine are idle. */
   async stop(): Promise<void> {
-    this.#stopping.abort(new WeirError("Cancelled", "Cannot go on: this master stops"));
+    this.#stopping.abort(new WeirError("Cancelled", "Cannot continue: this master is stopping"));
     this.#cancelRemoval?.();
-    await Promise.all([this.#transport.close(), this.#part?.stop()]);
+    await Promise.all([this.#transport.close(), this.#participant?.stop()]);
     await this.#starting;
-    await this.#part?.driver.stop();
+    await this.#participant?.driver.stop();
   }
 
-  get #isOver(): boolean {
+  get #isStopped(): boolean {
     return this.#isFailed || this.#stopping.signal.aborted;
   }
 
@@ -260,8 +255,9 @@ export class RaftNode {
   }
 
   #leading(): Part {
-    if (this.#part?.driver.core.role !== "leader" || this.#isOver) throw this.#notLeader();
-    return this.#part;
+    if (this.#participant?.driver.core.role !== "leader" || this.#isStopped)
+      throw this.#notLeader();
+    return this.#participant;
   }
 
   async #form(): Promise<void> {
@@ -275,16 +271,16 @@ export class RaftNode {
   }
 
   async #takePart(): Promise<void> {
-    this.#part = await Part.take({
+    this.#participant = await Part.take({
       ...this.#options,
       identity: this.#forming.identity,
       transport: this.#transport,
       notLeader: () => this.#notLeader(),
       onStatus: () => this.#options.onStatus(this.status),
-      onRemoved: (how) => this.#removed(how),
+      onRemoved: (evidence) => this.#removed(evidence),
       onFatal: (error) => this.#fail(error),
     });
-    this.#part.begin();
+    this.#participant.begin();
     this.#setReady();
   }
 
@@ -294,23 +290,23 @@ export class RaftNode {
       return;
     }
     const { refusals } = this.#transport;
-    const configuration = this.#part?.members.active;
-    // One or the other may be the stranger itself; when no quorum is left with this node, it is this node.
+    const configuration = this.#participant?.members.active;
+    // A single peer may be misconfigured. Fail only if the rejections leave no possible quorum.
     if (configuration === undefined || refusals.size < 2) return;
     if (hasQuorum(configuration, (id) => !refusals.has(id))) return;
     const reasons = [...refusals.values()].map(({ message }) => message);
     this.#fail(new WeirError("ConfigInvalid", reasons.join("; ")));
   }
 
-  /** Ends this node, after a while in which it still tells clients who leads. */
-  #removed(how: string): void {
+  /** Shuts down a removed node after a grace period in which it still redirects clients. */
+  #removed(evidence: string): void {
     const { name, clusterName, clock } = this.#options;
     const { nodeId } = this.#forming.identity;
     this.#cancelRemoval ??= clock.after(leavingTimeouts * this.#electionMs, () => {
       this.#fail(
         new WeirError(
           "ConfigInvalid",
-          `Cannot go on as "${name}": node ${nodeId} was removed from cluster "${clusterName}", ${how}; ` +
+          `Cannot go on as "${name}": node ${nodeId} was removed from cluster "${clusterName}", ${evidence}; ` +
             `to use this master again, remove its data directory, start it and run "weir cluster add ${name}"`,
         ),
       );
@@ -321,18 +317,18 @@ export class RaftNode {
     const { leaderName } = this.status;
     return new WeirError(
       "NotLeader",
-      `Cannot serve that here: "${this.#options.name}" does not lead, ` +
-        (leaderName === undefined ? "and nobody is known to" : `"${leaderName}" does`),
+      `Cannot serve the request: "${this.#options.name}" is not the leader; ` +
+        (leaderName === undefined ? "no leader is known" : `the leader is "${leaderName}"`),
     );
   }
 
   #fail(error: unknown): void {
-    if (this.#isOver) return;
+    if (this.#isStopped) return;
     this.#isFailed = true;
     const fatal = error instanceof Error ? error : new Error(String(error));
     this.#options.logger.error({ error: String(fatal) }, "consensus ended");
-    this.#part?.changes.stop();
-    void this.#part?.driver.stop();
+    this.#participant?.changes.stop();
+    void this.#participant?.driver.stop();
     this.#options.onFatal(fatal);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * What a node has once it takes part in consensus: the core with its driver, the members and their changes, snapshots both
- * ways. It begins with what the journal and the state hold, and follows the members of the log from there.
+ * Assembles the components of a node that has joined a cluster: the core and its driver, membership
+ * tracking, and the snapshot sender and receiver.
  */
 import type { WeirError } from "../../lib/errors.ts";
 import { membersOf } from "../configuration.ts";
@@ -20,22 +20,22 @@ import { Moves } from "./address-changes.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 
-/** Election timeouts without a leader after which a node that nobody takes for a member says so. */
+/** Election timeouts without a leader before a node logs that its peers do not recognize it. */
 export const idleTimeouts = 10;
-/** Election timeouts for which a member that was removed is still told, and still answers. */
+/** Election timeouts during which a removed member stays connected and responsive. */
 export const leavingTimeouts = 3;
-/** So many times the bytes of the log that are kept anyway lie on disk at most for followers that get a snapshot. */
+/** Size limit of the on-disk log overflow, as a multiple of `retainedBytes`. */
 const overflowFactor = 32;
 
 export interface PartOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
-  /** Of a member. */
+  /** Must be in stage `member`. */
   readonly identity: Identity;
   readonly transport: Transport;
-  /** What is thrown on a node that does not lead. */
+  /** Creates the error to throw if this node is not the leader. */
   readonly notLeader: () => WeirError;
-  /** Role, term, leader or members changed. */
+  /** Called when the role, term, leader or membership changes. */
   readonly onStatus: () => void;
-  /** This node is no member any more; `how` that is known. */
+  /** Called when this node has been removed. `how` describes the evidence. */
   readonly onRemoved: (how: string) => void;
   readonly onFatal: (error: unknown) => void;
 }
@@ -61,7 +61,7 @@ export class Part {
     const start = startingConfiguration(machine.configuration(), bindings, peers);
     await SnapshotReceiver.clear(options.snapshotDirectory);
     const log = await fittingLog(journal, machine, logger);
-    // It goes on from here at once: who made it must know it before its first turn, which may bring the leadership.
+    // No await may follow: the caller needs the instance before its first cycle can elect it.
     return new Part(options, start, log);
   }
 
@@ -103,7 +103,7 @@ export class Part {
       lastIndex: () => driver.core.lastIndex,
       overflow: this.#overflow,
       self: nodeId!,
-      // If all went well the follower has said so itself by now, or will before this makes for another attempt.
+      // On success, the follower's own report arrives before this can trigger a retry.
       onOver: (to) => driver.step({ kind: "snapshotDone", to, ok: false, index: zeroIndex }),
     });
     this.changes = new MemberChanges({
@@ -118,7 +118,7 @@ export class Part {
     this.moves = new Moves({ ...options, self: nodeId!, members, changes, driver });
   }
 
-  /** Connects to the other members; to be called when what they send can be taken. */
+  /** Connects to the other members. Call once incoming messages can be handled. */
   begin(): void {
     const { transport, identity, journal, logger, onRemoved } = this.#options;
     const { nodeId, members: bindings = [] } = identity;
@@ -133,12 +133,12 @@ export class Part {
     if (isFounder || (admittedAt !== undefined && index > admittedAt)) {
       onRemoved("as its own state tells");
     } else {
-      // On its way to the entry that adds it, as it seems.
-      logger.warn({ nodeId, index }, "no member as far as its own state tells");
+      // The node probably has not yet reached the entry that adds it.
+      logger.warn({ nodeId, index }, "this node is not a member according to its stored state");
     }
   }
 
-  /** Ends all but the driver, which the journal and the state machine may still keep busy. */
+  /** Stops everything except the driver, which may still have I/O in flight. */
   async stop(): Promise<void> {
     this.#cancelPruning();
     this.#cancelWatch();
@@ -152,9 +152,9 @@ export class Part {
   }
 
   /**
-   * A node that was removed while it was away, and whose own log does not prove that it ever was a member, is told nothing:
-   * it may as well be one that is yet to be added. It says what a person can do. One that is a member for certain says
-   * nothing: if it is none any more it is told so.
+   * Logs advice if this node has no leader and its peers do not recognize it. A node removed while
+   * offline gets no notice unless its log proves past membership, because peers cannot distinguish
+   * it from a node that is about to be added.
    */
   #watchIdleness(): void {
     const { name, clock, transport } = this.#options;
@@ -179,7 +179,7 @@ export class Part {
       id: identity.nodeId!,
       configuration: this.#start.configuration,
       configurationIndex: this.#start.index,
-      // Right after forming, the journal's opening state does not show the first term yet.
+      // Just after bootstrap, `journal.state` does not include the first term yet.
       hardState: hardState.term > 0 ? hardState : { term: 1 as Term, vote: undefined },
       appliedIndex: machine.appliedIndex as Index,
       ...log,
@@ -209,7 +209,7 @@ export class Part {
     });
   }
 
-  /** Connects to who is a member now; who is none any more still hears of that, for a while. */
+  /** Connects to the current members. Removed ones stay connected briefly so they are notified. */
   #followMembers(): void {
     const { transport, clock, onStatus } = this.#options;
     const targets = this.members.peers;

@@ -1,16 +1,16 @@
 /**
- * Carries out the core's writes in order, and lets the messages that wait for them leave afterwards. Whatever comes in
- * while the disk is busy becomes one write together.
+ * Executes the core's journal writes in order, with group commit, and then sends the messages that
+ * depend on them.
  *
  * Invariants
- * 1. One call to the journal is in flight at a time.
- * 2. A message leaves after everything that was submitted with it or before it is durable. With a full disk, votes need
- *    only the hard state, which still fits.
- * 3. A compaction runs once the journal holds what it forgets, whatever waits: it makes room. One that is of entries that
- *    wait, too, runs as far as the journal holds what it is of, and holds nothing back. None passes a reset.
- * 4. Entries that wait for room are given up when a reset would forget them, so it does not wait for them. What they were
- *    to let go, but for votes, is given up with them: nothing says that they are durable.
- * 5. Of the messages that wait for room, the newest of each kind to each peer is kept: all may be lost.
+ * 1. One journal call is in flight at a time.
+ * 2. A message is sent only after all writes submitted with or before it are durable. On a full
+ *    disk, votes wait only for the hard state, which still fits.
+ * 3. Compaction frees space, so it overtakes queued writes, but only up to the entries already
+ *    journaled. It never overtakes a reset.
+ * 4. A reset discards earlier entries that are waiting for space, along with their messages other
+ *    than votes, so those entries are never acknowledged.
+ * 5. While the disk is full, only the newest message per kind and peer is retained.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -40,7 +40,7 @@ export interface PersisterOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly onPersisted: (sequence: number) => void;
-  /** Entries wait for room, term and vote are durable. */
+  /** Called when term and vote are durable but the entries are waiting for disk space. */
   readonly onHardStatePersisted: (sequence: number) => void;
   readonly send: (messages: readonly Message[]) => void;
   readonly onFatal: (error: unknown) => void;
@@ -49,15 +49,15 @@ export interface PersisterOptions {
 export class Persister {
   readonly #options: PersisterOptions;
   #queue: Batch[] = [];
-  /** Those that are due, in ascending order. */
+  /** Pending compactions, in index order. */
   #compactions: Compaction[] = [];
-  /** The highest that was asked for. */
+  /** The highest compaction index requested so far. */
   #compactedIndex = 0;
   #running: Promise<void> | undefined;
-  /** The batch that the journal is busy with. */
+  /** The batch being written. */
   #writing: Batch | undefined;
   #isStopped = false;
-  /** Since when entries wait for room on the disk. */
+  /** The time at which entries started waiting for disk space. */
   #fullSinceMs: number | undefined;
   #sequence = 0;
 
@@ -65,7 +65,7 @@ export class Persister {
     this.#options = options;
   }
 
-  /** Takes one output's write, which may be nothing, and the messages that wait for it and for all before it. */
+  /** Queues an optional write, and messages to send once it and all earlier writes are durable. */
   submit(persist: Persist | undefined, messages: readonly Message[]): void {
     if (this.#isStopped || (persist === undefined && messages.length === 0)) return;
     if (persist === undefined && this.#running === undefined) {
@@ -83,15 +83,12 @@ export class Persister {
     this.#run();
   }
 
-  /**
-   * Forgets the journal's entries at and below `index`, once it holds them. `termAt` knows the terms of the log up to there
-   * that are not forgotten yet.
-   */
+  /** Compacts the journal up to `index` once those entries are written. */
   compact(index: Index, termAt: (index: number) => Term | undefined): void {
     if (this.#isStopped || index <= this.#compactedIndex) return;
     this.#compactedIndex = index;
-    const held = this.#heldIndex();
-    // After a snapshot it may be of entries that find no room: those before them can go all the same.
+    const held = this.#writtenIndex();
+    // After a snapshot, `index` may cover entries blocked by a full disk. Compact the rest first.
     for (const at of 0 < held && held < index ? [held as Index, index] : [index]) {
       const term = termAt(at);
       if (term !== undefined) this.#compactions.push({ index: at, term });
@@ -99,14 +96,14 @@ export class Persister {
     this.#run();
   }
 
-  /** How long entries have been waiting for room on the disk; 0 when none do. */
+  /** Returns how long entries have been waiting for disk space, or 0. */
   fullDiskAgeMs(): number {
     return this.#fullSinceMs === undefined
       ? 0
       : this.#options.clock.monotonicMs() - this.#fullSinceMs;
   }
 
-  /** Starts nothing new; resolves when what is in flight is over. */
+  /** Discards queued work and waits for the in-flight write. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#queue = [];
@@ -150,12 +147,12 @@ export class Persister {
     }
   }
 
-  /** Returns false when the entries found no room: they are queued again then. */
+  /** Writes a batch. If the disk is full, requeues its entries and returns false. */
   async #write(batch: Batch): Promise<boolean> {
     const { journal } = this.#options;
     const { hardState, reset, entries } = batch;
     if (reset !== undefined) {
-      // The term first: a log must not end in a term that the node has not heard of.
+      // Write the term first: the log's last term must never exceed the node's current term.
       if (hardState !== undefined) await journal.append({ hardState, entries: [] });
       await journal.reset(reset.index, reset.term);
       batch.hardState = undefined;
@@ -176,7 +173,10 @@ export class Persister {
     const { journal, clock, logger } = this.#options;
     if (this.#fullSinceMs === undefined) {
       this.#fullSinceMs = clock.monotonicMs();
-      logger.error({ entries: batch.entries.length }, "the disk is full: entries wait for room");
+      logger.error(
+        { entries: batch.entries.length },
+        "the disk is full: entries are waiting for free space",
+      );
     }
     if (batch.hardState !== undefined) {
       await journal.append({ hardState: batch.hardState, entries: [] });
@@ -192,10 +192,9 @@ export class Persister {
   }
 
   /**
-   * The journal surely holds what is up to here and not compacted: infinite when nothing is to be written, 0 while the log
-   * is to begin anew.
+   * Returns the index before the first unwritten entry: infinity if none, 0 if a reset is queued.
    */
-  #heldIndex(): number {
+  #writtenIndex(): number {
     let held = Number.POSITIVE_INFINITY;
     for (const { reset, entries } of this.#writing === undefined
       ? this.#queue
@@ -207,9 +206,9 @@ export class Persister {
     return held;
   }
 
-  /** The highest of those that may run now, which is all of them when nothing is to be written. */
+  /** Dequeues all compactions that can run now and returns the highest. */
   #takeCompaction(): Compaction | undefined {
-    const held = this.#heldIndex();
+    const held = this.#writtenIndex();
     let highest: Compaction | undefined;
     while (this.#compactions.length > 0 && this.#compactions[0]!.index <= held) {
       highest = this.#compactions.shift();
@@ -217,12 +216,12 @@ export class Persister {
     return highest;
   }
 
-  /** The next write: a reset, or all batches up to one that begins with a reset. */
+  /** Dequeues either a reset or the merged batches before the next reset. */
   #takeBatch(): Batch {
-    if (this.#fullSinceMs !== undefined) this.#giveUpBeforeReset();
+    if (this.#fullSinceMs !== undefined) this.#dropBeforeReset();
     const head = this.#queue[0]!;
     let count = 1;
-    // What waits for a reset must not wait for room that entries behind it may need.
+    // Do not merge later entries into a reset, because a full disk could then block it.
     if (head.reset === undefined) {
       const parts = [head.entries];
       const messages = [...head.messages];
@@ -241,8 +240,8 @@ export class Persister {
     return head;
   }
 
-  /** Puts the last reset that is queued in the place of all before it. */
-  #giveUpBeforeReset(): void {
+  /** Drops the batches before the last queued reset, retaining their hard state and votes. */
+  #dropBeforeReset(): void {
     const place = this.#queue.findLastIndex(({ reset }) => reset !== undefined);
     if (place <= 0) return;
     const before = this.#queue.splice(0, place);
@@ -253,12 +252,12 @@ export class Persister {
   }
 }
 
-/** What needs the hard state alone. */
+/** Returns whether a message depends only on the hard state. */
 function isVote({ kind }: Message): boolean {
   return kind === "requestVote" || kind === "voteReply";
 }
 
-/** Those that no later one of the same kind to the same peer follows, in their order. */
+/** Returns the newest message for each kind and peer, preserving order. */
 function newestOfEach(messages: readonly Message[]): readonly Message[] {
   const newest = new Map<string, Message>();
   for (const message of messages) {
@@ -269,7 +268,7 @@ function newestOfEach(messages: readonly Message[]): readonly Message[] {
   return [...newest.values()];
 }
 
-/** One run of entries out of several, where a later one replaces what it overlaps of those before. */
+/** Concatenates runs of entries. A later run replaces the suffix that it overlaps. */
 function joinSuffixes(parts: readonly (readonly Entry[])[]): readonly Entry[] {
   if (parts.length === 1) return parts[0]!;
   const joined: Entry[] = [];

@@ -1,10 +1,11 @@
 /**
- * A snapshot that comes in: spooled to a file, then installed at one go.
+ * Receives a snapshot into a spool file and then installs it.
  *
  * Invariants
- * 1. One at a time comes in. A sender of a later term, or the same one on a new connection, takes the place of the former.
- * 2. The state machine changes over only when all chunks are there; a broken transfer leaves it as it was.
- * 3. What a broken transfer left is one file, kept for `keepMs`; in memory are `maxWaitingFrames` chunks at most.
+ * 1. One transfer runs at a time. A higher term or a reconnecting sender preempts it.
+ * 2. The state machine changes only after all chunks have arrived.
+ * 3. An interrupted transfer leaves one file for `keepMs`. At most `maxWaitingFrames` chunks are
+ *    buffered in memory.
  */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -33,7 +34,7 @@ import { SnapshotSpool } from "./snapshot-spool.ts";
 
 export interface SnapshotReceiverOptions {
   readonly machine: SnapshotMachine;
-  /** For the file that is spooled to; made when it is missing. */
+  /** Directory for the spool file. Created if missing. */
   readonly directory: string;
   readonly driver: Driver;
   readonly clock: Clock;
@@ -61,14 +62,14 @@ export class SnapshotReceiver {
   readonly #arriving = new Set<Promise<void>>();
   readonly #sockets = new Set<FramedSocket>();
   #isStopped = false;
-  /** Gives up an installation that has not begun. */
+  /** Cancels an installation that has not started yet. */
   #abandon: (() => void) | undefined;
 
   constructor(options: SnapshotReceiverOptions) {
     this.#options = options;
   }
 
-  /** Takes a snapshot from a peer, and installs it when it brings this node forward. */
+  /** Receives a snapshot and installs it if it is newer than the applied state. */
   receive(socket: FramedSocket, from: NodeId): void {
     if (this.#isStopped) {
       socket.close();
@@ -90,7 +91,7 @@ export class SnapshotReceiver {
     this.#arriving.add(arriving);
   }
 
-  /** Ends what comes in; resolves when no file is left. */
+  /** Aborts all transfers and deletes the spool file. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     for (const socket of this.#sockets) socket.close();
@@ -99,7 +100,7 @@ export class SnapshotReceiver {
     await this.#dropPartial();
   }
 
-  /** Removes what a process that was killed has left in the directory. */
+  /** Deletes a spool file left by a killed process. */
   static async clear(directory: string): Promise<void> {
     await rm(pathIn(directory), { force: true });
   }
@@ -112,12 +113,18 @@ export class SnapshotReceiver {
     const { driver } = this.#options;
     const header = decode(snapshotHeader, await socket.next(stallTimeoutMs), "snapshotHeader");
     if (header.term < driver.core.term) {
-      throw new WeirError("Stale", `Cannot take a snapshot of term ${header.term}: it is over`);
+      throw new WeirError(
+        "Stale",
+        `Cannot accept a snapshot from term ${header.term}: the term is stale`,
+      );
     }
     while (this.#transfer !== undefined) {
       const { term, from: present, socket: old, over } = this.#transfer;
       if (header.term <= term && present !== from) {
-        throw new WeirError("Busy", `Cannot take a snapshot: another one comes in from ${present}`);
+        throw new WeirError(
+          "Busy",
+          `Cannot accept a snapshot: already receiving one from ${present}`,
+        );
       }
       old.close();
       await over;
@@ -130,11 +137,11 @@ export class SnapshotReceiver {
       this.#transfer = undefined;
       resolve();
     }
-    // The sender closes once it has read that.
+    // The sender closes the connection after reading the response.
     await socket.next(stallTimeoutMs).catch(() => undefined);
   }
 
-  /** False: it is files, and they cannot be installed. */
+  /** Receives and installs a snapshot. Returns false if it consists of unusable files. */
   async #take(socket: FramedSocket, from: NodeId, header: SnapshotHeader): Promise<boolean> {
     const { driver, logger, machine } = this.#options;
     const { index, indexTerm: term, hash, isFiles } = header;
@@ -170,7 +177,7 @@ export class SnapshotReceiver {
     return true;
   }
 
-  /** Tells the sender now and then that this node is there; until the returned function is called. */
+  /** Sends keep-alives until the returned function is called. */
   #beat(socket: FramedSocket): () => void {
     const { clock } = this.#options;
     const onTimer = () => {
@@ -183,23 +190,24 @@ export class SnapshotReceiver {
 
   #installBetweenApplies(meta: SnapshotMeta, spool: SnapshotSpool): Promise<boolean> {
     return new Promise((resolve, reject) => {
-      const giveUp = () => reject(new WeirError("Unavailable", "Cannot install: this node stops"));
+      const abort = () =>
+        reject(new WeirError("Unavailable", "Cannot install a snapshot: this node is stopping"));
       if (this.#isStopped) {
-        // The last chunks were there before the connection was closed.
-        giveUp();
+        // The last chunks were already buffered when `stop` closed the connection.
+        abort();
         return;
       }
-      // A driver that has ended would never come to it.
-      this.#abandon = giveUp;
+      // A stopped driver would never run the task.
+      this.#abandon = abort;
       this.#options.driver.betweenApplies(async () => {
         this.#abandon = undefined;
-        if (this.#isStopped) giveUp();
+        if (this.#isStopped) abort();
         else await this.#install(meta, spool).then(resolve, reject);
       });
     });
   }
 
-  /** Runs while the state machine does nothing else, so that what is checked here still holds at the end. */
+  /** Runs with exclusive access to the state machine, so the index check remains valid. */
   async #install(meta: SnapshotMeta, spool: SnapshotSpool): Promise<boolean> {
     const { machine, logger, onFatal } = this.#options;
     if (meta.index <= machine.appliedIndex) return true;
@@ -219,7 +227,7 @@ export class SnapshotReceiver {
         );
         return false;
       }
-      // With all chunks there, it is the state machine that failed.
+      // All chunks were read, so the state machine itself failed.
       if (isWhole) onFatal(error);
       throw error;
     }
@@ -227,12 +235,12 @@ export class SnapshotReceiver {
     return true;
   }
 
-  /** What there is of this very snapshot; an empty file when there is nothing. */
+  /** Returns the partial transfer with this snapshot id, or starts an empty one. */
   async #partialOf(id: string | undefined): Promise<Partial> {
-    const kept = this.#partial;
-    if (kept !== undefined && id !== undefined && kept.id === id) {
-      kept.cancelExpiry();
-      return kept;
+    const existing = this.#partial;
+    if (existing !== undefined && id !== undefined && existing.id === id) {
+      existing.cancelExpiry();
+      return existing;
     }
     await this.#dropPartial();
     const spool = await SnapshotSpool.create(this.#path);
@@ -240,10 +248,10 @@ export class SnapshotReceiver {
     return this.#partial;
   }
 
-  /** After a failure: what is there may be gone on with, unless it is itself what is wrong. */
+  /** Retains a partial transfer for resumption if only the connection failed. */
   async #keep(partial: Partial, error: unknown): Promise<void> {
     if (this.#partial !== partial || this.#isStopped) return;
-    const isUseless = partial.id === undefined || !isOfConnection(error);
+    const isUseless = partial.id === undefined || !isConnectionError(error);
     if (isUseless) await this.#dropPartial();
     else partial.cancelExpiry = this.#options.clock.after(keepMs, () => void this.#dropPartial());
   }
@@ -259,8 +267,7 @@ export class SnapshotReceiver {
   }
 }
 
-/** True when the transfer broke, and not what was transferred. */
-function isOfConnection(error: unknown): boolean {
+function isConnectionError(error: unknown): boolean {
   return error instanceof WeirError && error.code === "Unavailable";
 }
 

@@ -1,17 +1,14 @@
 /**
- * Snapshots to followers that are behind the log, each on a connection of its own, so that heartbeats never wait behind
- * one.
+ * Sends snapshots to lagging followers on separate connections, so heartbeats are not delayed.
  *
  * Invariants
- * 1. One at a time goes to a follower; several followers may be served at once.
- * 2. A transfer that breaks goes on with the same snapshot, for as long as attempts get further; the log is kept behind
- *    it, and then until the follower has caught up, for as long as it gets on with that.
- * 3. In memory is what the socket has not taken of at most two chunks, one that is read ahead, and `highWaterBytes` of
- *    FramedSocket.
- * 4. Commands go first: while the log grows, snapshots leave at a bounded rate, unless the overflow of the log
- *    would not hold what comes behind one until it has arrived.
- * 6. A follower whose next entries are in the overflow of the log (log-overflow.ts) gets those, one append at a time, and no snapshot.
- * 7. A snapshot goes as files where it can. Who could not install those gets rows, which this node checks as it reads them.
+ * 1. Each follower has at most one transfer. Different followers are served concurrently.
+ * 2. An interrupted transfer resumes with the same snapshot. The log after it is retained until the
+ *    follower has caught up. Both hold only while progress is being made.
+ * 3. Memory is limited to two unsent chunks, one prefetched chunk and the socket's high-water mark.
+ * 4. Transfers are rate-limited while the log grows, unless the log overflow is at risk of filling.
+ * 6. A follower whose next entries are in the overflow (log-overflow.ts) gets those instead.
+ * 7. Snapshots are sent as files if possible, falling back to rows that this node verifies.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/codec/crc32.ts";
@@ -35,50 +32,50 @@ import {
   wantsRows,
 } from "./snapshot-protocol.ts";
 
-/** Of all snapshots that are on their way, while commands come in. Of rows that takes a tenth of a core; of files, a twentieth of a slow disk or link. */
+/** Combined rate limit for all snapshot transfers while commands are arriving. */
 export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
-/** A chunk that leaves late, because the commands took the turn, is made good by those behind it: so far back. */
-const madeGoodMs = 50;
-/** How often it is looked whether a follower has an append of the overflow, and how soon it gets it again: one that has much to apply drops it. */
-const lookMs = 5;
-const againMs = 500;
+/** Maximum scheduling delay that later chunks may compensate for by bursting. */
+const burstMs = 50;
+/** Poll interval and minimum resend delay for overflow appends, which a busy follower may drop. */
+const pollMs = 5;
+const resendMs = 500;
 
 export interface SnapshotSenderOptions {
   readonly take: () => Promise<HeldSnapshot>;
   readonly transport: Transport;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Of this node, now. */
+  /** Returns this node's current term. */
   readonly term: () => number;
-  /** How much of the log a follower is known to hold; undefined when this node does not lead it. */
+  /** Returns a follower's match index, or undefined if this node is not its leader. */
   readonly matchOf: (follower: NodeId) => Index | undefined;
-  /** Of this node's log. */
+  /** The bounds of this node's log. */
   readonly baseIndex: () => Index;
   readonly lastIndex: () => Index;
   readonly overflow: Pick<LogOverflow, "follows" | "isFilling" | "appendsBehind">;
   readonly self: NodeId;
-  /** A transfer is over, well or not. */
+  /** Called when a transfer ends, successfully or not. */
   readonly onOver: (to: NodeId) => void;
 }
 
 interface Held {
   readonly id: string;
   readonly snapshot: HeldSnapshot;
-  /** Of the snapshot, where it goes as those. */
+  /** Set if the snapshot is sent as files. */
   readonly files: HeldSnapshot["files"];
-  /** The furthest chunk that an attempt came to, and when that was. */
+  /** The furthest chunk that any attempt has sent. `advancedMs` is when it was sent. */
   furthest: number;
   advancedMs: number;
-  /** Where the log ended when the last chunk left. */
+  /** The last log index when the previous chunk was sent. */
   lastIndex: number;
-  /** When the next chunk may leave beside commands. */
+  /** The earliest time that the rate limit allows the next chunk. */
   dueMs: number;
   cancelExpiry: () => void;
 }
 
-/** A follower that has installed a snapshot, and goes on behind it. */
+/** A follower that has installed a snapshot and is receiving the entries after it. */
 interface CatchingUp {
-  /** What it holds of the log. */
+  /** The follower's match index. */
   match: number;
   advancedMs: number;
 }
@@ -89,9 +86,9 @@ export class SnapshotSender {
   readonly #held = new Map<NodeId, Held>();
   readonly #catchingUp = new Map<NodeId, CatchingUp>();
   readonly #sockets = new Set<FramedSocket>();
-  /** To whom none can be sent, as was said. */
-  readonly #unread = new Set<NodeId>();
-  /** Who could not install files, and has installed nothing since. */
+  /** Followers for which a `NotSupported` error has already been logged. */
+  readonly #unsupported = new Set<NodeId>();
+  /** Followers that could not install files and must be sent rows. */
   readonly #wantRows = new Set<NodeId>();
   readonly #stopping = new AbortController();
 
@@ -104,8 +101,8 @@ export class SnapshotSender {
   }
 
   /**
-   * The log should not begin behind this: who gets a snapshot, or just got one, goes on from there, until it holds the log
-   * up to `caughtUp`. Infinite when there is nobody.
+   * Returns the highest base index that still lets snapshot recipients catch up to `caughtUp`, or
+   * infinity if there are none.
    */
   floor(caughtUp: number): number {
     const { baseIndex, overflow } = this.#options;
@@ -121,11 +118,11 @@ export class SnapshotSender {
       if (match === undefined || match >= caughtUp || isStuck) this.#catchingUp.delete(to);
       else needed.push(progress.match);
     }
-    // A follower whose entries are gone needs another snapshot: its floor would keep the overflow from serving the others.
+    // Ignore followers whose entries are already gone. They would block the overflow for others.
     return Math.min(...needed.filter((index) => index >= baseIndex() || overflow.follows(index)));
   }
 
-  /** Sends the state machine's snapshot, or the overflow of the log; without effect while one is on its way to that follower. */
+  /** Sends a snapshot or the log overflow, unless a transfer to the follower is already running. */
   send(to: NodeId): void {
     if (this.#running.has(to) || this.#isStopped) return;
     const { logger, onOver, overflow, matchOf } = this.#options;
@@ -133,10 +130,10 @@ export class SnapshotSender {
     const isNear = match !== undefined && overflow.follows(match);
     const running = (isNear ? this.#sendOverflow(to, match) : this.#sendTo(to))
       .catch((error: unknown) => {
-        // It is tried again and again: what a person has to change is said once.
-        const isUnread = hasCode(error, "NotSupported");
-        if (isUnread && this.#unread.has(to)) return;
-        if (isUnread) this.#unread.add(to);
+        // Transfers are retried indefinitely, so log a permanent error only once.
+        const isUnsupported = hasCode(error, "NotSupported");
+        if (isUnsupported && this.#unsupported.has(to)) return;
+        if (isUnsupported) this.#unsupported.add(to);
         logger.warn({ to, error: String(error) }, "a snapshot could not be sent whole");
       })
       .finally(() => {
@@ -146,7 +143,7 @@ export class SnapshotSender {
     this.#running.set(to, running);
   }
 
-  /** Ends all transfers; resolves when no snapshot is held any more. */
+  /** Aborts all transfers and releases their snapshots. */
   async stop(): Promise<void> {
     this.#stopping.abort();
     for (const socket of this.#sockets) socket.close();
@@ -157,7 +154,7 @@ export class SnapshotSender {
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
     logger.info({ to, index: from }, "sending the log behind a snapshot");
-    // A further attempt is no progress.
+    // A retry does not count as progress.
     const known = this.#catchingUp.get(to);
     this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
     let tookMs = 0;
@@ -170,10 +167,10 @@ export class SnapshotSender {
         if (match >= append.commit) break;
         if (nowMs >= dueMs) {
           transport.send([{ ...append, from: self, to, term: term() as Term }]);
-          // On a slow link the next one would wait behind the copies of this one.
-          dueMs = nowMs + Math.max(againMs, 2 * tookMs, nowMs - beganMs);
+          // Back off, or duplicates would delay the next append on a slow link.
+          dueMs = nowMs + Math.max(resendMs, 2 * tookMs, nowMs - beganMs);
         }
-        await sleepOn(clock, lookMs, this.#stopping.signal);
+        await sleepOn(clock, pollMs, this.#stopping.signal);
       }
       tookMs = clock.monotonicMs() - beganMs;
     }
@@ -211,48 +208,51 @@ export class SnapshotSender {
     const reply = await socket.next(stallTimeoutMs);
     const { chunks: skip, crc } = decode(snapshotResume, reply, "snapshotResume");
     this.#options.logger.info({ to, index, fromChunk: skip, isFiles }, "sending a snapshot");
-    let place = 0;
+    let position = 0;
     let bytes = 0;
     let ownCrc = 0;
     for await (const chunk of files?.() ?? snapshot.chunks()) {
       if (chunk.length === 0) continue;
       bytes += chunk.length;
-      if (place++ >= skip) {
-        // Not for what the follower has: it would hear nothing for longer than it waits.
-        await this.#giveWay(held, chunk.length);
+      if (position++ >= skip) {
+        // Skipped chunks are not rate-limited, because the follower would time out meanwhile.
+        await this.#throttle(held, chunk.length);
         await socket.writeSlowly(chunk, stallTimeoutMs);
-        this.#advanced(held, place);
+        this.#advanced(held, position);
         continue;
       }
       ownCrc = crc32(chunk, ownCrc);
-      if (place === skip) await this.#checkPrefix(to, ownCrc === crc);
+      if (position === skip) await this.#checkPrefix(to, ownCrc === crc);
     }
-    if (place < skip) await this.#checkPrefix(to, false);
+    if (position < skip) await this.#checkPrefix(to, false);
     socket.write([end]);
-    this.#advanced(held, place + 1);
-    if (!wantsRows.equals(await this.#lastWord(to, socket, bytes))) return;
+    this.#advanced(held, position + 1);
+    if (!wantsRows.equals(await this.#finalResponse(to, socket, bytes))) return;
     this.#wantRows.add(to);
     await this.#drop(to);
     const reason = "it cannot install them, and gets rows in their place";
     throw new WeirError("Corrupt", `Cannot send the files of a snapshot to ${to}: ${reason}`);
   }
 
-  /** What a follower says when it is through with a snapshot of so many bytes. */
-  async #lastWord(to: NodeId, socket: FramedSocket, bytes: number): Promise<Uint8Array> {
+  /** Waits for the follower's final response to a snapshot of the given size. */
+  async #finalResponse(to: NodeId, socket: FramedSocket, bytes: number): Promise<Uint8Array> {
     const { clock } = this.#options;
     const untilMs = clock.monotonicMs() + installTimeoutMs(bytes);
     for (;;) {
-      const word = await socket.next(installSilenceMs);
-      // Empty frames say that it is there.
-      if (word.length > 0) return word;
+      const response = await socket.next(installSilenceMs);
+      // Empty frames are keep-alives.
+      if (response.length > 0) return response;
       if (clock.monotonicMs() >= untilMs) {
-        throw new WeirError("Unavailable", `Cannot wait for ${to}: it installs for too long`);
+        throw new WeirError(
+          "Unavailable",
+          `Cannot wait for ${to}: snapshot installation timed out`,
+        );
       }
     }
   }
 
-  /** Waits for as long as so many bytes take, if commands came in since the chunk before. */
-  async #giveWay(held: Held, bytes: number): Promise<void> {
+  /** Applies the rate limit if commands have arrived since the previous chunk. */
+  async #throttle(held: Held, bytes: number): Promise<void> {
     const { clock } = this.#options;
     const lastIndex = this.#options.lastIndex();
     const isBusy = lastIndex > held.lastIndex;
@@ -263,34 +263,39 @@ export class SnapshotSender {
       return;
     }
     const seconds = (bytes * this.#running.size) / besideCommandsBytesPerSecond;
-    held.dueMs = Math.max(held.dueMs, nowMs - madeGoodMs) + seconds * 1000;
+    held.dueMs = Math.max(held.dueMs, nowMs - burstMs) + seconds * 1000;
     if (held.dueMs > nowMs) await sleepOn(clock, held.dueMs - nowMs, this.#stopping.signal);
   }
 
-  /** Whether the log behind an index has left memory, and is not safe on disk for long either. */
+  /**
+   * Returns whether the entries after `index` are compacted and the overflow cannot retain them.
+   */
   #isUrgent(index: number): boolean {
     const { baseIndex, overflow } = this.#options;
     return index < baseIndex() && (overflow.isFilling || !overflow.follows(index));
   }
 
-  #advanced(held: Held, place: number): void {
-    if (place <= held.furthest) return;
-    held.furthest = place;
+  #advanced(held: Held, position: number): void {
+    if (position <= held.furthest) return;
+    held.furthest = position;
     held.advancedMs = this.#options.clock.monotonicMs();
   }
 
-  /** What the follower has must be what would be sent: else it gets another snapshot, from its beginning. */
+  /** Drops the snapshot, forcing a fresh transfer, if the follower's earlier chunks differ. */
   async #checkPrefix(to: NodeId, isSame: boolean): Promise<void> {
     if (isSame) return;
     await this.#drop(to);
-    throw new WeirError("Corrupt", `Cannot go on with a snapshot to ${to}: it has other chunks`);
+    throw new WeirError(
+      "Corrupt",
+      `Cannot resume a snapshot to ${to}: the chunks it already received differ`,
+    );
   }
 
   async #hold(to: NodeId, takesFiles: boolean): Promise<Held> {
-    const kept = this.#held.get(to);
-    if (kept !== undefined) {
-      kept.cancelExpiry();
-      return kept;
+    const existing = this.#held.get(to);
+    if (existing !== undefined) {
+      existing.cancelExpiry();
+      return existing;
     }
     const snapshot = await this.#options.take();
     const nowMs = this.#options.clock.monotonicMs();
@@ -311,7 +316,7 @@ export class SnapshotSender {
   #expire(to: NodeId, held: Held): void {
     if (this.#held.get(to) !== held || this.#isStopped) return;
     const { clock } = this.#options;
-    // An attempt that got no further than those before it does not prolong this.
+    // Only progress extends the expiry time.
     const restMs = held.advancedMs + keepMs - clock.monotonicMs();
     held.cancelExpiry = clock.after(Math.max(0, restMs), () => void this.#drop(to));
   }

@@ -1,9 +1,8 @@
 /**
- * Chunks of a snapshot on their way in, in a file of their own until all are there: the heap stays small, and a transfer
- * that broke goes on where it stopped. Nothing depends on the file after a crash. It is synced now and then all the same: gigabytes
- * that wait for the disk would hold up the next sync of the journal, and whoever writes beside it.
+ * Spools snapshot chunks to a file, which bounds memory and lets transfers resume. The file need
+ * not survive a crash, but is synced periodically so that dirty pages do not delay journal syncs.
  *
- * record: length u32 | crc32 u32 | chunk
+ * Record format: length u32 | crc32 u32 | chunk
  */
 import { type FileHandle, mkdir, open, rm } from "node:fs/promises";
 import { dirname } from "node:path";
@@ -26,32 +25,32 @@ export class SnapshotSpool {
     this.#file = file;
   }
 
-  /** An empty one; what was at `path` is gone. */
+  /** Creates an empty spool, replacing any file at `path`. */
   static async create(path: string): Promise<SnapshotSpool> {
     await mkdir(dirname(path), { recursive: true, mode: 0o700 });
     return new SnapshotSpool(path, await open(path, "w+", 0o600));
   }
 
-  /** Chunks that it holds. */
+  /** Number of chunks stored. */
   get count(): number {
     return this.#count;
   }
-  /** Of its file. */
+  /** Size of the file. */
   get bytes(): number {
     return this.#bytes;
   }
-  /** Over all chunks that it holds. */
+  /** Running CRC of all stored chunks. */
   get crc(): number {
     return this.#crc;
   }
 
-  /** Takes the next chunk; resolves when the kernel has it. */
+  /** Appends a chunk. It is not necessarily durable on return. */
   async add(chunk: Uint8Array): Promise<void> {
     const header = Buffer.allocUnsafe(headerBytes);
     header.writeUInt32BE(chunk.length, 0);
     header.writeUInt32BE(crc32(chunk), 4);
     const record = Buffer.concat([header, chunk]);
-    // At its place, so that a write that failed half-way leaves nothing behind.
+    // Use an explicit offset, so that the next write overwrites a partly failed one.
     await writeAll(this.#file, record, this.#bytes);
     if (this.#bytes - this.#syncedBytes >= syncBytes) await this.sync();
     this.#bytes += record.length;
@@ -59,15 +58,15 @@ export class SnapshotSpool {
     this.#count++;
   }
 
-  /** Resolves when nothing of it waits for the disk. */
+  /** Flushes the file to disk. */
   async sync(): Promise<void> {
     await this.#file.datasync();
     this.#syncedBytes = this.#bytes;
   }
 
   /**
-   * All chunks, in order.
-   * @throws WeirError `Corrupt` when the disk does not give back what was written
+   * Yields all chunks in order.
+   * @throws WeirError `Corrupt` on a checksum mismatch or truncated file
    */
   async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
     for (let at = 0; at < this.#bytes; ) {

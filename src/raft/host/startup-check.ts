@@ -1,18 +1,18 @@
-/** What a node starts with: whether its journal and its state belong together, and the log that they make. */
+/** Checks at startup that the journal and the state machine are consistent. */
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Journal } from "../journal.ts";
 import { type StartingLog, startingLog } from "../starting-log.ts";
 
-/** Where the state stands. */
+/** The position of the last applied entry. */
 interface AppliedState {
   readonly appliedIndex: number;
   readonly appliedTerm: number;
 }
 
 /**
- * Refuses a journal and a state that cannot belong together.
- * @throws WeirError `Corrupt`, with what to do
+ * Checks that neither the journal nor the state has been lost.
+ * @throws WeirError `Corrupt`, with recovery instructions
  */
 export function checkState(options: {
   readonly name: string;
@@ -38,7 +38,7 @@ export function checkState(options: {
   }
 }
 
-/** The log to start with; the journal is made to agree. */
+/** Returns the initial log, resetting the journal if it does not match the applied state. */
 export async function fittingLog(
   journal: Journal,
   machine: AppliedState,

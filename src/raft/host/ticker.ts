@@ -1,14 +1,14 @@
 /**
- * The steady beat of the consensus clock. Node runs timers before it reads sockets, so after a pause (SIGSTOP, garbage
- * collection, a long task) the election timer would go off while the leader's heartbeats wait unread. Hence: a tick that
- * comes late waits until the sockets were read once more, and a pause counts as one tick, however long it was.
+ * Generates Raft ticks. Node runs timers before socket reads, so after a process pause an election
+ * could start while heartbeats wait unread. A late tick therefore waits for socket reads, and a
+ * pause of any length counts as one tick.
  */
 import type { Clock } from "../../lib/clock.ts";
 
 export interface TickerOptions {
   readonly clock: Clock;
   readonly tickMs: number;
-  /** Calls back after the sockets that are readable now were read: `setImmediate`. */
+  /** Runs a callback after pending socket reads, like `setImmediate`. */
   readonly afterPoll: (callback: () => void) => void;
   readonly onTick: () => void;
 }
@@ -35,7 +35,7 @@ export class Ticker {
     const nowMs = clock.monotonicMs();
     this.#cancel = clock.after(Math.max(1, this.#dueMs - nowMs), () => {
       const lateMs = clock.monotonicMs() - this.#dueMs;
-      // A little late is made up by the next one being earlier; a pause is not.
+      // Compensate for small timer drift, but do not catch up after a pause.
       this.#dueMs += lateMs < tickMs ? tickMs : lateMs + tickMs;
       if (lateMs < tickMs) this.#tick();
       else this.#options.afterPoll(() => this.#tick());

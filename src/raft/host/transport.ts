@@ -1,17 +1,14 @@
 /**
- * Connections between masters: one per direction and peer for messages, one more for each snapshot.
+ * TCP transport between masters: one connection per peer and direction, plus one per snapshot.
  *
  * Invariants
- * 1. Nothing but a fitting handshake comes before the first message. Whoever has not got through it costs little: its
- *    frames are short, its time is limited, and when there are too many of its kind the oldest one goes.
- * 2. Messages to a peer that is away, or that reads too slowly, are dropped: the core repeats what matters, and the heap
- *    stays bounded.
- * 3. A connection on which nothing was heard for a while is given up, so that a healed network is used at once and not
- *    after the kernel's growing retransmission timeouts.
- * 4. Who is heard can be answered: where no link leads to a caller (its leader may be a member that this node has not
- *    heard of yet), the answer takes the caller's own connection.
- * 5. A member is looked for where the log says, and then where the configuration file has its name: all may have moved at
- *    once. The handshake tells whether it is the one.
+ * 1. A valid handshake precedes all messages. Until then, connections are limited in frame size,
+ *    duration and number.
+ * 2. Messages to an unreachable or slow peer are dropped to bound memory. The core retransmits.
+ * 3. Silent connections are closed, so recovery from a partition does not wait for TCP backoff.
+ * 4. Without an outgoing link to a caller, such as an unknown leader, replies use its connection.
+ * 5. A member is tried at its logged address and then at its configured address, because all
+ *    members may have moved at once. The handshake confirms its identity.
  */
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
@@ -42,11 +39,11 @@ import type { Message, NodeId } from "../types.ts";
 export type { Peer } from "./link.ts";
 
 const handshakeTimeoutMs = 2000;
-/** Callers at a time that are not accepted yet, and of those that are but are no members. */
+/** Limit on connections awaiting a handshake, and separately on non-member connections. */
 const maxStrangers = 64;
-/** So many different complaints are known to have been said; callers choose what is in them. */
+/** Limit on remembered log messages, whose text remote callers control. */
 const maxComplaints = 1000;
-/** Characters of a complaint that are kept. */
+/** Maximum length of a logged reason, in characters. */
 const longestReason = 1000;
 
 export interface TransportOptions {
@@ -60,22 +57,22 @@ export interface TransportOptions {
   readonly onMessage: (message: Message) => void;
   /** A peer wants to send a snapshot; the receiver owns the socket. */
   readonly onSnapshot: (socket: FramedSocket, from: NodeId) => void;
-  /** A peer asks about, or proposes, the forming of the cluster; the receiver owns the socket. */
+  /** Called for an incoming bootstrap connection. The callback owns the socket. */
   readonly onBootstrap: (socket: FramedSocket) => void;
-  /** A leader has found this master at the address of one that is to be added; the receiver owns the socket. */
+  /** Called when a leader connects to admit this master. The callback owns the socket. */
   readonly onAdmission: (socket: FramedSocket) => void;
-  /** A member's process has ended: its connection was reset, and nobody listens where it was. */
+  /** Called when a member's process has exited: its connection closed and its port refuses. */
   readonly onGone: (nodeId: NodeId) => void;
-  /** A member does not accept this node, and waiting will not help: see `refusals`. */
+  /** Called when a member permanently rejects this node. See `refusals`. */
   readonly onRefused: (peer: string, refusal: Refusal) => void;
 }
 
-/** The answer of a peer that does not accept us; `permanent` when waiting will not help. */
+/** A peer's rejection of the handshake. If `permanent`, retrying will not help. */
 export class Refusal extends WeirError {
   readonly permanent: boolean;
-  /** The peer knows that this node is no member any more. */
+  /** Whether the peer knows that this node was removed from the cluster. */
   readonly removed: boolean;
-  /** The one that refuses has data: it is no master that nobody has admitted to anything. */
+  /** Whether the peer has a node id, as opposed to being an empty master. */
   readonly hasData: boolean;
 
   constructor(peer: string, refused: Extract<HelloReply, { kind: "refused" }>) {
@@ -86,12 +83,12 @@ export class Refusal extends WeirError {
   }
 }
 
-/** Somebody's connection to this node. */
+/** An incoming connection. */
 interface Inbound {
   readonly socket: FramedSocket;
-  /** What the caller knew of its membership when it connected: see `Roster.knownAt`. */
+  /** The caller's `Roster.knownAt` when it connected. */
   readonly knownAt: number | undefined;
-  /** Where the caller says that it listens. */
+  /** The caller's advertised address. */
   readonly place: Place | undefined;
 }
 
@@ -101,15 +98,15 @@ export class Transport {
   readonly #sockets = new Set<Socket>();
   readonly #links = new Map<NodeId, Link>();
   readonly #inbound = new Map<NodeId, Inbound>();
-  /** Members that were last reached where the file has them, and not where the log has. */
+  /** Members last reached at their configured address instead of their logged one. */
   readonly #moved = new Map<NodeId, Peer>();
-  /** Members that said, when their links opened, that this node's name is not bound to its data. */
+  /** Members whose handshake did not associate this node's name with its node id. */
   readonly #disowning = new Set<NodeId>();
   readonly #complaints = new Set<string>();
-  /** Callers that are not accepted yet, the oldest first. */
-  readonly #strangers = new Set<FramedSocket>();
-  /** Callers that want something else than members do, the oldest first. */
-  readonly #guests = new Set<FramedSocket>();
+  /** Connections that have not completed the handshake, oldest first. */
+  readonly #handshaking = new Set<FramedSocket>();
+  /** Bootstrap, admission and address probe connections, oldest first. */
+  readonly #nonMembers = new Set<FramedSocket>();
   #isClosed = false;
 
   private constructor(options: TransportOptions) {
@@ -118,7 +115,7 @@ export class Transport {
       this.#track(socket);
       const stranger = new FramedSocket(socket, Number.POSITIVE_INFINITY);
       const from = socket.remoteAddress ?? "?";
-      this.#bound(this.#strangers, stranger, "that do not say who they are");
+      this.#bound(this.#handshaking, stranger, "that do not say who they are");
       void this.#accept(stranger).catch((error: unknown) => {
         this.#noteFailed(from, error);
         stranger.close();
@@ -147,7 +144,7 @@ export class Transport {
     return (this.#server.address() as AddressInfo).port;
   }
 
-  /** Keeps a connection to each of these from now on, and to nobody else. */
+  /** Maintains outgoing connections to exactly these peers. */
   setLinks(targets: ReadonlyMap<NodeId, Peer>): void {
     for (const [id, link] of this.#links) {
       const peer = targets.get(id);
@@ -159,18 +156,18 @@ export class Transport {
     const { identity, peers } = this.#options;
     const own = peers.find(({ name }) => name === identity().name);
     for (const [id, peer] of targets) {
-      // The member whose place this node takes: it would call itself, and take that for a copy of its data.
+      // Skip the member that this node replaces, or the node would connect to itself.
       if (own !== undefined && isSamePlace(peer, own)) continue;
       if (!this.#links.has(id)) this.#links.set(id, this.#makeLink(id, peer));
     }
   }
 
-  /** Whom it keeps a connection to. */
+  /** The peers that have an outgoing link. */
   get targets(): ReadonlyMap<NodeId, Peer> {
     return new Map([...this.#links].map(([id, { peer }]) => [id, peer]));
   }
 
-  /** Ends the connections of removed members: they are told when they come back. */
+  /** Disconnects removed members. They learn of their removal when they reconnect. */
   dropUnfit(): void {
     const roster = this.#options.roster();
     for (const [id, { socket, knownAt }] of this.#inbound) {
@@ -178,7 +175,7 @@ export class Transport {
     }
   }
 
-  /** Members that do not accept this node now, and why. One that has no data of its own is nobody to go by. */
+  /** Current permanent rejections by member, ignoring those from empty masters. */
   get refusals(): ReadonlyMap<NodeId, Error> {
     const refusals = new Map<NodeId, Error>();
     for (const [id, { refusal }] of this.#links) {
@@ -187,7 +184,7 @@ export class Transport {
     return refusals;
   }
 
-  /** Sends what can be sent now, each peer's messages in order and in one write. */
+  /** Sends each peer's messages in order in one write. Drops messages for unavailable peers. */
   send(messages: readonly Message[]): void {
     if (messages.length === 0) return;
     const payloads = new Map<NodeId, Uint8Array[]>();
@@ -208,13 +205,13 @@ export class Transport {
     }
   }
 
-  /** Names of connected members that answered that this node's name is not bound to its data: it is no member as they know. */
+  /** Names of connected peers that do not recognize this node as a member. */
   get disowning(): readonly string[] {
     const links = [...this.#links].filter(([id, { isOpen }]) => isOpen && this.#disowning.has(id));
     return links.map(([, { peer }]) => peer.name).sort();
   }
 
-  /** This node has become a member since: what others knew before says nothing any more. */
+  /** Clears `disowning` after this node has become a member. */
   forgetDisowning(): void {
     this.#disowning.clear();
   }
@@ -224,7 +221,7 @@ export class Transport {
     else this.#disowning.add(peer);
   }
 
-  /** Where this node listens, by its configuration file. */
+  /** This node's address according to its configuration file. */
   get place(): Place | undefined {
     const { name } = this.#options.identity();
     const own = this.#options.peers.find((peer) => peer.name === name);
@@ -232,14 +229,14 @@ export class Transport {
     return { host: own.host, raftPort: own.port, rpcPort: own.rpcPort };
   }
 
-  /** Where those who are connected now say that they listen. */
+  /** The addresses advertised by connected peers. */
   get claims(): ReadonlyMap<NodeId, Place> {
     const claims = new Map<NodeId, Place>();
     for (const [id, { place }] of this.#inbound) if (place !== undefined) claims.set(id, place);
     return claims;
   }
 
-  /** Where a member that has a link was reached last, or is to be looked for. */
+  /** Returns the best known address of a linked member. */
   peerOf(id: NodeId): Peer | undefined {
     const link = this.#links.get(id);
     return link === undefined ? undefined : (this.#moved.get(id) ?? link.peer);
@@ -251,15 +248,16 @@ export class Transport {
   }
 
   /**
-   * A connection to `peer` whose handshake is done.
-   * @throws Refusal when the peer does not accept this node
-   * @throws WeirError `Unavailable` when it cannot be reached
+   * Connects to `peer` and completes the handshake.
+   * @throws Refusal if the peer rejects this node
+   * @throws WeirError `Unavailable` if the peer is unreachable
    */
   async connect(
     peer: Peer,
     purpose: Hello["purpose"],
   ): Promise<{ socket: FramedSocket; accepted: Accepted }> {
-    if (this.#isClosed) throw new WeirError("Unavailable", "Cannot connect: this master stops");
+    if (this.#isClosed)
+      throw new WeirError("Unavailable", "Cannot connect: this master is stopping");
     const raw = connect({ host: peer.host, port: peer.port });
     this.#track(raw);
     const timer = setTimeout(() => raw.destroy(), handshakeTimeoutMs);
@@ -296,19 +294,19 @@ export class Transport {
     }
   }
 
-  /** Says once, and loudly, that somebody does not fit. */
+  /** Logs an error about an incompatible peer, once per distinct reason. */
   complain(peer: string, reason: string): void {
     const who = shortened(peer);
     const why = shortened(reason, longestReason);
-    if (!this.#isNews(`${who}: ${why}`)) return;
+    if (!this.#isFirstOccurrence(`${who}: ${why}`)) return;
     this.#options.logger.error(
       { peer: who, reason: why },
       `Cannot work with master "${who}": ${why}`,
     );
   }
 
-  /** Whether this was not said before. */
-  #isNews(complaint: string): boolean {
+  /** Returns true the first time that a message is seen. */
+  #isFirstOccurrence(complaint: string): boolean {
     if (this.#complaints.has(complaint)) return false;
     if (this.#complaints.size >= maxComplaints) this.#complaints.clear();
     this.#complaints.add(complaint);
@@ -329,7 +327,7 @@ export class Transport {
     socket.on("close", () => this.#sockets.delete(socket));
   }
 
-  /** Takes one more of a kind. A master needs a moment for what it wants: who has been here longest is none. */
+  /** Adds a connection to a bounded set, evicting the oldest. Real masters finish quickly. */
   #bound(kind: Set<FramedSocket>, caller: FramedSocket, what: string): void {
     kind.add(caller);
     caller.onClose(() => kind.delete(caller));
@@ -337,7 +335,8 @@ export class Transport {
     const [oldest] = kind;
     oldest!.close();
     const reason = `more than ${maxStrangers} callers at once ${what}`;
-    if (this.#isNews(reason)) this.#options.logger.warn({ reason }, "closed a connection");
+    if (this.#isFirstOccurrence(reason))
+      this.#options.logger.warn({ reason }, "closed a connection");
   }
 
   #noteFailed(from: string, thrown: unknown): void {
@@ -346,15 +345,16 @@ export class Transport {
     const error = isDamage ? thrown.cause : thrown;
     const message = error instanceof Error ? error.message : String(error);
     const known = { peer: from, error: shortened(message, longestReason) };
-    const isNonsense = hasCode(error, "ProtocolError") && this.#isNews(`${from}: ${known.error}`);
-    if (isNonsense) logger.warn(known, "closed a connection: it is no master's");
+    const isProtocolError =
+      hasCode(error, "ProtocolError") && this.#isFirstOccurrence(`${from}: ${known.error}`);
+    if (isProtocolError) logger.warn(known, "closed a connection: it is no master's");
     else logger.debug(known, "a peer's connection failed");
   }
 
   async #refuse(socket: FramedSocket, name: string, reply: Refused): Promise<void> {
     socket.write([encode(helloReply, reply)]);
     if (reply.permanent) this.complain(name, reply.reason);
-    // The caller ends the connection once it has read why.
+    // The caller closes the connection after reading the reason.
     await socket.next(handshakeTimeoutMs).catch(() => undefined);
     socket.close();
   }
@@ -370,9 +370,9 @@ export class Transport {
     const reply = answerHello(identity(), { names, roster: roster() }, caller);
     if (reply.kind === "refused") return this.#refuse(socket, caller.name, reply);
     socket.write([encode(helloReply, reply)]);
-    this.#strangers.delete(socket);
-    if (isOfMembers(caller.purpose)) socket.trust();
-    else this.#bound(this.#guests, socket, "that are no members");
+    this.#handshaking.delete(socket);
+    if (isMemberTraffic(caller.purpose)) socket.trust();
+    else this.#bound(this.#nonMembers, socket, "that are no members");
     switch (caller.purpose) {
       case "bootstrap":
         if (caller.nodeId === undefined && reply.boundTo !== undefined) {
@@ -409,7 +409,7 @@ export class Transport {
     socket.onClose(() => {
       if (this.#inbound.get(from) === inbound) this.#inbound.delete(from);
     });
-    // It is back: no need to wait for the next attempt.
+    // The peer is up again, so skip the reconnect backoff.
     this.#links.get(from)?.hurry();
     const heard = watchSilence(socket, clock, () => undefined);
     socket.onFrame((payload) => {
@@ -454,24 +454,24 @@ export class Transport {
     });
   }
 
-  /** A connection to a member; what is thrown tells of the place where it was last. */
+  /** Tries a member's logged and configured addresses. Throws the first error if both fail. */
   async #reach(
     nodeId: NodeId,
     logged: Peer,
   ): Promise<{ socket: FramedSocket; accepted: Accepted }> {
-    const filed = this.#options.peers.find(({ name }) => name === logged.name);
-    if (filed === undefined || isSamePlace(filed, logged)) {
+    const configured = this.#options.peers.find(({ name }) => name === logged.name);
+    if (configured === undefined || isSamePlace(configured, logged)) {
       this.#moved.delete(nodeId);
       return this.connect(logged, "messages");
     }
-    const places = this.#moved.has(nodeId) ? [filed, logged] : [logged, filed];
+    const places = this.#moved.has(nodeId) ? [configured, logged] : [logged, configured];
     let failure: { readonly error: unknown } | undefined;
     let stranger: Awaited<ReturnType<Transport["connect"]>> | undefined;
     for (const place of places) {
       try {
         const reached = await this.connect(place, "messages");
         if (reached.accepted.nodeId === nodeId) {
-          if (place === filed) this.#moved.set(nodeId, filed);
+          if (place === configured) this.#moved.set(nodeId, configured);
           else this.#moved.delete(nodeId);
           return reached;
         }
@@ -492,7 +492,7 @@ export class Transport {
   }
 }
 
-function isOfMembers(purpose: Hello["purpose"]): boolean {
+function isMemberTraffic(purpose: Hello["purpose"]): boolean {
   return purpose === "messages" || purpose === "snapshot";
 }
 

@@ -1,22 +1,19 @@
 /**
- * Cells by their keys: a hash table of our own, since a Map of strings costs several times as much where most keys are new
- * and asked for once. It keeps a hash of 32 bits beside each cell, so neither a search that fails nor growing looks at a
- * string. It lies in many small tables, by the first bits of the hash: each grows by itself, so that nobody waits while a
- * million cells are moved. Pure.
+ * A hash table of cached rows, faster than `Map` when most string keys are used only once. Each
+ * slot stores a 32-bit hash, so misses and resizing do not touch strings. The table is sharded by
+ * the top hash bits, and shards grow independently to avoid long pauses. Pure.
  *
- * Invariant: in its table a cell is at the first place that was free for it from that of its hash on, and nothing between
- * is free. Cells close up behind one that is deleted (Knuth, TAOCP 6.4, algorithm R), so those that come and go let no table grow.
+ * Invariant (linear probing): no slot between a cell's home slot and its actual slot is empty.
+ * Deletion shifts cells back (Knuth, TAOCP 6.4, algorithm R), so churn does not grow the table.
  */
 import type { Cell } from "./cell.ts";
 
 const tableBits = 6;
-/** A map is visited in so many parts. */
+/** Number of shards. */
 export const partCount = 2 ** tableBits;
 const fewestSlots = 64;
 
-/**
- * 1 to 2^32 - 1. `seed` differs from process to process: nobody can prepare names that fall on one another.
- */
+/** Returns a hash from 1 to 2^32 - 1. A per-process `seed` defends against hash flooding. */
 export function hashOfKey(key: string, seed: number): number {
   let hash = seed ^ key.length;
   for (let i = 0; i < key.length; i++) {
@@ -42,7 +39,7 @@ export class CellMap {
     this.#tableOf(hash).delete(key, hash);
   }
 
-  /** Calls with all cells of one of the `partCount` parts, in which nothing is set meanwhile. */
+  /** Calls `each` for every cell in one shard. The callback must not modify that shard. */
   visit(part: number, each: (cell: Cell, hash: number) => void): void {
     this.#tables[part]!.visit(each);
   }
@@ -53,10 +50,10 @@ export class CellMap {
 }
 
 class Table {
-  /** Of the cell at the same place; 0: free. */
+  /** The hash of the cell in each slot, or 0 if the slot is empty. */
   #hashes = new Uint32Array(fewestSlots);
   #cells = new Array<Cell | undefined>(fewestSlots).fill(undefined);
-  /** Places that are not free. */
+  /** Number of occupied slots. */
   #taken = 0;
 
   visit(each: (cell: Cell, hash: number) => void): void {
@@ -92,7 +89,7 @@ class Table {
     const hashes = this.#hashes;
     const mask = hashes.length - 1;
     for (let at = (gap + 1) & mask; hashes[at] !== 0; at = (at + 1) & mask) {
-      // It stays if its hash points behind the gap: a search would not come to it there.
+      // Do not move a cell to before its home slot, where lookups would miss it.
       if (((at - hashes[at]!) & mask) < ((at - gap) & mask)) continue;
       hashes[gap] = hashes[at]!;
       this.#cells[gap] = this.#cells[at];
@@ -103,7 +100,7 @@ class Table {
     this.#taken--;
   }
 
-  /** The place of a key, or -1. */
+  /** Returns the key's slot, or -1. */
   #find(key: string, hash: number): number {
     const hashes = this.#hashes;
     const mask = hashes.length - 1;

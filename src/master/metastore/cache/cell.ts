@@ -1,30 +1,30 @@
 /**
- * One row as the store holds it in the heap: a record as a value, encoded only when it is written to disk; or bytes among
- * others in a chunk, for rows that are made and seldom read soon. Records are values, nobody changes one in place, so to
- * keep an old reference is to keep the old row. Pure.
+ * A cell is one metastore row cached in memory. It holds either a decoded record, encoded only at
+ * flush time, or a slice of a shared buffer for new rows that are unlikely to be read soon. Records
+ * are immutable, so an old reference preserves the old row. Pure.
  *
  * Invariants
- * 1. The contents are the newest there are: bytes in `chunk` where that is there; else `value`, which is null where there
- *    is no row, and bytes where `schema` is undefined.
- * 2. `low`, `high` and `isStored` are of the row as far as the store's hash has counted it: of what is on disk, or of the
- *    generation that is being written there.
+ * 1. A cell has the latest contents: in `chunk` if set, otherwise in `value`. `value` is null for
+ *    an absent row, and raw bytes if `schema` is undefined.
+ * 2. `low`, `high` and `isStored` describe the version included in the metastore's running hash,
+ *    which is on disk or being flushed.
  */
 import type { Span, Writer } from "../../../lib/codec/msgpack.ts";
 import { decode, decodeSpan, encode, encodeSpan, type Schema } from "../../../lib/codec/schema.ts";
 
-/** Rough cost of a row in the heap beyond its key and value: the cell, its places in maps and lists. */
+/** Approximate heap overhead per row, beyond its key and value. */
 const cellBytes = 250;
-/** A decoded record takes about so many times its bytes. */
+/** Approximate ratio of a record's decoded size to its encoded size. */
 const decodedFactor = 4;
 
-/** What a row says: immutable, so a copy of these fields is a copy of the row. */
+/** A row's contents. The values are immutable, so a shallow copy is a snapshot. */
 export interface Contents {
   readonly schema: Schema<unknown> | undefined;
   readonly value: unknown;
   readonly chunk: Buffer | undefined;
   readonly start: number;
   readonly end: number;
-  /** Bytes in the heap, roughly. */
+  /** Approximate heap size in bytes. */
   readonly weight: number;
 }
 
@@ -40,7 +40,7 @@ export class Cell implements Contents, Span {
   high = 0;
   isStored = false;
   isReadAhead = false;
-  /** The generation that changed it last, if that is not on disk yet; else 0. */
+  /** The unflushed generation that last changed this row, or 0 if the row is clean. */
   generation = 0;
 
   constructor(key: string) {
@@ -48,7 +48,7 @@ export class Cell implements Contents, Span {
     this.weight = cellBytes + key.length;
   }
 
-  /** Makes a new cell the row that was found on disk, whose hash it has already. */
+  /** Initializes a new cell with a row read from disk. The row hash must already be set. */
   setStored(bytes: Uint8Array): void {
     this.value = bytes;
     this.isStored = true;
@@ -59,7 +59,7 @@ export class Cell implements Contents, Span {
     return this.value === null && this.chunk === undefined;
   }
 
-  /** Whether it is one of many that are not likely to be used again: made and not read since, or read ahead with others. */
+  /** Whether reuse is unlikely: the row was created and never read, or was read ahead. */
   get isPassing(): boolean {
     return this.chunk !== undefined || this.isReadAhead;
   }
@@ -71,7 +71,7 @@ export class Cell implements Contents, Span {
     this.weight = cellBytes + this.key.length + weightOf(schema, value);
   }
 
-  /** Sets a record as bytes that `writer` has room for. */
+  /** Stores a record in encoded form in the writer's shared buffer. */
   setEncoded(writer: Writer, schema: Schema<unknown>, value: unknown): void {
     encodeSpan(writer, schema, value, this);
     this.schema = undefined;
@@ -88,7 +88,7 @@ export class Cell implements Contents, Span {
     this.weight = contents.weight;
   }
 
-  /** The record, or undefined where there is none. */
+  /** Returns the decoded record, or undefined if the row is absent. */
   read<T>(schema: Schema<T>): T | undefined {
     if (this.schema === schema) return this.value as T;
     const { chunk } = this;
@@ -98,7 +98,7 @@ export class Cell implements Contents, Span {
     }
     if (this.value === null) return undefined;
     const value = decode(schema, bytesOf(this)!, this.key);
-    // What is still to be written has to stay the bytes that were put.
+    // A dirty row must retain its original bytes until it is flushed.
     return this.schema === undefined && this.generation === 0
       ? this.#decoded(schema, value)
       : value;
@@ -117,7 +117,7 @@ function weightOf(schema: Schema<unknown> | undefined, value: unknown): number {
   return schema === undefined ? (value as Uint8Array).length : schema.weigh(value);
 }
 
-/** The stored form of a row; null where there is none. */
+/** Returns the encoded row, or null if it is absent. */
 export function bytesOf({ chunk, start, end, schema, value }: Contents): Uint8Array | null {
   if (chunk !== undefined) return chunk.subarray(start, end);
   return schema === undefined || value === null

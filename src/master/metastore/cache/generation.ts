@@ -1,24 +1,23 @@
 /**
- * What was changed and is not in LevelDB yet: one generation of the write-behind overlay, in the order of the changes.
- * Writing adds to a list alone; keys are sorted, as far as that is read, when somebody asks for a range. Pure.
+ * A generation is one batch of changes in the write-behind overlay, not yet flushed to LevelDB.
+ * Writes only append to a list. Keys are sorted lazily when a range is read. Pure.
  *
- * Invariant: the contents of its rows are those of its cells, but for those that a later generation has changed since:
- * they were kept before.
+ * Invariant: a row's contents are in its cell, or were saved before a later generation changed it.
  */
 import type { Cell, Contents } from "./cell.ts";
 import { KeysByKind } from "./sorted-keys.ts";
 import type { KeyRange } from "../types.ts";
 
 export class Generation {
-  /** From 1, one more than that of the one before. */
+  /** Sequence number, starting at 1. */
   readonly number: number;
-  /** Bytes that it holds in the heap, roughly. */
+  /** Approximate heap size in bytes. */
   weight = 0;
-  /** Changed cells, each once. */
+  /** The changed cells, without duplicates. */
   readonly cells: Cell[] = [];
-  readonly #kept = new Map<Cell, Contents>();
+  readonly #saved = new Map<Cell, Contents>();
   readonly #keys = new KeysByKind();
-  /** So many of the cells have their keys in `#keys`. */
+  /** Number of cells whose keys have been added to `#keys`. */
   #sortedUpTo = 0;
   #cellOf: Map<string, Cell> | undefined;
 
@@ -26,43 +25,43 @@ export class Generation {
     this.number = number;
   }
 
-  /** Gives up all cells but the first ones: their changes were taken back. */
+  /** Drops all but the first `count` cells after a rollback. */
   truncate(count: number): void {
     this.cells.length = count;
-    // Keys that were sorted in stay: a range may give keys that were not changed.
+    // Already indexed keys can stay, because `range` may return unchanged keys.
     this.#sortedUpTo = Math.min(this.#sortedUpTo, count);
   }
 
-  /** Called before a later generation changes a cell that is of this one. */
+  /** Saves a cell's contents before a later generation changes it. */
   keep(cell: Cell): void {
     const { schema, value, chunk, start, end, weight } = cell;
-    this.#kept.set(cell, { schema, value, chunk, start, end, weight });
+    this.#saved.set(cell, { schema, value, chunk, start, end, weight });
   }
 
-  /** What a cell was in this generation; undefined: the generation did not change it after all. */
+  /** Returns the cell's contents as of this generation, or undefined if it was not changed here. */
   contentsOf(cell: Cell): Contents | undefined {
-    return cell.generation === this.number ? cell : this.#kept.get(cell);
+    return cell.generation === this.number ? cell : this.#saved.get(cell);
   }
 
-  /** The cell of a key that it may have changed. Only when nothing is added any more. */
+  /** Looks up a changed cell by key. Only valid once the generation is sealed. */
   cellOf(key: string): Cell | undefined {
     this.#cellOf ??= new Map(this.cells.map((cell) => [cell.key, cell]));
     return this.#cellOf.get(key);
   }
 
-  /** Keys of a range in order: all that were changed, and perhaps some that were not. Not to be added to while reading. */
+  /** Yields a superset of the changed keys in a range, in order. Do not write while iterating. */
   range({ from, to }: KeyRange): Generator<string> {
-    this.#sortIn();
+    this.#indexNewKeys();
     return this.#keys.range(from, to);
   }
 
-  /** As `range`, the last key first. */
+  /** Like `range`, in descending order. */
   backwards({ from, to }: KeyRange): Generator<string> {
-    this.#sortIn();
+    this.#indexNewKeys();
     return this.#keys.backwards(from, to);
   }
 
-  #sortIn(): void {
+  #indexNewKeys(): void {
     for (; this.#sortedUpTo < this.cells.length; this.#sortedUpTo++) {
       this.#keys.add(this.cells[this.#sortedUpTo]!.key);
     }

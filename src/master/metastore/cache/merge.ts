@@ -1,13 +1,13 @@
-/** Sorted rows from disk under the changes that lie above them. Pure. */
+/** Merges sorted rows from disk with unflushed changes. Pure. */
 import type { Generation } from "./generation.ts";
 import type { KeyRange, KeyValue } from "../types.ts";
 
-/** A key with its new value, null where it was deleted. */
+/** A key and its new value, or null if the key was deleted. */
 export type Change = readonly [key: string, value: Uint8Array | null];
 
 /**
- * Changes of a range over all generations, in order, with the newest value of each as `newest` knows it (undefined: it is
- * no change). Ends when `limit` keys that live were found.
+ * Returns the changes in a range across all generations, in key order, up to `limit` live keys.
+ * `newest` returns a key's latest value, or undefined if the key is unchanged.
  */
 export function changesIn(
   generations: readonly Generation[],
@@ -36,7 +36,7 @@ export function changesIn(
   return changes;
 }
 
-/** The greatest key of a range that was changed and lives, over all generations; `newest` as above. */
+/** Returns the greatest changed, non-deleted key in a range. `newest` is as in `changesIn`. */
 export function lastLiving(
   generations: readonly Generation[],
   newest: (key: string) => Uint8Array | null | undefined,
@@ -52,7 +52,7 @@ export function lastLiving(
   return last;
 }
 
-/** Merges rows that arrive in order with changes above them, up to `limit` rows. */
+/** Applies changes to a sorted stream of rows, collecting up to `limit` rows. */
 export class Merge {
   readonly rows: KeyValue[] = [];
   readonly #changes: readonly Change[];
@@ -68,20 +68,22 @@ export class Merge {
     return this.rows.length >= this.#limit;
   }
 
-  /** Takes the next row from below. */
+  /** Adds the next row from disk. */
   add(row: KeyValue): void {
     this.#takeChanges(row[0]);
     const change = this.#changes[this.#next];
     if (change?.[0] !== row[0]) this.#push(row);
   }
 
-  /** No row follows from below. */
+  /** Applies the remaining changes and returns the merged rows. */
   finish(): KeyValue[] {
     this.#takeChanges(undefined);
     return this.rows;
   }
 
-  /** Takes the changes below `key`; that of `key` itself stays, to hide the row. */
+  /**
+   * Consumes the changes before `key`. A change to `key` itself remains, to shadow the disk row.
+   */
   #takeChanges(key: string | undefined): void {
     while (this.#next < this.#changes.length && !this.isFull) {
       const [changed, value] = this.#changes[this.#next]!;

@@ -1,8 +1,8 @@
 /**
- * What is applied and not on disk: an active generation, which takes the writes, and sealed ones, which wait until they
- * are written there. Pure.
+ * The write-behind overlay holds changes that are applied but not yet on disk. One active
+ * generation receives writes, and sealed generations wait to be flushed. Pure.
  *
- * Invariant: a generation begins and ends between two entries, so the state under it and it make the state at exactly
+ * Invariant: generations end on log entry boundaries, so flushing one produces the state at exactly
  * one applied index.
  */
 import assert from "node:assert/strict";
@@ -24,27 +24,27 @@ export class Overlay {
   readonly #savepoints = new Savepoints();
   #appliedIndex: number;
   #appliedTerm: number;
-  /** Where the last sealed generation ends, or where the state on disk does. */
+  /** Last log index covered by a sealed generation or by the state on disk. */
   #sealedIndex: number;
   #isWithinEntry = false;
 
-  /** Of a state that is on disk up to there. */
+  /** Creates an empty overlay for a database at the given log position. */
   constructor({ index, term }: { readonly index: number; readonly term: number }) {
     this.#appliedIndex = this.#sealedIndex = index;
     this.#appliedTerm = term;
   }
 
-  /** The last entry of which all writes are there. */
+  /** Index of the last fully applied entry. */
   get appliedIndex(): number {
     return this.#appliedIndex;
   }
 
-  /** Whether writes came since the last `applied`. */
+  /** Whether there have been writes since the last call to `applied`. */
   get isWithinEntry(): boolean {
     return this.#isWithinEntry;
   }
 
-  /** Bytes in the heap, roughly, of all that is not on disk. */
+  /** Approximate heap size of all unflushed changes, in bytes. */
   get weight(): number {
     let { weight } = this.#active;
     for (const { generation } of this.#sealed) weight += generation.weight;
@@ -65,7 +65,7 @@ export class Overlay {
     return this.#appliedIndex > this.#sealedIndex && !this.#isWithinEntry;
   }
 
-  /** Called before a cell is changed: makes it one of the active generation's, with its weight. */
+  /** Adds a cell to the active generation. Must be called before the cell is changed. */
   begin(cell: Cell): void {
     this.#isWithinEntry = true;
     const { generation } = cell;
@@ -82,7 +82,7 @@ export class Overlay {
     return this.#sealed.find(({ generation }) => generation.number === number)?.generation;
   }
 
-  /** Called after a cell was changed, with what it takes more than before, or less. */
+  /** Accounts for a change in a cell's size, which may be negative. */
   grew(bytes: number): void {
     this.#active.weight += bytes;
   }
@@ -91,7 +91,7 @@ export class Overlay {
     return this.#savepoints.open(this.#active);
   }
 
-  /** All writes since the call before belong to that entry. */
+  /** Attributes all writes since the previous call to the given log entry. */
   applied(index: number, term: number): void {
     assert(index > this.#appliedIndex, `entry ${index} applied after ${this.#appliedIndex}`);
     assert(!this.#savepoints.areOpen, "applied within a savepoint");
@@ -100,7 +100,7 @@ export class Overlay {
     this.#isWithinEntry = false;
   }
 
-  /** Ends the active generation with the last entry, and begins another. Only when `canSeal`. */
+  /** Seals the active generation and starts a new one. Requires `canSeal`. */
   seal(): void {
     const generation = this.#active;
     this.#sealed.push({ generation, index: this.#appliedIndex, term: this.#appliedTerm });
@@ -108,31 +108,31 @@ export class Overlay {
     this.#active = new Generation(generation.number + 1);
   }
 
-  /** The first sealed generation is on disk; returns the keys of its rows that need no room in the heap: deleted and passing ones. */
+  /** Drops the oldest generation after its flush. Returns the keys that are not worth caching. */
   removeFirst(): string[] {
     const { generation } = this.#sealed.shift()!;
-    const needless: string[] = [];
+    const evictable: string[] = [];
     for (const cell of generation.cells) {
       if (cell.generation !== generation.number) continue;
       cell.generation = 0;
-      if (cell.isAbsent || cell.isPassing) needless.push(cell.key);
+      if (cell.isAbsent || cell.isPassing) evictable.push(cell.key);
     }
-    return needless;
+    return evictable;
   }
 
-  /** Oldest first; the last one is active. */
+  /** Returns all generations, oldest first. The last one is active. */
   generations(): Generation[] {
     return [...this.#sealed.map(({ generation }) => generation), this.#active];
   }
 
-  /** Cells that are not on disk as they are, each at least once. */
+  /** Yields every dirty cell at least once. */
   *cells(): Generator<Cell> {
     for (const { cells } of this.generations()) {
       for (const cell of cells) if (cell.generation !== 0) yield cell;
     }
   }
 
-  /** Forgets all: what is on disk was replaced by the state as of that place. */
+  /** Discards all changes after a snapshot at the given log position has replaced the database. */
   restart({ index, term }: { readonly index: number; readonly term: number }): void {
     this.#active = new Generation(this.#active.number + 1);
     this.#sealed.length = 0;

@@ -1,20 +1,19 @@
 /**
- * The rows that are in the heap: all that are not on disk yet, and of the others those that were used last, absent ones
- * included, bounded in bytes. Two halves stand in for a list of uses: what is found in the old one moves to the young one,
- * and when the young one has its share of the bytes it becomes the old one. Most commands ask for the same few rows
- * (counters, the session, the directory): those are found without a hash table. What is not on disk and in neither half is
- * carried over little by little, as others come: nobody waits for all of it. Pure.
+ * The row cache: all dirty rows, plus recently used clean or absent rows up to a byte limit. Two
+ * maps approximate LRU. A hit in the old map promotes the row to the young map, which becomes the
+ * old map when full. A small direct-mapped cache serves the hottest rows. Dirty rows are moved out
+ * of a retired map incrementally, to avoid pauses. Pure.
  *
  * Invariants
- * 1. A cell among the recent ones is the young half's cell of its key.
- * 2. A cell of a generation that is not on disk is in one of the halves, or in a part of `#leaving` that was not swept.
+ * 1. Every cell in `#recent` is also the young map's cell for its key.
+ * 2. Every dirty cell is in the young map, the old map, or an unswept shard of `#leaving`.
  */
 import type { Cell } from "./cell.ts";
 import { CellMap, hashOfKey, partCount } from "./cell-map.ts";
 
 const recentSlots = 512;
 
-/** Keys of one kind differ at their ends. */
+/** Hashes only the key's length and last bytes, where keys of the same kind differ. */
 function slotOf(key: string): number {
   const { length } = key;
   if (length < 3) return 0;
@@ -28,22 +27,19 @@ export class RowTable {
   #young = new CellMap();
   #old = new CellMap();
   #youngBytes = 0;
-  /** The half before the old one, while it may have what is not on disk. */
+  /** The retired old map, retained while it may contain dirty rows. */
   #leaving: CellMap | undefined;
-  /** So many of its parts were looked at. */
+  /** Number of shards of `#leaving` swept so far. */
   #swept = 0;
   readonly #recent = new Array<Cell | undefined>(recentSlots).fill(undefined);
 
-  /**
-   * Cells that are not on disk count beyond `maxBytes`, once it is passed. `seed`: any 32 bits, random ones where strangers
-   * name rows.
-   */
+  /** Dirty cells may exceed `maxBytes`. Use a random 32-bit `seed` if keys are untrusted. */
   constructor(maxBytes: number, seed = 0) {
     this.#maxBytes = maxBytes;
     this.#seed = seed;
   }
 
-  /** The row, or undefined when nothing is known of the key. */
+  /** Returns the cached row, or undefined on a cache miss. */
   get(key: string): Cell | undefined {
     const slot = slotOf(key);
     const recent = this.#recent[slot];
@@ -66,15 +62,15 @@ export class RowTable {
   #enter(cell: Cell, hash: number): void {
     this.#young.set(cell, hash);
     this.#recent[slotOf(cell.key)] = cell;
-    // A row that is set again counts twice until the half is full: the bound holds all the more.
+    // A replaced row counts twice until the next rotation, which only makes the limit stricter.
     this.#youngBytes += cell.weight;
-    // All parts of the half that leaves are swept when the young one is half full.
+    // Sweep fast enough to finish by the time the young map is half full.
     const share = (this.#youngBytes * 2) / this.#maxBytes;
     if (this.#leaving !== undefined) this.#sweep(share * 2 * partCount);
-    if (share >= 1) this.#turnOver();
+    if (share >= 1) this.#rotate();
   }
 
-  #turnOver(): void {
+  #rotate(): void {
     this.#sweep(partCount);
     this.#leaving = this.#old;
     this.#swept = 0;
@@ -84,7 +80,7 @@ export class RowTable {
     this.#recent.fill(undefined);
   }
 
-  /** Carries over what is not on disk from the first parts of the half that leaves. */
+  /** Moves dirty cells from the first `upTo` shards of the retired map to the young map. */
   #sweep(upTo: number): void {
     const leaving = this.#leaving;
     if (leaving === undefined) return;
@@ -96,7 +92,7 @@ export class RowTable {
     if (this.#swept === partCount) this.#leaving = undefined;
   }
 
-  /** A row in the table takes so much more than it did when it was set. It counts for the young half, wherever it is. */
+  /** Accounts for the growth of a cached row. Always charged to the young map. */
   grew(bytes: number): void {
     this.#youngBytes += bytes;
   }

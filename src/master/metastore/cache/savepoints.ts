@@ -1,32 +1,32 @@
 /**
- * What takes writes back: while a savepoint is open, each cell is remembered as it was before every change. Savepoints
- * nest; when the outermost one ends, nothing is remembered any more.
+ * Nested savepoints, implemented as an undo log of cell contents. The log is cleared when the
+ * outermost savepoint ends.
  */
 import type { Cell, Contents } from "./cell.ts";
 import type { Generation } from "./generation.ts";
 
-/** What a cell was before a write. */
-interface Before extends Contents {
+/** A cell's state before a write. */
+interface UndoRecord extends Contents {
   readonly cell: Cell;
   readonly generation: number;
 }
 
 export class Savepoints {
-  /** In the order of the writes. */
-  readonly #undo: Before[] = [];
+  /** Undo records in write order. */
+  readonly #undo: UndoRecord[] = [];
   #openCount = 0;
 
   get areOpen(): boolean {
     return this.#openCount > 0;
   }
 
-  /** Called before a cell is changed, when savepoints are open. */
+  /** Records a cell's state. Must be called before each change while a savepoint is open. */
   remember(cell: Cell): void {
     const { schema, value, chunk, start, end, weight, generation } = cell;
     this.#undo.push({ cell, schema, value, chunk, start, end, weight, generation });
   }
 
-  /** `active` takes all writes until the savepoint ends. */
+  /** Opens a savepoint. `active` must remain the active generation until it ends. */
   open(active: Generation): { rollback(): void; commit(): void } {
     this.#openCount++;
     const mark = this.#undo.length;

@@ -1,22 +1,21 @@
 /**
- * A set of keys that can be read in order. Writing without scanning costs nothing, and reading sorts what it reads alone:
- * keys lie in pieces that are in order among one another, and a large piece in the way of a reader is divided, as
- * quicksort does it, the side that he does not go into left as it is. So the first reader of n keys looks at each about
- * twice, not log n times, and those after him at what they read. Pure.
+ * A lazily sorted key set (incremental quicksort). Keys are held in ordered, internally unsorted
+ * pieces. A read partitions and sorts only the pieces that it visits, so the first read of n keys
+ * takes about 2n comparisons and later reads pay only for their range. Pure.
  *
  * Invariants
- * 1. A piece has the keys from its `low` on, below that of the next one. The first `low` is "".
- * 2. What was read comes from pieces that are sorted and have no key twice.
+ * 1. A piece holds the keys from its `low` up to the next piece's `low`. The first `low` is "".
+ * 2. Keys are returned only from pieces that are sorted and free of duplicates.
  */
 const maxInLeaf = 512;
-/** Of a piece, to find a key in its middle. */
+/** Number of keys sampled to choose a pivot. */
 const sampleLength = 31;
-/** A division that leaves less than this part of a piece on one side is none: somebody chose the keys, or a few repeat. */
+/** Minimum fraction on each side of a partition. Guards against adversarial or repeated keys. */
 const minPart = 1 / 16;
 
-/** Sorted keys, those of each first character by themselves: who asks for the few sessions does not sort a million files. */
+/** One sorted set per first key character, so that listing sessions does not sort all file keys. */
 export class KeysByKind {
-  /** By the code of the first character: up to 0xff. */
+  /** Indexed by the code of the key's first character (at most 0xff). */
   readonly #kinds: (SortedKeys | undefined)[] = [];
 
   /** A key may be added more than once. */
@@ -24,12 +23,12 @@ export class KeysByKind {
     (this.#kinds[key.charCodeAt(0)] ??= new SortedKeys()).add(key);
   }
 
-  /** Keys in [from, to), in order. Nothing is to be added or read elsewhere meanwhile. */
+  /** Yields the keys in [from, to) in order. No other call is allowed during iteration. */
   *range(from: string, to: string): Generator<string> {
     for (const kind of this.#kindsIn(from, to)) yield* kind.range(from, to);
   }
 
-  /** Keys in [from, to), the last one first. Nothing is to be added or read elsewhere meanwhile. */
+  /** Like `range`, in descending order. */
   *backwards(from: string, to: string): Generator<string> {
     for (const kind of this.#kindsIn(from, to).reverse()) yield* kind.backwards(from, to);
   }
@@ -55,7 +54,7 @@ export class SortedKeys {
     this.#added.push(key);
   }
 
-  /** Keys in [from, to), in order. Nothing is to be added or read elsewhere meanwhile. */
+  /** Yields the keys in [from, to) in order. No other call is allowed during iteration. */
   *range(from: string, to: string): Generator<string> {
     this.#takeAdded();
     let c = this.#leafFrom(from);
@@ -72,7 +71,7 @@ export class SortedKeys {
     }
   }
 
-  /** Keys in [from, to), the last one first. Nothing is to be added or read elsewhere meanwhile. */
+  /** Like `range`, in descending order. */
   *backwards(from: string, to: string): Generator<string> {
     this.#takeAdded();
     for (let before = to; before > from; ) {
@@ -86,7 +85,7 @@ export class SortedKeys {
     }
   }
 
-  /** Brings the added keys into their pieces, as they are. */
+  /** Distributes newly added keys to their pieces without sorting them. */
   #takeAdded(): void {
     const added = this.#added;
     if (added.length === 0) return;
@@ -98,7 +97,7 @@ export class SortedKeys {
     }
     let c = 0;
     for (const key of added) {
-      // Keys of one directory mostly follow one another.
+      // Try the previous piece first, because keys of one directory usually arrive together.
       const next = pieces[c + 1];
       if (key < pieces[c]!.low || (next !== undefined && key >= next.low)) c = this.#pieceOf(key);
       const piece = pieces[c]!;
@@ -107,7 +106,7 @@ export class SortedKeys {
     }
   }
 
-  /** The last piece that begins at `key` or before. */
+  /** Returns the index of the last piece that starts at or before `key`. */
   #pieceOf(key: string): number {
     const pieces = this.#pieces;
     let [low, high] = [0, pieces.length - 1];
@@ -119,14 +118,14 @@ export class SortedKeys {
     return low;
   }
 
-  /** The piece with the place of `key`, sorted. */
+  /** Sorts the piece that would contain `key` and returns its index. */
   #leafFrom(key: string): number {
     let c = this.#pieceOf(key);
     while (this.#divide(c)) if (this.#pieces[c + 1]!.low <= key) c++;
     return c;
   }
 
-  /** The piece with the last place before `key`, which is not "", sorted. */
+  /** Sorts the piece covering the keys just before the non-empty `key` and returns its index. */
   #leafBefore(key: string): number {
     let c = this.#pieceOf(key);
     if (this.#pieces[c]!.low === key) c--;
@@ -134,7 +133,7 @@ export class SortedKeys {
     return c;
   }
 
-  /** Divides a piece in two; false: it is short enough, and sorted from now on. */
+  /** Splits a large piece in two and returns true, or sorts a small one and returns false. */
   #divide(c: number): boolean {
     const piece = this.#pieces[c]!;
     if (piece.keys.length > maxInLeaf) {
@@ -151,7 +150,7 @@ export class SortedKeys {
   }
 }
 
-/** Cuts a sorted piece in its middle. */
+/** Splits a sorted piece in half. */
 function cut({ low, keys }: Piece): [Piece, Piece] {
   const middle = keys.length >>> 1;
   return [
@@ -160,7 +159,7 @@ function cut({ low, keys }: Piece): [Piece, Piece] {
   ];
 }
 
-/** Divides an unsorted piece about in its middle; undefined: its keys evade that. */
+/** Partitions an unsorted piece near its median. Returns undefined if the split is too uneven. */
 function partition({ low, keys }: Piece): [Piece, Piece] | undefined {
   const sample: string[] = [];
   for (let i = 0; i < sampleLength; i++) {
@@ -177,7 +176,7 @@ function partition({ low, keys }: Piece): [Piece, Piece] | undefined {
   ];
 }
 
-/** Sorted keys, each once. */
+/** Removes duplicates from a sorted array in place. */
 function distinct(sorted: string[]): string[] {
   let count = 0;
   for (const key of sorted) {
@@ -187,7 +186,7 @@ function distinct(sorted: string[]): string[] {
   return sorted;
 }
 
-/** Place of the first key that is not below `key`. */
+/** Returns the index of the first key that is not less than `key`. */
 function lowerBound(keys: readonly string[], key: string): number {
   let [low, high] = [0, keys.length];
   while (low < high) {

@@ -1,10 +1,9 @@
 /**
- * Looks through the files of a closed LevelDB before it is opened. LevelDB itself goes on behind a broken part of its
- * write-ahead log without a word, reads tables without verifying them, and where a table's structure is broken an
- * assertion may end the process.
+ * Verifies LevelDB's files before opening. LevelDB itself silently skips corrupt parts of its
+ * write-ahead log, does not verify tables, and may abort on a malformed one.
  *
- * What no reading can tell: a damaged last append (of the last log that has any) looks like one that a crash cut short.
- * Then the state is an earlier one, that of the append before, and the log of the entries leads on from there.
+ * A corrupt final append cannot be distinguished from a torn write. The database then opens at the
+ * previous batch, and the Raft log is replayed from there.
  */
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
@@ -20,8 +19,8 @@ interface Log extends LogContent {
 }
 
 /**
- * What is wrong, in words; undefined for sound files, and for a directory in which no database was made yet. Tables that
- * are `verified` are not read; those that turn out to be sound are, from then on.
+ * Returns a description of any corruption, or undefined if the database is intact or absent. Skips
+ * tables in `verified` and adds newly verified ones to it.
  */
 export async function findDamage(
   directory: string,
@@ -30,7 +29,7 @@ export async function findDamage(
   const names = await readdir(directory);
   if (!names.includes("CURRENT")) {
     const other = names.find((name) => /\.(ldb|sst|log)$/.test(name));
-    return other === undefined ? undefined : `"${other}" is there and "CURRENT" is not`;
+    return other === undefined ? undefined : `"${other}" exists but "CURRENT" is missing`;
   }
   const manifest = (await readFile(join(directory, "CURRENT"), "latin1")).trimEnd();
   if (!names.includes(manifest)) return `"CURRENT" names "${manifest}", which is not there`;
@@ -55,14 +54,14 @@ export async function findDamage(
       verified?.add(name, stats);
     }
   }
-  // A manifest that names none is that of a database that was never opened.
+  // The manifest of a database that was never opened names no log.
   if (live.firstLog > 0 && !logs.some(({ number }) => number === live.firstLog)) {
     return `"${String(live.firstLog).padStart(6, "0")}.log" is missing`;
   }
   return damageInLogs(logs.sort((a, b) => a.number - b.number));
 }
 
-/** The offset of what is damaged in a table, found in short turns of the event loop. */
+/** Returns the offset of any corruption in a table, yielding to the event loop periodically. */
 export async function damageOf(table: Buffer): Promise<number | undefined> {
   const look = lookThrough(table);
   for (;;) {
@@ -73,10 +72,10 @@ export async function damageOf(table: Buffer): Promise<number | undefined> {
 }
 
 /**
- * For the logs that count, in order. A later one is begun when the memtable of the one before is full, after its last
- * append was synced; or when the database is opened, and then it gets appends only when the logs before it no longer
- * count. So a log that was cut short is damage as soon as a later one has an append, and so is an empty one. Each append
- * is a batch, of sequence (8) | count (4) | changes, and the next one has the sequence behind its changes, in whichever log.
+ * Checks the live write-ahead logs, oldest first. LevelDB appends to a new log only once earlier
+ * logs are synced or obsolete. A truncated or empty log is therefore corrupt if a later log has
+ * appends. Each append is a batch, sequence (8) | count (4) | changes, and sequence numbers must be
+ * contiguous across logs.
  */
 function damageInLogs(logs: readonly Log[]): string | undefined {
   const lastUsed = logs.findLastIndex(({ appends }) => appends.length > 0);
@@ -87,10 +86,11 @@ function damageInLogs(logs: readonly Log[]): string | undefined {
     if (damaged !== undefined) return at(name, damaged);
     if (i < lastUsed && appends.length === 0) return at(name, 0);
     for (const append of appends) {
-      if (append.length < batchHeaderBytes) return `"${name}" has an append that is no batch`;
+      if (append.length < batchHeaderBytes)
+        return `"${name}" has a record that is not a write batch`;
       const sequence = append.readBigUInt64LE(0);
       if (next !== undefined && sequence !== next) {
-        return `"${name}" has changes from ${String(sequence)} on, wanted from ${String(next)}`;
+        return `"${name}" continues at sequence ${String(sequence)}, expected ${String(next)}`;
       }
       next = sequence + BigInt(append.readUInt32LE(8));
     }
@@ -98,13 +98,13 @@ function damageInLogs(logs: readonly Log[]): string | undefined {
   return undefined;
 }
 
-/** The tables that count, of a database that is open; undefined where its manifest cannot be read. */
+/** Returns the live tables of an open database, or undefined if its manifest is invalid. */
 export async function liveTables(directory: string): Promise<Live["tables"] | undefined> {
   const manifest = (await readFile(join(directory, "CURRENT"), "latin1")).trimEnd();
   return liveIn(readLog(await readFile(join(directory, manifest))).appends)?.tables;
 }
 
-/** Not where a crash cut it short. */
+/** Returns the offset of any corruption in a log, ignoring a torn tail. */
 function damageIn({ broken }: LogContent): number | undefined {
   return broken?.isDamage === true ? broken.offset : undefined;
 }

@@ -1,21 +1,21 @@
-/** What all of LevelDB's files are made of. Pure. */
+/** Encoding primitives shared by LevelDB's file formats. Pure. */
 
-/** One change of a key. */
+/** A put or delete of one key. */
 export interface Entry {
-  /** As a latin1 string. */
+  /** The key's bytes as a latin1 string. */
   readonly key: string;
-  /** Of two changes of a key, the later one has the greater. */
+  /** LevelDB's sequence number. Later changes have higher numbers. */
   readonly sequence: number;
-  /** Undefined: the key was removed. */
+  /** Undefined for a deletion. */
   readonly value: Buffer | undefined;
 }
 
-/** The kind of a change that gives a key a value; the other one removes it. */
+/** The type code of a put (LevelDB's kTypeValue). */
 export const isValue = 1;
-/** Behind a key in tables and in the manifest: kind (1) | sequence (7). */
+/** Size of the key suffix in tables and the manifest: kind (1) | sequence (7). */
 export const keyTrailerBytes = 8;
 
-/** Reads what LevelDB writes: numbers of seven bits a byte, the lowest first. */
+/** Reads varints and length-prefixed byte strings from a buffer. */
 export class Bytes {
   readonly #bytes: Buffer;
   #at = 0;
@@ -46,7 +46,7 @@ export class Bytes {
     return this.#bytes.subarray(this.#at - size, this.#at);
   }
 
-  /** Bytes behind their number. */
+  /** Reads a length-prefixed byte string. */
   counted(): Buffer {
     return this.take(this.number());
   }

@@ -1,18 +1,17 @@
 /**
- * Keeps the files of a LevelDB directory open, so that it costs LevelDB nothing to remove them.
+ * Holds LevelDB's files open so that deleting them does not stall the database.
  *
- * LevelDB removes the tables and logs that it needs no more while all who read and write wait (DBImpl::DeleteObsoleteFiles
- * of its version 1.20). The system gives back the memory that holds a file's pages when its last name and its last handle
- * are gone, which takes up to a millisecond for each megabyte: 50 ms after a usual compaction. With a handle here the name
- * goes first, and the rest happens in another thread, when the handle is closed.
+ * LevelDB 1.20 blocks readers and writers while deleting files (DBImpl::DeleteObsoleteFiles), and
+ * dropping a file's last reference is slow because the kernel frees its cached pages. An extra
+ * handle defers that cost until we close it on another thread.
  */
 import { type FileHandle, open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import type { Clock } from "../../../lib/clock.ts";
 
-/** After a change, until the directory is looked at: a file that lives no longer is removed as ever. */
-const lookMs = 250;
-/** So many are held: tables of 2 MiB of a state of 2 GiB. */
+/** Delay from a write to the directory scan. Shorter-lived files are never held open. */
+const scanDelayMs = 250;
+/** Enough for a 2 GiB database of 2 MiB tables. */
 const maxFiles = 1024;
 
 export class HeldFiles {
@@ -20,7 +19,7 @@ export class HeldFiles {
   readonly #clock: Clock;
   readonly #files = new Map<string, FileHandle>();
   #cancel: (() => void) | undefined;
-  #looking: Promise<void> | undefined;
+  #scanning: Promise<void> | undefined;
   #isClosed = false;
 
   constructor(directory: string, clock: Clock) {
@@ -29,17 +28,17 @@ export class HeldFiles {
     this.wake();
   }
 
-  /** How many there are. */
+  /** Number of files held open. */
   get count(): number {
     return this.#files.size;
   }
 
-  /** Something was written: LevelDB may soon have other files. */
+  /** Schedules a scan after a write, which may cause LevelDB to create or delete files. */
   wake(): void {
     if (this.#isClosed) return;
-    this.#cancel ??= this.#clock.after(lookMs, () => {
-      this.#looking = this.#look()
-        // Without handles it is slower, no more: there may be too many, or the directory is gone.
+    this.#cancel ??= this.#clock.after(scanDelayMs, () => {
+      this.#scanning = this.#scan()
+        // Ignore failures such as running out of descriptors: this is only an optimization.
         .catch(() => false)
         .then((hasChanged) => {
           this.#cancel = undefined;
@@ -48,8 +47,8 @@ export class HeldFiles {
     });
   }
 
-  /** Whether there were new files, or some had gone. */
-  async #look(): Promise<boolean> {
+  /** Opens new files and closes deleted ones. Returns whether anything changed. */
+  async #scan(): Promise<boolean> {
     const names = new Set(await readdir(this.#directory));
     const gone = [...this.#files].filter(([name]) => !names.has(name));
     for (const [name, file] of gone) {
@@ -71,7 +70,7 @@ export class HeldFiles {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#cancel?.();
-    await this.#looking;
+    await this.#scanning;
     for (const file of this.#files.values()) await file.close();
     this.#files.clear();
   }

@@ -1,6 +1,6 @@
 /**
- * LevelDB's log format (doc/log_format.md of its sources), in which its write-ahead log and its manifest are: blocks of 32
- * KiB with records of crc (4) | length (2) | type (1) | data, which are whole batches or fragments of them. Pure.
+ * Parses the format of LevelDB's write-ahead log and manifest (its doc/log_format.md): 32 KiB
+ * blocks of records, crc (4) | length (2) | type (1) | data, each a batch or a fragment. Pure.
  */
 import { crc32c } from "../../../lib/codec/crc32.ts";
 import { Bytes, type Entry, isValue } from "./encoding.ts";
@@ -10,13 +10,13 @@ const headerBytes = 7;
 const full = 1;
 const first = 2;
 const last = 4;
-/** Of an append to the write-ahead log: sequence (8) | count (4). */
+/** Size of a write batch header: sequence (8) | count (4). */
 export const batchHeaderBytes = 12;
 
 export interface LogContent {
-  /** What was appended, in order, as far as it is whole. */
+  /** The intact appends, in order, up to the first invalid record. */
   readonly appends: readonly Buffer[];
-  /** Where it is broken. At the end that is how a write looks that a crash cut short; before later appends it is damage. */
+  /** The first invalid record. It is corruption if appends follow, and a torn write otherwise. */
   readonly broken: { readonly offset: number; readonly isDamage: boolean } | undefined;
 }
 
@@ -34,7 +34,7 @@ export function readLog(log: Buffer): LogContent {
     const type = typeAt(log, at);
     const isStart = type === full || type === first;
     if (type === undefined || isStart !== (fragments.length === 0)) {
-      return { appends, broken: { offset: at, isDamage: beginsBehind(log, at) } };
+      return { appends, broken: { offset: at, isDamage: hasAppendAfter(log, at) } };
     }
     if (isStart) begun = at;
     const end = at + headerBytes + log.readUInt16LE(at + 4);
@@ -49,7 +49,7 @@ export function readLog(log: Buffer): LogContent {
   return { appends, broken: isCut ? { offset: begun, isDamage: false } : undefined };
 }
 
-/** The changes of an append to the write-ahead log, in order: each is kind (1) | key | value, if it has one. */
+/** Decodes a write batch. Each change is kind (1) | key | value (for puts only). */
 export function entriesOfBatch(append: Buffer): Entry[] {
   const bytes = new Bytes(append.subarray(batchHeaderBytes));
   const entries: Entry[] = [];
@@ -61,7 +61,7 @@ export function entriesOfBatch(append: Buffer): Entry[] {
   return entries;
 }
 
-/** The type of the record at an offset; undefined where there is none. */
+/** Returns the type of the record at an offset, or undefined if the record is invalid. */
 function typeAt(log: Buffer, at: number): number | undefined {
   if (at + headerBytes > log.length) return undefined;
   const end = at + headerBytes + log.readUInt16LE(at + 4);
@@ -72,10 +72,10 @@ function typeAt(log: Buffer, at: number): number | undefined {
 }
 
 /**
- * Whether an append begins behind an offset. Each is synced before the next one begins, so what is before it was on disk.
- * (Later fragments of the same append say nothing: a disk may write them in any order.)
+ * Returns whether an append starts after `offset`, which proves that earlier ones were synced.
+ * Later fragments of the same append prove nothing, because a disk may reorder them.
  */
-function beginsBehind(log: Buffer, offset: number): boolean {
+function hasAppendAfter(log: Buffer, offset: number): boolean {
   for (let at = offset + 1; at + headerBytes <= log.length; at++) {
     const type = typeAt(log, at);
     if (type === full || type === first) return true;
@@ -83,7 +83,7 @@ function beginsBehind(log: Buffer, offset: number): boolean {
   return false;
 }
 
-/** LevelDB stores sums rotated and shifted, since data may hold sums itself. */
+/** Reverses the masking that LevelDB applies to stored CRCs. */
 export function unmasked(stored: number): number {
   const rotated = (stored - 0xa282ead8) >>> 0;
   return ((rotated >>> 17) | (rotated << 15)) >>> 0;

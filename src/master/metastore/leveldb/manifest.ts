@@ -1,7 +1,7 @@
-/** LevelDB's manifest: a log of the changes to which of its files count (`VersionEdit` of its sources). Pure. */
+/** Parses LevelDB's manifest, a log of `VersionEdit` records that defines the live files. Pure. */
 import { Bytes, keyTrailerBytes } from "./encoding.ts";
 
-/** The tags of its records. */
+/** `VersionEdit` field tags. */
 const edit = {
   comparator: 1,
   logNumber: 2,
@@ -13,20 +13,20 @@ const edit = {
   previousLog: 9,
 } as const;
 
-/** The keys of a table, both included. */
+/** A table's inclusive key range. */
 export interface KeySpan {
   readonly min: string;
   readonly greatest: string;
 }
 
-/** Which files count, by their numbers: others are being written or were left by a crash, and LevelDB removes them. */
+/** The live files, by number. Any other file is still being written or is left from a crash. */
 export interface Live {
   readonly tables: ReadonlyMap<number, KeySpan>;
-  /** Logs before this one are in tables. */
+  /** Logs with lower numbers have been compacted into tables. */
   readonly firstLog: number;
 }
 
-/** Undefined: what was appended to the manifest is none of what LevelDB writes. */
+/** Replays the manifest. Returns undefined if it contains an unknown tag. */
 export function liveIn(appends: readonly Buffer[]): Live | undefined {
   const tables = new Map<number, KeySpan>();
   let [logNumber, previousLog] = [0, 0];
@@ -45,7 +45,7 @@ export function liveIn(appends: readonly Buffer[]): Live | undefined {
         bytes.number();
         tables.delete(bytes.number());
       } else if (tag === edit.newFile) {
-        // Its level, its number, its size.
+        // Level, file number, file size.
         const [, number] = [bytes.number(), bytes.number(), bytes.number()];
         tables.set(number, { min: keyOf(bytes.counted()), greatest: keyOf(bytes.counted()) });
       } else return undefined;

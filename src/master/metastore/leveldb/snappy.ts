@@ -1,12 +1,12 @@
-/** Snappy, with which LevelDB makes the blocks of its tables smaller (format_description.txt of its sources). Pure. */
+/** Snappy decompression for LevelDB table blocks (Snappy's format_description.txt). Pure. */
 
 const literal = 0;
-const nearReplica = 1;
+const nearCopy = 1;
 const copy = 2;
-/** From here on the tag of a literal says in how many bytes its length follows. */
+/** Above this length, a literal's tag gives the number of length bytes that follow. */
 const longLiteral = 60;
 
-/** What was compressed. Only for input whose sum was checked: other bytes give other bytes. */
+/** Decompresses a block. Does not validate the input, so verify its checksum first. */
 export function decompressed(input: Buffer): Buffer {
   let from = 0;
   let size = 0;
@@ -16,7 +16,7 @@ export function decompressed(input: Buffer): Buffer {
   }
   const output = Buffer.allocUnsafe(size);
   let at = 0;
-  // Byte by byte: most pieces are shorter than a call to copy them is worth, and what is copied may be what is being written.
+  // Copy byte by byte: most runs are short, and source and destination may overlap.
   while (from < input.length) {
     const tag = input[from++]!;
     const kind = tag & 3;
@@ -31,7 +31,7 @@ export function decompressed(input: Buffer): Buffer {
       continue;
     }
     let back = input[from++]!;
-    if (kind === nearReplica) {
+    if (kind === nearCopy) {
       length = 4 + ((tag >>> 2) & 7);
       back |= (tag >>> 5) << 8;
     } else if (kind === copy) {

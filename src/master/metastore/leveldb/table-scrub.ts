@@ -1,8 +1,8 @@
 /**
- * Reads LevelDB's tables while it is open, a few megabytes a second: new ones, so that the next start need not, and all
- * others from time to time, since a broken table may hide a row, and then an older one of its key shows.
+ * Verifies LevelDB tables in the background at a limited rate. Checking new tables speeds up the
+ * next start. Old ones are rechecked because corruption can hide a row and expose a stale value.
  *
- * Invariant: a table is called damaged only when the manifest names it: before that it is being written.
+ * Invariant: only tables listed in the manifest are reported, as others may still be incomplete.
  */
 import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
@@ -11,13 +11,13 @@ import type { Logger } from "../../../lib/logger.ts";
 import { at, damageOf, liveTables } from "./check.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
-/** About 3 % of a core while there is something to read: a second of it reads a GiB. */
+/** Scrub rate limit, about 3 % of one core. */
 const bytesPerMs = 32 * 1024;
-/** From one look at the directory to the next, when all was read. */
+/** Pause between scrub passes. */
 const idleMs = 10_000;
-/** A table that was read is read again after that. */
-const againMs = 6 * 3600 * 1000;
-/** Tables after which what was verified is saved. */
+/** Interval after which a table is verified again. */
+const recheckMs = 6 * 3600 * 1000;
+/** The list of verified tables is saved after this many tables. */
 const tablesPerSave = 32;
 
 export interface TableScrubOptions {
@@ -25,25 +25,25 @@ export interface TableScrubOptions {
   readonly verified: VerifiedTables;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Called with what is damaged, in words. */
+  /** Called with a description of the corruption. */
   readonly onDamage: (damage: string) => void;
 }
 
 export class TableScrub {
   readonly #options: TableScrubOptions;
   readonly #stopping = new AbortController();
-  /** When each was read by this process, on the monotonic clock. */
+  /** Monotonic time at which this process last verified each table. */
   readonly #readMs = new Map<string, number>();
   readonly #ended: Promise<void>;
-  /** For the table that is being read. New memory for each would have V8 collect garbage again and again. */
+  /** Read buffer, reused across tables to avoid garbage collection pressure. */
   #memory = Buffer.alloc(0);
 
   constructor(options: TableScrubOptions) {
     this.#options = options;
     this.#ended = this.#run().catch((thrown: unknown) => {
       if (this.#stopping.signal.aborted) return;
-      // Nothing is known to be damaged: the next start reads what was not.
-      options.logger.warn({ error: String(thrown) }, "cannot read the tables of the state");
+      // This is not evidence of corruption. The next start verifies the remaining tables.
+      options.logger.warn({ error: String(thrown) }, "cannot scrub the metastore tables");
     });
   }
 
@@ -69,14 +69,14 @@ export class TableScrub {
     }
   }
 
-  /** Names of the tables that are to be read, those that nobody has verified first, in the order of their making. */
+  /** Returns the tables to verify: unverified ones first, each group in creation order. */
   async #due(): Promise<string[]> {
     const { directory, verified, clock } = this.#options;
     const names = (await readdir(directory)).filter((name) => /^\d+\.(ldb|sst)$/.test(name)).sort();
     const present = new Set(names);
     verified.keepOnly(present);
     for (const name of this.#readMs.keys()) if (!present.has(name)) this.#readMs.delete(name);
-    const before = clock.monotonicMs() - againMs;
+    const before = clock.monotonicMs() - recheckMs;
     const due: string[] = [];
     const old: string[] = [];
     for (const name of names) {
@@ -88,24 +88,24 @@ export class TableScrub {
     return [...due, ...old];
   }
 
-  /** Reads a table; resolves with its length. */
+  /** Verifies a table and returns its size in bytes. */
   async #read(name: string): Promise<number> {
     const { directory, verified, clock } = this.#options;
     const stats = await statOf(directory, name);
     const table = await this.#bytesOf(name).catch(() => undefined);
-    // LevelDB has removed it meanwhile.
+    // LevelDB has deleted the table in the meantime.
     if (stats === undefined || table === undefined) return 0;
     const damaged = await damageOf(table);
     if (damaged === undefined) {
       verified.add(name, stats);
       this.#readMs.set(name, clock.monotonicMs());
     } else {
-      await this.#judge(name, damaged);
+      await this.#confirmCorruption(name, damaged);
     }
     return table.length;
   }
 
-  /** A whole table, good until the next call. */
+  /** Reads a whole table. The buffer is valid until the next call. */
   async #bytesOf(name: string): Promise<Buffer> {
     const file = await open(join(this.#options.directory, name));
     try {
@@ -123,11 +123,11 @@ export class TableScrub {
     }
   }
 
-  async #judge(name: string, offset: number): Promise<void> {
+  async #confirmCorruption(name: string, offset: number): Promise<void> {
     const { directory, onDamage } = this.#options;
     const live = await liveTables(directory);
     if (live?.has(Number.parseInt(name, 10)) !== true) return;
-    // It may have been whole only since it was read.
+    // Read it again: the table may still have been incomplete the first time.
     const table = await this.#bytesOf(name).catch(() => undefined);
     const damaged = table === undefined ? undefined : await damageOf(table);
     if (damaged !== undefined) onDamage(at(name, offset));

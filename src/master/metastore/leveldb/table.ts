@@ -1,6 +1,6 @@
 /**
- * LevelDB's table files (doc/table_format.md of its sources): blocks of data | compression (1) | crc (4), one behind the
- * other, and a footer that says where the index of the data blocks and that of the others are. Pure.
+ * Parses LevelDB table files (its doc/table_format.md): consecutive blocks of data | compression
+ * (1) | crc (4), then a footer that locates the metaindex and index. Pure.
  */
 import { crc32c } from "../../../lib/codec/crc32.ts";
 import { Bytes, type Entry, isValue, keyTrailerBytes } from "./encoding.ts";
@@ -17,22 +17,19 @@ interface Handle {
   readonly size: number;
 }
 
-/** A table that is read piece by piece. */
+/** Random access to a table file. */
 export interface TableFile {
   readonly size: number;
-  /** Bytes that lie within it, in memory of their own. */
+  /** Reads an in-bounds range into a new buffer. */
   read(offset: number, size: number): Buffer;
-  /** What is thrown for damage at an offset. */
+  /** Creates the error for corruption at an offset. */
   damaged(offset: number): Error;
 }
 
-/** Blocks between two pauses of `lookThrough`: a quarter of a megabyte. */
+/** Number of blocks (about 256 KiB) that `lookThrough` verifies between yields. */
 const blocksAtOnce = 64;
 
-/**
- * The offset of what is damaged; undefined for a table of which every byte is as it was written. Yields where its caller may do other
- * work.
- */
+/** Returns the offset of any corruption in a table. Yields so that the caller can do other work. */
 export function* lookThrough(table: Buffer): Generator<undefined, number | undefined> {
   const footerAt = Math.max(0, table.length - footerBytes);
   const indexes = indexesIn(table.subarray(footerAt));
@@ -42,22 +39,22 @@ export function* lookThrough(table: Buffer): Generator<undefined, number | undef
     blocks.subarray(offset, offset + size + trailerBytes);
   const handles = [...indexes];
   for (const index of indexes) {
-    if (!isSound(blockOf(index), index)) return index.offset;
+    if (!isIntact(blockOf(index), index)) return index.offset;
     handles.push(...handlesIn(contentOf(blockOf(index))));
     yield;
   }
   handles.sort((a, b) => a.offset - b.offset);
   let at = 0;
   for (const [count, handle] of handles.entries()) {
-    // Blocks leave no byte between them that none of their sums covers.
-    if (handle.offset !== at || !isSound(blockOf(handle), handle)) return at;
+    // Blocks must be contiguous, so that every byte is covered by a checksum.
+    if (handle.offset !== at || !isIntact(blockOf(handle), handle)) return at;
     at += handle.size + trailerBytes;
     if (count % blocksAtOnce === 0) yield;
   }
   return at === footerAt ? undefined : at;
 }
 
-/** The entries of a table from a key on, block by block: by their keys, and of one key the latest first. Each block's sum is checked. */
+/** Yields the entries from a key onwards, one verified block at a time, newest first per key. */
 export function* entriesOfTable(table: TableFile, from: string): Generator<Entry[], void> {
   const footerAt = Math.max(0, table.size - footerBytes);
   const indexes = indexesIn(table.read(footerAt, table.size - footerAt));
@@ -66,10 +63,10 @@ export function* entriesOfTable(table: TableFile, from: string): Generator<Entry
     const { offset, size } = handle;
     if (offset + size + trailerBytes > footerAt) throw table.damaged(footerAt);
     const block = table.read(offset, size + trailerBytes);
-    if (!isSound(block, handle)) throw table.damaged(offset);
+    if (!isIntact(block, handle)) throw table.damaged(offset);
     return entriesIn(contentOf(block));
   };
-  // No key of a block is behind the one that the index has for it.
+  // A block's index key is an upper bound on the keys in that block.
   for (const { key: bound, value } of entriesAt(indexes[1])) {
     if (bound < from) continue;
     const entries = entriesAt(handleIn(new Bytes(value))).filter(({ key }) => key >= from);
@@ -77,7 +74,7 @@ export function* entriesOfTable(table: TableFile, from: string): Generator<Entry
   }
 }
 
-/** Where a footer says that the index of the other blocks is, and that of the data; undefined for what is no footer. */
+/** Returns the metaindex and index handles, or undefined if the footer is invalid. */
 function indexesIn(footer: Buffer): readonly [Handle, Handle] | undefined {
   if (footer.length < footerBytes || !footer.subarray(-magic.length).equals(magic))
     return undefined;
@@ -90,15 +87,15 @@ function handleIn(bytes: Bytes): Handle {
   return { offset: bytes.number(), size: bytes.number() };
 }
 
-/** Of a block with its trailer. */
-function isSound(block: Buffer, { size }: Handle): boolean {
+/** Verifies the length and checksum of a block, including its trailer. */
+function isIntact(block: Buffer, { size }: Handle): boolean {
   if (block.length !== size + trailerBytes) return false;
   return crc32c(block.subarray(0, size + 1)) === unmasked(block.readUInt32LE(size + 1));
 }
 
 /**
- * The entries of a sound block, without the places at its end from which one may begin to read. Each is: how much of the key is
- * that of the one before, how much is its own, the length of the value, the own part of the key, the value.
+ * Returns a verified block's entries without the restart array. Each entry is: shared key length |
+ * unshared key length | value length | key suffix | value.
  */
 function contentOf(block: Buffer): Bytes {
   const stored = block.subarray(0, -trailerBytes);
@@ -107,7 +104,7 @@ function contentOf(block: Buffer): Bytes {
   return new Bytes(content.subarray(0, content.length - 4 * (restarts + 1)));
 }
 
-/** The values of an index block. */
+/** Decodes the block handles in an index block. */
 function handlesIn(content: Bytes): Handle[] {
   const handles: Handle[] = [];
   while (!content.isAtEnd) {
@@ -120,13 +117,13 @@ function handlesIn(content: Bytes): Handle[] {
   return handles;
 }
 
-/** As it lies in a block, where a key that was removed has an empty value. */
+/** An entry as stored in a block, where a deletion has an empty value. */
 interface BlockEntry extends Entry {
   readonly kind: number;
   readonly value: Buffer;
 }
 
-/** The key that was read last, with its trailer. */
+/** The previous key with its trailer, used to undo prefix compression. */
 let lastKey = Buffer.alloc(1024);
 
 function entriesIn(content: Bytes): BlockEntry[] {

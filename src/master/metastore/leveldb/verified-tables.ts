@@ -1,11 +1,11 @@
 /**
- * Which of LevelDB's tables were read whole and found as they were written, remembered beside them in a file `VERIFIED`: a
- * restart reads only those that are newer. Tables never change, so one of the same name, size, time and inode is the same.
+ * Records verified LevelDB tables in a `VERIFIED` file, so that a restart checks only new ones.
+ * Tables are immutable and are identified by name, size, mtime and inode.
  *
  * Invariants
- * 1. What is remembered holds for one boot of the machine: until then a table may have been verified in memory alone, and
- *    what a loss of power left of it on the disk is another matter. After a boot all tables are read again.
- * 2. A file that is damaged, or of another version, remembers nothing.
+ * 1. The record is valid for one machine boot only. A table may have been verified from the page
+ *    cache, and its on-disk contents can differ after a power loss.
+ * 2. A file that is corrupt or has a different version is treated as empty.
  */
 import { type BigIntStats } from "node:fs";
 import { readFile, rename, writeFile } from "node:fs/promises";
@@ -15,12 +15,12 @@ import { crc32 } from "../../../lib/codec/crc32.ts";
 const fileName = "VERIFIED";
 const head = "weir verified tables 1";
 
-/** What tells a table from another one of its name. */
+/** The attributes that distinguish tables with the same name. */
 export type TableStats = Pick<BigIntStats, "size" | "mtimeNs" | "ino">;
 
 export class VerifiedTables {
   readonly #path: string;
-  /** Of this boot; undefined where the system does not tell: then nothing is remembered. */
+  /** The current boot id. If it is unavailable, nothing is saved. */
   readonly #boot: string | undefined;
   readonly #tables = new Map<string, string>();
 
@@ -29,14 +29,15 @@ export class VerifiedTables {
     this.#boot = boot;
   }
 
-  /** What is remembered of a directory's tables; `boot` says which boot this is. */
+  /** Loads the tables that were verified during the boot with id `boot`. */
   static async load(directory: string, boot: string | undefined): Promise<VerifiedTables> {
     const tables = new VerifiedTables(directory, boot);
     const text = await readFile(tables.#path, "latin1").catch(() => "");
     const end = text.lastIndexOf("\n", text.length - 2) + 1;
     const body = text.slice(0, end);
     const [version, itsBoot, ...lines] = body.split("\n");
-    if (text.slice(end) !== sumLine(body) || version !== head || boot === undefined) return tables;
+    if (text.slice(end) !== checksumLine(body) || version !== head || boot === undefined)
+      return tables;
     if (itsBoot !== boot) return tables;
     for (const line of lines) {
       const space = line.indexOf(" ");
@@ -53,18 +54,18 @@ export class VerifiedTables {
     this.#tables.set(name, identityOf(stats));
   }
 
-  /** Forgets all others: LevelDB has removed them. */
+  /** Forgets tables that are not in `names`, because LevelDB has deleted them. */
   keepOnly(names: ReadonlySet<string>): void {
     for (const name of this.#tables.keys()) if (!names.has(name)) this.#tables.delete(name);
   }
 
-  /** One that is lost costs time at the next start, no more: it is replaced as a whole, and not synced. */
+  /** Replaces the file atomically, without syncing: losing it only slows the next start. */
   async save(): Promise<void> {
     if (this.#boot === undefined) return;
     const lines = [...this.#tables].map(([name, identity]) => `${name} ${identity}\n`);
     const body = `${head}\n${this.#boot}\n${lines.join("")}`;
     const temporary = `${this.#path}.tmp`;
-    await writeFile(temporary, body + sumLine(body), "latin1");
+    await writeFile(temporary, body + checksumLine(body), "latin1");
     await rename(temporary, this.#path);
   }
 }
@@ -73,11 +74,11 @@ function identityOf({ size, mtimeNs, ino }: TableStats): string {
   return `${String(size)} ${String(mtimeNs)} ${String(ino)}`;
 }
 
-function sumLine(body: string): string {
+function checksumLine(body: string): string {
   return `${crc32(Buffer.from(body, "latin1")).toString(16).padStart(8, "0")}\n`;
 }
 
-/** Which boot of the machine this is (Linux); undefined elsewhere. */
+/** Returns the Linux boot id, or undefined on other systems. */
 export async function currentBoot(): Promise<string | undefined> {
   const id = await readFile("/proc/sys/kernel/random/boot_id", "latin1").catch(() => undefined);
   return id?.trim();

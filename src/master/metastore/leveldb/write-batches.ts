@@ -1,11 +1,11 @@
 /**
- * LevelDB's write batches, used again and again.
+ * A pool of reusable LevelDB write batches.
  *
- * The binding frees the memory of a batch when V8 collects its object, and V8 does not know of that memory: a master that installed a
- * snapshot kept what it had written, and freed all of it in one turn. The public `write` closes a batch for good, so they are spoken to by
- * the methods that abstract-level defines for its implementations (its README, "Private API For Implementors").
+ * The binding frees a batch's native memory only at garbage collection, and V8 cannot see that
+ * memory, so it piles up. The public `write` closes a batch permanently, so this pool uses
+ * abstract-level's "Private API For Implementors" (see its README).
  *
- * Invariant: a batch is given out empty, and to one at a time.
+ * Invariant: a batch is handed out empty and has one user at a time.
  */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Ldb } from "../stored-rows.ts";
@@ -17,17 +17,17 @@ interface ChainedBatch {
   _write(options: { readonly sync: boolean }): Promise<void>;
 }
 
-/** Keys and values are copied as they are given. */
+/** Keys and values are copied immediately, so callers may reuse their buffers. */
 export interface WriteBatch {
   put(key: Uint8Array, value: Uint8Array): void;
   delete(key: Uint8Array): void;
-  /** The last thing that is done with it; resolves when all is on disk. @throws WeirError `Unavailable` when LevelDB is closed */
+  /** Durably writes and releases the batch. @throws WeirError `Unavailable` if LevelDB is closed */
   write(): Promise<void>;
 }
 
 export class WriteBatches {
   readonly #level: Ldb;
-  /** Each keeps the memory of the most that it has held. */
+  /** Idle batches. Each retains its peak memory allocation. */
   readonly #spare: ChainedBatch[] = [];
 
   constructor(level: Ldb) {
@@ -40,7 +40,7 @@ export class WriteBatches {
       put: (key, value) => batch._put(key, value),
       delete: (key) => batch._del(key),
       write: async () => {
-        // The binding would write through a pointer that is gone.
+        // The binding would write through a dangling pointer.
         if (this.#level.status !== "open") {
           throw new WeirError("Unavailable", "Cannot write to the metadata store: it is closed");
         }

@@ -1,23 +1,23 @@
 /**
- * When a batch may be written to LevelDB.
+ * Orders writes and readers to avoid a stale-read bug in LevelDB 1.20 (google/leveldb 320).
  *
- * For as long as a reader is open, LevelDB's compactions keep all values of a key that came after it. Its version 1.20 may put
- * these into two tables, move the newer ones a level down, and answer with an older one from then on (google/leveldb 320). A
- * value leaves memory for a table when a later batch begins, no sooner. So a batch waits for the readers that are older than the
- * one before it: no table ever has what an open reader does not see, and compactions keep one value of each key.
+ * While a reader is open, compaction retains several versions of a key. LevelDB may split them
+ * across two tables, move the newer one down a level and then return the older value. A value
+ * reaches a table only when a later batch starts, so each batch waits for readers older than the
+ * previous batch. Compaction then retains only one version per key.
  *
  * Invariants
- * 1. Writes, and what is done between them, come one after the other.
- * 2. A write begins when all readers have ended that began before the end of the write before it.
+ * 1. Writes and `between` callbacks run serially.
+ * 2. A write waits for all readers that started before the previous write finished.
  */
 export class WriteOrder {
   #last: Promise<unknown> = Promise.resolve();
-  /** The ends of the readers that are open. */
+  /** One promise per open reader, resolved when the reader finishes. */
   readonly #readers = new Set<Promise<void>>();
-  /** That of those which were open when the last write ended. */
+  /** Resolves when the readers that were open at the end of the last write have finished. */
   #outdated: Promise<unknown> = Promise.resolve();
 
-  /** A reader begins, which is not to wait for a write; the returned function says that it has ended. */
+  /** Registers a reader until the returned function is called. Readers must not await a write. */
   read(): () => void {
     let end = (): void => undefined;
     const ended = new Promise<void>((resolve) => {
@@ -38,7 +38,7 @@ export class WriteOrder {
     });
   }
 
-  /** Nothing is written while `work` is in flight. */
+  /** Runs `work` while no write is in progress. */
   between(work: () => Promise<void>): Promise<void> {
     const done = this.#last.then(work);
     this.#last = done.catch(() => undefined);

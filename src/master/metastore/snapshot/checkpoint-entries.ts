@@ -1,7 +1,6 @@
 /**
- * What a checkpoint holds, read from its tables and logs without LevelDB: all are in order or are put in order, and are merged.
- * That takes a fifth of the time that LevelDB's binding needs to hand out the same rows, and checks the sum of each block, which
- * LevelDB does not. It reads synchronously: for a thread of its own, or for a program that has nothing else to do.
+ * Reads a checkpoint by merging its tables and logs directly. This is faster than the LevelDB
+ * binding and verifies block checksums. I/O is synchronous, so use a worker thread in a server.
  */
 import { readSync } from "node:fs";
 import type { HeldFile } from "./checkpoint.ts";
@@ -12,18 +11,18 @@ import { type KeySpan, liveIn } from "../leveldb/manifest.ts";
 import { entriesOfTable, type TableFile } from "../leveldb/table.ts";
 import type { KeyRange } from "../types.ts";
 
-/** Of a page of what is in the logs. */
+/** Page size for entries from the write-ahead logs. */
 const pageEntries = 256;
 
-/** Entries by their keys, and of one key the latest first. */
+/** A run of entries sorted by key, newest first within a key. */
 export interface Run extends KeySpan {
-  /** Those from a key on, in pages. */
+  /** Yields pages of entries starting at a key. */
   pages(from: string): Iterator<readonly Entry[], void>;
 }
 
 /**
- * The runs of a checkpoint, by their least keys: one for each table, and one with all that is in the logs.
- * `damaged` makes the error for files that are not as they were written, now or when a run is read.
+ * Returns one run per table and one for all logs, sorted by smallest key. `damaged` creates the
+ * error that is thrown for a corrupt file.
  */
 export function runsOf(files: readonly HeldFile[], damaged: (reason: string) => Error): Run[] {
   const named = new Map(files.map((file) => [file.name, readerOf(file, damaged)]));
@@ -47,14 +46,14 @@ export function runsOf(files: readonly HeldFile[], damaged: (reason: string) => 
   return runs.sort((a, b) => compare(a.min, b.min));
 }
 
-/** Where the reading of a run stands: at an entry. */
+/** The current read position in a run. */
 interface Head {
   readonly pages: Iterator<readonly Entry[], void>;
   page: readonly Entry[];
   place: number;
 }
 
-/** The latest entry of each key of a range, in order. A run is begun when its least key is reached: few are read at once. */
+/** Yields the newest entry of each key in a range, in order. Runs are opened lazily. */
 export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generator<Entry, void> {
   const waiting = runs.filter(({ min, greatest }) => greatest >= from && min < to).reverse();
   let heads: Head[] = [];
@@ -81,7 +80,7 @@ export function* latestIn(runs: readonly Run[], { from, to }: KeyRange): Generat
   }
 }
 
-/** Goes to the next entry; false at the end. */
+/** Moves to the next entry. Returns false at the end of the run. */
 function advance(head: Head): boolean {
   for (head.place++; head.place >= head.page.length; head.place = 0) {
     const next = head.pages.next();
@@ -103,7 +102,7 @@ function compare(a: string, b: string): number {
   return a < b ? -1 : a === b ? 0 : 1;
 }
 
-/** Of entries in any order, at least one. */
+/** Builds a run from a non-empty, unsorted list of entries. */
 function runOf(entries: Entry[]): Run {
   entries.sort(order);
   return {
@@ -119,7 +118,7 @@ function runOf(entries: Entry[]): Run {
   };
 }
 
-/** The end of a manifest may be an append that was in flight. */
+/** Returns a log's records, tolerating a partly written last one. */
 function appendsOf(log: TableFile): readonly Buffer[] {
   const { appends, broken } = readLog(whole(log));
   if (broken?.isDamage === true) throw log.damaged(broken.offset);

@@ -1,9 +1,9 @@
 /**
- * The files of a LevelDB as of one moment, held open: what a crash would have left then. Tables never change, and logs and the
- * manifest only grow, so a handle and a length keep each of them, whatever LevelDB writes and removes afterwards. Nothing is
- * copied to make one, and nothing is left of it when the process ends. (LevelDB's own snapshots must not be held: master/metastore/leveldb/write-order.ts.)
+ * A crash-consistent checkpoint of a LevelDB directory, taken without copying. Tables are immutable
+ * and logs and the manifest are append-only, so an open handle and a length preserve each file.
+ * Native LevelDB snapshots are unsafe to hold (see leveldb/write-order.ts).
  *
- * A chunk of it, as masters ship them: length of a file's name (1) | name | the next bytes of that file
+ * Chunk format: file name length (1) | file name | next bytes of that file
  */
 import { type FileHandle, mkdir, open, readdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -14,21 +14,21 @@ import { at, unreadable } from "../leveldb/check.ts";
 
 const tableName = /^\d+\.(ldb|sst)$/;
 const growingName = /^(CURRENT|MANIFEST-\d+|\d+\.log)$/;
-/** Of a file in one chunk. */
+/** Maximum file data per chunk. */
 const chunkBytes = 256 * 1024;
-/** Files that are opened, measured or closed in one turn of the event loop. */
+/** Maximum number of concurrent open, stat or close calls. */
 const filesAtOnce = 32;
-/** Of the files that the process may have open, all checkpoints take so many at most: a LevelDB that cannot open one ends its master. */
+/** Share of the open file limit available to checkpoints. LevelDB fails fatally if it runs out. */
 const maxOpenPart = 1 / 2;
 
-/** Files that the checkpoints of this thread have open, or are opening. */
+/** Number of files open or being opened by this thread's checkpoints. */
 let openFiles = 0;
 
-/** A file of a checkpoint, for any thread of the process. */
+/** A checkpoint file whose descriptor any thread may use. */
 export interface HeldFile {
   readonly name: string;
   readonly fd: number;
-  /** So much of it belongs to the checkpoint. */
+  /** The file's length when the checkpoint was taken. */
   readonly size: number;
 }
 
@@ -42,8 +42,8 @@ export class Checkpoint {
   }
 
   /**
-   * The files of a database that is open. `betweenWrites` is to do some work while nothing is written to it: that is the moment.
-   * @throws WeirError `Unavailable` where the process may not open so many files
+   * Checkpoints an open database. `betweenWrites` must run its argument with writes paused.
+   * @throws WeirError `Unavailable` if the open file limit is too low
    */
   static async take(
     directory: string,
@@ -60,12 +60,12 @@ export class Checkpoint {
     }
   }
 
-  /** Among them may be some that do not count: LevelDB had not finished them, or not removed them yet. */
+  /** The checkpoint's files, possibly including unfinished or obsolete ones. */
   get files(): readonly HeldFile[] {
     return this.#files;
   }
 
-  /** All files one after the other, in the same chunks each time. `damaged` makes the error for one that cannot be read. */
+  /** Yields all files in deterministic chunks. `damaged` creates the error for a failed read. */
   async *chunks(damaged: (reason: string) => Error): AsyncGenerator<Uint8Array, void, undefined> {
     for (const { name, size } of this.#files) {
       const handle = this.#handles.get(name)!;
@@ -88,33 +88,33 @@ export class Checkpoint {
   }
 
   async close(): Promise<void> {
-    await this.#letGo([...this.#handles.keys()]);
+    await this.#closeFiles([...this.#handles.keys()]);
   }
 
   async #take(betweenWrites: (work: () => Promise<void>) => Promise<void>): Promise<void> {
-    // Nearly all are opened before, so that writes wait for few.
+    // Open most files in advance to keep the write pause short.
     await this.#openAll();
     let growing: HeldFile[] = [];
     await betweenWrites(async () => {
-      // Compactions go on. They remove a file only when the manifest says that it counts no more: while that stays as it is, all are there.
+      // Compaction continues, but updates the manifest before deleting a file. Retry until stable.
       let before: HeldFile[];
-      growing = await this.#measured(growingName);
+      growing = await this.#statFiles(growingName);
       do {
         before = growing;
         await this.#openAll();
-        growing = await this.#measured(growingName);
+        growing = await this.#statFiles(growingName);
       } while (!isDeepStrictEqual(before, growing));
     });
-    this.#files = [...growing, ...(await this.#measured(tableName))];
+    this.#files = [...growing, ...(await this.#statFiles(tableName))];
   }
 
-  /** Holds the files that are there now, and no others. */
+  /** Opens all current database files and closes those that were deleted. */
   async #openAll(): Promise<void> {
-    const names = new Set((await readdir(this.#directory)).filter(isOfDatabase));
-    await this.#letGo([...this.#handles.keys()].filter((name) => !names.has(name)));
+    const names = new Set((await readdir(this.#directory)).filter(isDatabaseFile));
+    await this.#closeFiles([...this.#handles.keys()].filter((name) => !names.has(name)));
     const missing = [...names].filter((name) => !this.#handles.has(name));
     const maxFiles = (await openFilesLimit()) * maxOpenPart;
-    await inTurns(missing, async (name) => {
+    await mapInBatches(missing, async (name) => {
       if (openFiles >= maxFiles) throw tooManyFiles(this.#directory);
       openFiles++;
       try {
@@ -126,15 +126,15 @@ export class Checkpoint {
     });
   }
 
-  #measured(kind: RegExp): Promise<HeldFile[]> {
+  #statFiles(kind: RegExp): Promise<HeldFile[]> {
     const held = [...this.#handles].filter(([name]) => kind.test(name));
-    return inTurns(held, async ([name, handle]) => {
+    return mapInBatches(held, async ([name, handle]) => {
       return { name, fd: handle.fd, size: (await handle.stat()).size };
     });
   }
 
-  async #letGo(names: readonly string[]): Promise<void> {
-    await inTurns(names, async (name) => {
+  async #closeFiles(names: readonly string[]): Promise<void> {
+    await mapInBatches(names, async (name) => {
       const handle = this.#handles.get(name);
       if (!this.#handles.delete(name)) return;
       openFiles--;
@@ -144,8 +144,8 @@ export class Checkpoint {
 }
 
 /**
- * Makes a directory with the files of a checkpoint; durable when it resolves. Whether they are sound is not looked at.
- * @throws WeirError `Corrupt` for a chunk that is none of a checkpoint
+ * Durably writes a checkpoint's files to a new directory, without verifying them.
+ * @throws WeirError `Corrupt` if a chunk has an invalid file name
  */
 export async function writeCheckpoint(
   directory: string,
@@ -157,8 +157,8 @@ export async function writeCheckpoint(
     for await (const chunk of chunks) {
       const end = 1 + (chunk[0] ?? 0);
       const name = Buffer.from(chunk.subarray(1, end)).toString("latin1");
-      if (!isOfDatabase(name)) {
-        const detail = `${JSON.stringify(name)} is no file of a database`;
+      if (!isDatabaseFile(name)) {
+        const detail = `${JSON.stringify(name)} is not a database file`;
         throw new WeirError("Corrupt", `Cannot read a chunk of a snapshot: ${detail}`);
       }
       if (name !== last?.name) {
@@ -175,12 +175,12 @@ export async function writeCheckpoint(
   await syncDirectory(directory);
 }
 
-function isOfDatabase(name: string): boolean {
+function isDatabaseFile(name: string): boolean {
   return tableName.test(name) || growingName.test(name);
 }
 
-/** The results in order. Nothing is in flight any more when it rejects. */
-async function inTurns<T, R>(all: readonly T[], work: (each: T) => Promise<R>): Promise<R[]> {
+/** Maps items in concurrent batches. Lets the whole batch settle before rejecting. */
+async function mapInBatches<T, R>(all: readonly T[], work: (each: T) => Promise<R>): Promise<R[]> {
   const results: R[] = [];
   for (let from = 0; from < all.length; from += filesAtOnce) {
     const begun = all.slice(from, from + filesAtOnce).map(work);
@@ -190,7 +190,7 @@ async function inTurns<T, R>(all: readonly T[], work: (each: T) => Promise<R>): 
   return results;
 }
 
-/** Of this process (proc_pid_limits(5)); infinite where the system does not tell. */
+/** Returns the open file limit (proc_pid_limits(5)), or infinity if it is unknown. */
 async function openFilesLimit(): Promise<number> {
   const limits = await readFile("/proc/self/limits", "latin1").catch(() => "");
   return Number(/^Max open files +(\d+)/m.exec(limits)?.[1] ?? Number.POSITIVE_INFINITY);

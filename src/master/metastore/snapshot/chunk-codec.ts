@@ -1,27 +1,27 @@
 /**
- * Rows of a snapshot as bytes, for threads, backups and other masters: crc32 | count | (key length, key, value length, value)…
- * with numbers of 4 bytes, big-endian. Pure.
+ * Encodes snapshot rows for threads, backups and other masters. A chunk is crc32 | count | (key
+ * length, key, value length, value)…, with 4-byte big-endian numbers. Pure.
  */
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { KeyValue } from "../types.ts";
 
 const headerBytes = 8;
-/** Of a row. */
+/** Size of a row's two length fields. */
 const lengthsBytes = 8;
 
-/** Makes chunks row by row, and keeps no row. */
+/** Builds chunks incrementally, copying each row as it is added. */
 export class ChunkWriter {
   #memory = Buffer.allocUnsafeSlow(headerBytes);
   #end = headerBytes;
   #rows = 0;
 
-  /** Of the chunk in flight. */
+  /** Number of rows in the current chunk. */
   get rows(): number {
     return this.#rows;
   }
 
-  /** Bytes of their keys and values. */
+  /** Total size of the current chunk's keys and values, in bytes. */
   get weight(): number {
     return this.#end - headerBytes - this.#rows * lengthsBytes;
   }
@@ -39,7 +39,7 @@ export class ChunkWriter {
     this.#rows++;
   }
 
-  /** The chunk of all rows since the last one, in memory of its own that can be given to another thread. */
+  /** Finishes the current chunk and returns it in a new, transferable buffer. */
   take(): Uint8Array {
     const chunk = this.#copy(this.#end);
     chunk.writeUInt32BE(this.#rows, 4);
@@ -63,8 +63,8 @@ export function encodeChunk(rows: readonly KeyValue[]): Uint8Array {
 }
 
 /**
- * The rows of a chunk; their values are parts of its memory.
- * @throws WeirError `Corrupt` for bytes that are no chunk, or a damaged one
+ * Decodes a chunk. The returned values are views into `bytes`.
+ * @throws WeirError `Corrupt` if the chunk is invalid
  */
 export function decodeChunk(bytes: Uint8Array): readonly KeyValue[] {
   const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);

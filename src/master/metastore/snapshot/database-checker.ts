@@ -1,6 +1,6 @@
 /**
- * The program of the thread that looks through a database which came from another master (replacement.ts): every block of its
- * files, and the sum over all rows. LevelDB moves what is in its logs to tables meanwhile, so that the master opens it at once.
+ * Worker thread that verifies the block checksums and state hash of a received database (see
+ * replacement.ts). Opening it here also replays LevelDB's logs, so the master opens it quickly.
  */
 import { parentPort, workerData } from "node:worker_threads";
 import { toWeirError } from "../../../lib/errors.ts";

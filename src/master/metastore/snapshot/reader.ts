@@ -1,8 +1,4 @@
-/**
- * The program of the thread that reads a snapshot's rows (thread.ts).
- *
- * Invariant: of each cursor one chunk is read ahead, and no more.
- */
+/** Worker thread that reads snapshot rows (see thread.ts). Each cursor prefetches one chunk. */
 import { parentPort, workerData } from "node:worker_threads";
 import { toWeirError, type WeirError } from "../../../lib/errors.ts";
 import { lowerThisThread } from "../../../lib/os/thread-priority.ts";
@@ -20,9 +16,9 @@ const port = parentPort!;
 const { source, release } = workerData as ThreadData;
 const operation = `Cannot read a snapshot of "${source.path}"`;
 const readings = new Map<number, Reading>();
-/** What was found to be other than it was written. */
-const damages = new WeakSet<WeirError>();
-const rows = new SnapshotRows(source, (error) => damages.add(error));
+/** Errors that were caused by corruption. */
+const corruptionErrors = new WeakSet<WeirError>();
+const rows = new SnapshotRows(source, (error) => corruptionErrors.add(error));
 
 function* chunksOf(range: KeyRange): Generator<Uint8Array, void> {
   assertRelease(release, operation);
@@ -36,12 +32,12 @@ function readAhead(cursor: number, chunks: Generator<Uint8Array, void>): Reading
   } catch (thrown) {
     const error = toWeirError(thrown, operation);
     const { code, message } = error;
-    const isDamage = damages.has(error);
+    const isDamage = corruptionErrors.has(error);
     return { chunks, ahead: { kind: "problem", cursor, code, message, isDamage } };
   }
 }
 
-function answer(cursor: number, range: KeyRange): void {
+function respond(cursor: number, range: KeyRange): void {
   const { chunks, ahead } = readings.get(cursor) ?? readAhead(cursor, chunksOf(range));
   const chunk = ahead.kind === "chunk" ? ahead.chunk : undefined;
   port.postMessage(ahead, chunk && [chunk.buffer as ArrayBuffer]);
@@ -50,7 +46,7 @@ function answer(cursor: number, range: KeyRange): void {
 
 lowerThisThread();
 port.on("message", (request: ThreadRequest) => {
-  if (request.kind === "next") answer(request.cursor, request.range);
+  if (request.kind === "next") respond(request.cursor, request.range);
   else if (request.kind === "close") readings.delete(request.cursor);
   else port.close();
 });

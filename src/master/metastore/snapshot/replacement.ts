@@ -1,6 +1,6 @@
 /**
- * A database takes the place of another one: it is filled beside it, checked, and counts when the pointer of the store's
- * directory names it. A crash before that leaves the old one, after it the new one.
+ * Replaces the database with a snapshot. The new database is built in a separate directory,
+ * verified, and activated by updating `CURRENT`. A crash leaves either the old or the new one.
  */
 import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -13,26 +13,26 @@ import { Database, type DatabaseOptions } from "../database.ts";
 import { hashRow, StateHash } from "../state-hash.ts";
 import type { KeyValue } from "../types.ts";
 
-/** What is written at once. */
+/** Target size of a write batch. */
 const batchBytes = 512 * 1024;
-/** A chunk has ten thousand rows, and a master that has just started takes 4 µs for each. */
+/** Rows processed before yielding to the event loop. */
 const rowsPerTurn = 1000;
 
-/** A database of a store's directory. */
+/** An open database and its directory name. */
 export interface Named {
   readonly name: string;
   readonly database: Database;
 }
 
-/** What the rows are the state of. */
+/** The expected log position and hash of a snapshot. */
 export interface Wanted {
   readonly index: number;
   readonly term: number;
-  /** Their sum, where it is known. */
+  /** The state hash, if known. */
   readonly hash: string | undefined;
 }
 
-/** What a database is made of: rows in order, or the files of another one (checkpoint.ts). */
+/** Snapshot data: either sorted rows or raw database files (checkpoint.ts). */
 export type Contents =
   | { readonly kind: "rows"; readonly chunks: AsyncIterable<readonly KeyValue[]> }
   | { readonly kind: "files"; readonly chunks: AsyncIterable<Uint8Array> };
@@ -42,7 +42,7 @@ interface Snapshot {
   readonly contents: Contents;
 }
 
-/** What the thread that checks such files begins with, and what it tells. */
+/** Input of the verification thread. */
 export interface CheckerData {
   readonly path: string;
   readonly release: string;
@@ -52,8 +52,8 @@ export type CheckerReply =
   | { readonly isSound: false; readonly code: ErrorCode; readonly message: string };
 
 /**
- * Opens the database that counts.
- * @throws WeirError `Busy`, `Corrupt`; `NotSupported` for another format version
+ * Opens the active database.
+ * @throws WeirError `Busy`, `Corrupt`; `NotSupported` for a different format version
  */
 export async function openCurrent(directory: string, options: DatabaseOptions): Promise<Named> {
   const name = await currentDatabase(directory);
@@ -62,8 +62,8 @@ export async function openCurrent(directory: string, options: DatabaseOptions): 
 }
 
 /**
- * Fills the database after `name` and lets it count; `sum` is that of its rows.
- * @throws WeirError `Corrupt` where it is damaged, or its rows do not sum to what is wanted; nothing has changed then
+ * Builds and activates the successor of database `name`, and returns it with its state hash.
+ * @throws WeirError `Corrupt` on corruption or a hash mismatch; the old database stays active
  */
 export async function openNext(
   directory: string,
@@ -74,12 +74,14 @@ export async function openNext(
   const next = nextDatabase(name);
   const path = join(directory, next);
   await rm(path, { recursive: true, force: true });
-  const { database, sum } = await made(path, options, snapshot).catch(async (thrown: unknown) => {
-    await rm(path, { recursive: true, force: true });
-    throw thrown;
-  });
+  const { database, sum } = await createDatabase(path, options, snapshot).catch(
+    async (thrown: unknown) => {
+      await rm(path, { recursive: true, force: true });
+      throw thrown;
+    },
+  );
   try {
-    // From here on it is not removed: a pointer that could not be synced may name it all the same.
+    // Do not delete the database on failure: an unsynced pointer may still refer to it.
     await pointTo(directory, next);
     return { name: next, database, sum };
   } catch (thrown) {
@@ -88,8 +90,12 @@ export async function openNext(
   }
 }
 
-/** A new database with the wanted state, durably. */
-async function made(path: string, options: DatabaseOptions, { wanted, contents }: Snapshot) {
+/** Durably creates a database from a snapshot. */
+async function createDatabase(
+  path: string,
+  options: DatabaseOptions,
+  { wanted, contents }: Snapshot,
+) {
   if (contents.kind === "files") await copy(path, contents.chunks, wanted);
   const database = await Database.open(path, options);
   try {
@@ -100,7 +106,7 @@ async function made(path: string, options: DatabaseOptions, { wanted, contents }
         : new StateHash(database.place.hash);
     const hash = sum.digest();
     if (wanted.hash !== undefined && hash !== wanted.hash) {
-      const detail = `its rows sum to ${hash}, wanted ${wanted.hash}`;
+      const detail = `its rows sum to ${hash}, expected ${wanted.hash}`;
       throw new WeirError("Corrupt", `Cannot install a snapshot of index ${index}: ${detail}`);
     }
     await database.batch().write({ index, term, hash });
@@ -114,14 +120,14 @@ async function made(path: string, options: DatabaseOptions, { wanted, contents }
 }
 
 /**
- * Makes a database of the files of another one, and sees to it that its rows sum to what it says.
- * @throws WeirError `Corrupt`; `Unavailable` where that cannot be found out
+ * Writes the received database files and verifies them against their recorded state hash.
+ * @throws WeirError `Corrupt`; `Unavailable` if verification cannot run
  */
 async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: Wanted) {
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
     const operation = `Cannot install a snapshot of index ${index}`;
-    // The message of damage is for who has no other state. The sender will name what is wrong with its own when it reads its rows.
+    // Omit the recovery advice: local state is intact, and the sender reports its own corruption.
     if (hasCode(cause, "Corrupt"))
       throw new WeirError("Corrupt", `${operation}: its files are damaged`, { cause });
     throw new WeirError("Unavailable", `${operation}: ${toWeirError(cause, operation).message}`, {
@@ -130,7 +136,7 @@ async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: 
   });
 }
 
-/** Settles when the thread is over. */
+/** Verifies a database on a worker thread and waits for the thread to exit. */
 function checkInThread(path: string): Promise<void> {
   const workerData: CheckerData = { path, release: runningRelease };
   const thread = startThread("master/metastore/snapshot/database-checker", {
@@ -141,7 +147,7 @@ function checkInThread(path: string): Promise<void> {
     return { isSound: false, code: "Unavailable", message: `Cannot check "${path}": ${reason}` };
   };
   let reply = failed("its thread has ended");
-  thread.once("message", (told: CheckerReply) => (reply = told));
+  thread.once("message", (message: CheckerReply) => (reply = message));
   thread.once("error", (thrown: unknown) => (reply = failed(String(thrown))));
   return new Promise((resolve, reject) => {
     thread.once("exit", () => {
@@ -151,7 +157,7 @@ function checkInThread(path: string): Promise<void> {
   });
 }
 
-/** Writes all chunks to a fresh database, which is of no index yet; the sum over them. */
+/** Writes all rows to a new database at log index 0 and returns their state hash. */
 async function fill(
   fresh: Database,
   chunks: AsyncIterable<readonly KeyValue[]>,

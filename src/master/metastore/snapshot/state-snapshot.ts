@@ -1,4 +1,4 @@
-/** The rows of a checkpoint on their way out: checked, summed up, and in chunks (chunk-codec.ts). */
+/** Exports a checkpoint's rows as verified chunks (see chunk-codec.ts). */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { WeirError } from "../../../lib/errors.ts";
 import { latestIn, type Run, runsOf } from "./checkpoint-entries.ts";
@@ -9,30 +9,26 @@ import { damage, isOwnKey, notWritten } from "../stored-rows.ts";
 import { everything, type KeyRange, type KeyValue } from "../types.ts";
 import { checkedValue } from "../row-checksum.ts";
 
-/** A row that is larger is a chunk of its own. */
+/** Maximum chunk size. A larger row gets its own chunk. */
 const chunkBytes = 512 * 1024;
-/**
- * Bytes that a chunk of the whole state has at least, but for the last one. Each costs its sender some turns of an event loop that has
- * other things to do: with small ones it was these that a new member waited for.
- */
+/** Target chunk size for a full snapshot. Large, because each chunk waits on a busy event loop. */
 const gatheredBytes = 256 * 1024;
-/** Of a chunk of a range, whose reader takes it apart in one turn. */
+/** Target chunk size for a key range. Small, because the reader decodes it without yielding. */
 const pageBytes = 32 * 1024;
 
-/** A state as of one moment, as it is told to another thread. */
+/** A description of a checkpoint that can be passed to another thread. */
 export interface SnapshotSource {
-  /** Of the database. */
+  /** The database directory. */
   readonly path: string;
   readonly files: readonly HeldFile[];
-  /** What its rows must sum up to. */
+  /** The expected state hash. */
   readonly hash: string;
 }
 
-/** Somebody who reads a snapshot. */
 export interface SnapshotReader {
-  /** The rows of a range in order, as `SnapshotRows.chunks` gives them. */
+  /** Yields the rows of a range in order, encoded as by `SnapshotRows.chunks`. */
   chunks(range: KeyRange): AsyncIterable<Uint8Array>;
-  /** The files are not read any more when it resolves. */
+  /** Resolves when the files are no longer in use. */
   close(): Promise<void>;
 }
 
@@ -41,15 +37,15 @@ export class SnapshotRows {
   readonly #onDamage: ((error: WeirError) => void) | undefined;
   #runs: readonly Run[] | undefined;
 
-  /** `onDamage` is told when what is read is not what was written. */
+  /** `onDamage` is called when corruption is detected. */
   constructor(source: SnapshotSource, onDamage?: (error: WeirError) => void) {
     this.#source = source;
     this.#onDamage = onDamage;
   }
 
   /**
-   * The rows of a range in order.
-   * @throws WeirError `Corrupt` at what is damaged; of `everything`, also in the place of the end where the rows do not sum up
+   * Yields the rows of a range in order.
+   * @throws WeirError `Corrupt` on corruption, or after a full scan if the state hash differs
    */
   *rows(range: KeyRange): Generator<KeyValue, void> {
     const { path, files } = this.#source;
@@ -66,7 +62,7 @@ export class SnapshotRows {
     if (isWhole(range)) assertChecksum(path, sum.digest(), this.#source.hash);
   }
 
-  /** The same in chunks, each in memory of its own. */
+  /** Like `rows`, but yields encoded chunks, each in its own buffer. */
   *chunks(range: KeyRange): Generator<Uint8Array, void> {
     const minBytes = isWhole(range) ? gatheredBytes : pageBytes;
     const writer = new ChunkWriter();
@@ -86,7 +82,7 @@ export class SnapshotRows {
   }
 }
 
-/** Reads in this thread, a chunk in each turn of its event loop. */
+/** Returns a reader that runs on the current thread, one chunk per event loop iteration. */
 export function readHere(rows: SnapshotRows): SnapshotReader {
   let isClosed = false;
   return {
@@ -106,7 +102,7 @@ export function readHere(rows: SnapshotRows): SnapshotReader {
   };
 }
 
-/** The rows of chunks, a page for each. */
+/** Decodes each chunk into a page of rows. */
 export async function* rowsOf(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<readonly KeyValue[], void, undefined> {
@@ -121,7 +117,7 @@ function assertChecksum(path: string, sum: string, wanted: string): void {
   if (sum === wanted) return;
   throw new WeirError(
     "Corrupt",
-    `Cannot hand out the state in "${path}": its rows sum to ${sum}, wanted ${wanted}; what the disk holds is not ` +
+    `Cannot export the state in "${path}": its rows sum to ${sum}, expected ${wanted}; what the disk holds is not ` +
       "what was written. Replace this master: weir cluster replace NAME",
   );
 }

@@ -1,6 +1,6 @@
 /**
- * A thread of its own reads the rows of a snapshot: finding them, checking them and making chunks of them takes nothing from the
- * commands. The event loop gets each chunk as one piece of memory. The thread begins when the first one is asked for.
+ * Reads, verifies and encodes snapshot rows on a worker thread, so that commands are not slowed.
+ * The thread starts when the first chunk is requested.
  */
 import type { Worker } from "node:worker_threads";
 import { type ErrorCode, WeirError } from "../../../lib/errors.ts";
@@ -8,29 +8,29 @@ import { runningRelease, startThread } from "../../../lib/os/threads.ts";
 import type { SnapshotReader, SnapshotSource } from "./state-snapshot.ts";
 import type { KeyRange } from "../types.ts";
 
-/** What the thread begins with. */
+/** Input of the reader thread. */
 export interface ThreadData {
   readonly source: SnapshotSource;
-  /** Of who starts it. */
+  /** The Weir release that the parent thread is running. */
   readonly release: string;
 }
 
-/** What the thread is told. A cursor begins with the first request for a chunk of it. */
+/** A request to the reader thread. The first `next` for a cursor opens it. */
 export type ThreadRequest =
   | { readonly kind: "next"; readonly cursor: number; readonly range: KeyRange }
   | { readonly kind: "close"; readonly cursor: number }
   | { readonly kind: "end" };
 
-/** Its answer to each `next`. */
+/** The response to a `next` request. */
 export type ThreadReply =
-  /** No chunk: this is the end of the range. */
+  /** An undefined chunk marks the end of the range. */
   | { readonly kind: "chunk"; readonly cursor: number; readonly chunk: Uint8Array | undefined }
   | {
       readonly kind: "problem";
       readonly cursor: number;
       readonly code: ErrorCode;
       readonly message: string;
-      /** What was read is not what was written. */
+      /** Whether corruption caused the error. */
       readonly isDamage: boolean;
     };
 
@@ -44,12 +44,12 @@ export class SnapshotThread implements SnapshotReader {
   readonly #onDamage: ((error: WeirError) => void) | undefined;
   #worker: Worker | undefined;
   #exited = Promise.resolve();
-  /** Who waits for a chunk, by cursor. */
+  /** Pending chunk requests, by cursor. */
   readonly #waiting = new Map<number, Waiting>();
   #cursors = 0;
   #failure: WeirError | undefined;
 
-  /** `onDamage` is told when what is read is not what was written. */
+  /** `onDamage` is called when corruption is detected. */
   constructor(source: SnapshotSource, onDamage: ((error: WeirError) => void) | undefined) {
     this.#source = source;
     this.#onDamage = onDamage;
@@ -65,13 +65,13 @@ export class SnapshotThread implements SnapshotReader {
         yield chunk;
       }
     } finally {
-      this.#tell({ kind: "close", cursor });
+      this.#post({ kind: "close", cursor });
     }
   }
 
   async close(): Promise<void> {
     this.#fail("it is closed");
-    this.#tell({ kind: "end" });
+    this.#post({ kind: "end" });
     await this.#exited;
   }
 
@@ -80,7 +80,7 @@ export class SnapshotThread implements SnapshotReader {
     this.#worker ??= this.#start();
     return new Promise((resolve, reject) => {
       this.#waiting.set(cursor, { resolve, reject });
-      this.#tell({ kind: "next", cursor, range });
+      this.#post({ kind: "next", cursor, range });
     });
   }
 
@@ -90,7 +90,7 @@ export class SnapshotThread implements SnapshotReader {
       name: "snapshot",
       workerData,
     });
-    worker.on("message", (reply: ThreadReply) => this.#hear(reply));
+    worker.on("message", (reply: ThreadReply) => this.#onReply(reply));
     worker.on("error", (thrown: unknown) => this.#fail(String(thrown), thrown));
     this.#exited = new Promise((resolve) => {
       worker.once("exit", () => {
@@ -101,11 +101,11 @@ export class SnapshotThread implements SnapshotReader {
     return worker;
   }
 
-  #tell(request: ThreadRequest): void {
+  #post(request: ThreadRequest): void {
     this.#worker?.postMessage(request);
   }
 
-  #hear(reply: ThreadReply): void {
+  #onReply(reply: ThreadReply): void {
     const waiting = this.#waiting.get(reply.cursor);
     this.#waiting.delete(reply.cursor);
     if (reply.kind === "chunk") {
@@ -117,7 +117,7 @@ export class SnapshotThread implements SnapshotReader {
     waiting?.reject(error);
   }
 
-  /** Nobody gets a chunk any more. */
+  /** Rejects all pending and future requests. */
   #fail(reason: string, cause?: unknown): void {
     const message = `Cannot read a snapshot of "${this.#source.path}": ${reason}`;
     this.#failure ??= new WeirError("Unavailable", message, { cause });

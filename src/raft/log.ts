@@ -60,7 +60,7 @@ export class Log {
 
   /** Drops the entries at and after `index`. */
   truncateFrom(index: number): void {
-    assert(index > this.#baseIndex, "a truncation reaches behind the base");
+    assert(index > this.#baseIndex, "a truncation reaches into compacted entries");
     if (index > this.#packedTo) {
       this.#recent.splice(index - this.#packedTo - 1);
       return;
@@ -74,7 +74,7 @@ export class Log {
    * Returns entries [from, to) up to `maxBytes`, but at least one. `from` must be after the base.
    */
   slice(from: number, to: number, maxBytes = Number.POSITIVE_INFINITY): Entry[] {
-    assert(from > this.#baseIndex, "a slice reaches behind the base");
+    assert(from > this.#baseIndex, "a slice reaches into compacted entries");
     const packedTo = this.#packedTo;
     const end = Math.min(to, this.lastIndex + 1);
     const entries: Entry[] = [];
@@ -91,7 +91,7 @@ export class Log {
 
   /** Returns entries [from, to), unpacked lazily and unaffected by later changes to the log. */
   lazySlice(from: number, to: number): Iterable<Entry> {
-    assert(from > this.#baseIndex, "a slice reaches behind the base");
+    assert(from > this.#baseIndex, "a slice reaches into compacted entries");
     const packs = this.#packs.filter((pack) => pack.lastIndex >= from && pack.firstIndex < to);
     const recent = this.slice(Math.max(from, this.#packedTo + 1), to);
     return (function* () {
@@ -121,7 +121,7 @@ export class Log {
   compact(index: Index): void {
     if (index <= this.#baseIndex) return;
     const term = this.termAt(index);
-    assert(term !== undefined, "a compaction reaches behind the end of the log");
+    assert(term !== undefined, "a compaction goes past the end of the log");
     this.#recent.splice(0, Math.max(0, index - this.#packedTo));
     this.#packs = this.#packs.filter(({ lastIndex }) => lastIndex > index);
     this.#baseIndex = index;

@@ -29,7 +29,7 @@ export type MembersChanged =
 /** Begins a change on the leader. */
 export function changeMembers(state: State, change: MemberChange): MembersChanged {
   if (state.role !== "leader") {
-    return refuse("NotLeader", "Cannot change the members: this node does not lead");
+    return refuse("NotLeader", "Cannot change the members: this node is not the leader");
   }
   const reason = busyReason(state);
   if (reason !== undefined) return refuse("Busy", `Cannot change the members: ${reason}`);

@@ -274,7 +274,7 @@ class Reader {
     return this.#bytes.subarray(at, at + length);
   }
   end(): void {
-    if (this.#at !== this.#bytes.length) fail("bytes behind its end");
+    if (this.#at !== this.#bytes.length) fail("trailing bytes");
   }
 
   #skip(length: number): number {

@@ -20,7 +20,7 @@ export type TransferStarted =
 /** Starts a transfer to `target`, or to the most up-to-date active voter. */
 export function startTransfer(state: State, target: NodeId | undefined): TransferStarted {
   if (state.role !== "leader") {
-    return refuse("NotLeader", "Cannot hand over the leadership: this node does not lead");
+    return refuse("NotLeader", "Cannot hand over the leadership: this node is not the leader");
   }
   if (state.transferTarget !== undefined) {
     if (target === undefined || target === state.transferTarget) {

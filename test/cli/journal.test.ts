@@ -144,7 +144,7 @@ describe("weir journal", () => {
       assert.equal(status, 65);
       assert.equal(stdout, "");
       assert.ok(stderr.includes(`"${path}" is damaged at byte ${at}: `), stderr);
-      assert.match(stderr, /what was synced before byte \d+ is not there/);
+      assert.match(stderr, /data synced before byte \d+ is missing/);
       assert.match(stderr, /weir cluster replace NAME.*weir backup restore FILE/);
     }
   });
@@ -155,7 +155,7 @@ describe("weir journal", () => {
     assert.equal(status, 65);
     assert.match(
       stdout,
-      new RegExp(`000000000000\\.wal, byte ${at}: what it holds is not as it was`),
+      new RegExp(`000000000000\\.wal, byte ${at}: the frame body is corrupt`),
     );
     assert.match(stdout, /\n +3 +2 +command/);
     assert.doesNotMatch(stdout, /configuration/);
@@ -166,7 +166,7 @@ describe("weir journal", () => {
     await writeFile(path, (await readFile(path)).fill(7, 0, 512));
     const beheaded = await weir("inspect", directory.path);
     assert.equal(beheaded.status, 65);
-    assert.match(beheaded.stdout, /byte 0: it does not begin like a segment/);
+    assert.match(beheaded.stdout, /byte 0: the segment's magic number is missing/);
   });
 
   it("writes the entries of a range as JSON lines", async () => {
@@ -202,7 +202,7 @@ describe("weir journal", () => {
     const { stderr } = await weir("verify", "/nonexistent");
     assert.match(
       stderr,
-      /^Cannot read a journal in "\/nonexistent": there are no segments, wanted .*\n$/,
+      /^Cannot read a journal in "\/nonexistent": there are no segments, expected .*\n$/,
     );
   });
 });

@@ -79,7 +79,7 @@ describe("the weir command", () => {
         [["fsck", "none"], `check "${none}": no such file or directory`],
         [
           ["journal", "verify", "none"],
-          `read a journal in "${none}": there are no segments, wanted the data directory of a master`,
+          `read a journal in "${none}": there are no segments, expected the data directory of a master`,
         ],
         [["status", "-c", "none"], `read the configuration "${none}": no such file or directory`],
         [

@@ -316,7 +316,7 @@ async function isRefused(
   spoil(disk);
   const state = await opening(disk);
   if (typeof state === "string") {
-    assert.match(state, /damaged at byte \d+: .*Two ways back/, how);
+    assert.match(state, /damaged at byte \d+: .*To recover/, how);
     return true;
   }
   assert.ok(isModel(state, lastMark(files.history, "acknowledged")), `${how}: opened without all`);

@@ -77,7 +77,7 @@ describe("journal: the thread that writes", () => {
     const hanging = await WriteThread.start();
     // No number is no position: a plain write, which waits for a reader once the pipe is full.
     const write = hanging.write(full.fd, Buffer.alloc(200_000), Number.NaN);
-    await assert.rejects(hanging.stop(), /the disk keeps a write/);
+    await assert.rejects(hanging.stop(), /a disk write is hanging/);
     const sink = Buffer.alloc(200_000);
     for (let read = 0; read < sink.length; ) {
       read += (await full.read(sink, 0, sink.length, null)).bytesRead;

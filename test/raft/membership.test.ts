@@ -196,7 +196,7 @@ describe("raft membership", () => {
       );
       assert.match(
         refused("n3", place(9)),
-        /^InvalidArgument: Cannot move "n3".*no member of which/,
+        /^InvalidArgument: Cannot move "n3".*not a member with a known address/,
       );
       cluster.isolate("n1");
       const first = cluster.core("n1").changeMembers({
@@ -644,7 +644,7 @@ describe("raft membership", () => {
       assert.deepEqual(cluster.core("n1").changeMembers({ kind: "remove", nodeId: "n2" }), {
         ok: false,
         code: "Busy",
-        reason: "Cannot change the members: too few of those to decide then answer now",
+        reason: "Cannot change the members: too few voters of the new configuration are responding",
       });
     });
 
@@ -680,8 +680,8 @@ describe("raft membership", () => {
         'Cannot add "name of n1": the name "name of n1" is a member\'s already',
       ],
       [{ kind: "promote", nodeId: "n1" }, 'Cannot promote "name of n1": it is a voter already'],
-      [{ kind: "promote", nodeId: "n7" }, 'Cannot promote "n7": it is no member'],
-      [{ kind: "remove", nodeId: "n7" }, 'Cannot remove "n7": it is no member'],
+      [{ kind: "promote", nodeId: "n7" }, 'Cannot promote "n7": it is not a member'],
+      [{ kind: "remove", nodeId: "n7" }, 'Cannot remove "n7": it is not a member'],
       [{ kind: "remove", nodeId: "n1" }, 'Cannot remove "name of n1": it is the last voter'],
       [
         { kind: "replace", nodeId: "n1", member: member("n3") },

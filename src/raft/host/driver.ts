@@ -368,5 +368,5 @@ function newReadBatch(): ReadBatch {
 }
 
 function notLeader(): WeirError {
-  return new WeirError("NotLeader", "Cannot read here: this master does not lead");
+  return new WeirError("NotLeader", "Cannot read here: this master is not the leader");
 }

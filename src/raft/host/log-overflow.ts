@@ -172,7 +172,7 @@ export class LogOverflow {
   }
 
   #discard(why: string): void {
-    const message = "the log behind a snapshot is kept no longer: its follower will need another";
+    const message = "discarding the log overflow; the follower will need another snapshot";
     this.#options.logger.warn({ why }, message);
     this.forget();
   }

@@ -131,7 +131,7 @@ export class Part {
     const isFounder = bindings.some((binding) => binding.nodeId === nodeId);
     const { admittedAt } = journal.state;
     if (isFounder || (admittedAt !== undefined && index > admittedAt)) {
-      onRemoved("as its own state tells");
+      onRemoved("according to its stored state");
     } else {
       // The node probably has not yet reached the entry that adds it.
       logger.warn({ nodeId, index }, "this node is not a member according to its stored state");

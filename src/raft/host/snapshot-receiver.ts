@@ -80,7 +80,7 @@ export class SnapshotReceiver {
       .catch((error: unknown) => {
         this.#options.logger.warn(
           { from, error: String(error) },
-          "a snapshot did not arrive whole",
+          "failed to receive a snapshot",
         );
       })
       .finally(() => {
@@ -223,7 +223,7 @@ export class SnapshotReceiver {
       if (meta.isFiles === true && hasCode(error, "Corrupt", "Unavailable")) {
         logger.warn(
           { error: String(error) },
-          "the files of a snapshot are of no use: its rows are asked for",
+          "the snapshot files are unusable; requesting rows instead",
         );
         return false;
       }

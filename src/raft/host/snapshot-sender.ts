@@ -134,7 +134,7 @@ export class SnapshotSender {
         const isUnsupported = hasCode(error, "NotSupported");
         if (isUnsupported && this.#unsupported.has(to)) return;
         if (isUnsupported) this.#unsupported.add(to);
-        logger.warn({ to, error: String(error) }, "a snapshot could not be sent whole");
+        logger.warn({ to, error: String(error) }, "failed to send a snapshot");
       })
       .finally(() => {
         this.#running.delete(to);
@@ -153,7 +153,7 @@ export class SnapshotSender {
 
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
-    logger.info({ to, index: from }, "sending the log behind a snapshot");
+    logger.info({ to, index: from }, "sending entries from the log overflow");
     // A retry does not count as progress.
     const known = this.#catchingUp.get(to);
     this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
@@ -230,7 +230,7 @@ export class SnapshotSender {
     if (!wantsRows.equals(await this.#finalResponse(to, socket, bytes))) return;
     this.#wantRows.add(to);
     await this.#drop(to);
-    const reason = "it cannot install them, and gets rows in their place";
+    const reason = "the follower cannot install them and will be sent rows instead";
     throw new WeirError("Corrupt", `Cannot send the files of a snapshot to ${to}: ${reason}`);
   }
 

@@ -33,7 +33,7 @@ export function checkState(options: {
     throw new WeirError(
       "Corrupt",
       `Cannot start "${name}": its state stands at entry ${appliedIndex}, but its journal begins ` +
-        `behind entry ${baseIndex}; the state was lost: restore it, or replace the member`,
+        `after entry ${baseIndex}; the state was lost: restore it, or replace the member`,
     );
   }
 }
@@ -47,7 +47,7 @@ export async function fittingLog(
   const { appliedIndex: index, appliedTerm: term } = machine;
   const log = startingLog(journal.state, { index, term });
   if (log.baseIndex !== journal.state.baseIndex) {
-    logger.warn({ index, term }, "the log begins anew at the state");
+    logger.warn({ index, term }, "resetting the log to match the applied state");
     await journal.reset(log.baseIndex, log.baseTerm);
   }
   return log;

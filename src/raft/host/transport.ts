@@ -347,7 +347,7 @@ export class Transport {
     const known = { peer: from, error: shortened(message, longestReason) };
     const isProtocolError =
       hasCode(error, "ProtocolError") && this.#isFirstOccurrence(`${from}: ${known.error}`);
-    if (isProtocolError) logger.warn(known, "closed a connection: it is no master's");
+    if (isProtocolError) logger.warn(known, "closed a connection: the peer is not a Weir master");
     else logger.debug(known, "a peer's connection failed");
   }
 
@@ -372,7 +372,7 @@ export class Transport {
     socket.write([encode(helloReply, reply)]);
     this.#handshaking.delete(socket);
     if (isMemberTraffic(caller.purpose)) socket.trust();
-    else this.#bound(this.#nonMembers, socket, "that are no members");
+    else this.#bound(this.#nonMembers, socket, "that are not members");
     switch (caller.purpose) {
       case "bootstrap":
         if (caller.nodeId === undefined && reply.boundTo !== undefined) {
@@ -435,7 +435,7 @@ export class Transport {
       isRefusal: (error) => error instanceof Refusal && error.permanent && error.hasData,
       onFailure: (error) => {
         if (!(error instanceof Refusal)) {
-          logger.warn({ peer: peer.name, error: String(error) }, "a peer answers nonsense");
+          logger.warn({ peer: peer.name, error: String(error) }, "invalid response from a peer");
         } else if (error.permanent) {
           this.complain(peer.name, error.message);
           onRefused(peer.name, error);

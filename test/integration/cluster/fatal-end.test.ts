@@ -85,7 +85,7 @@ describe("A master whose journal fails under it", function () {
       // The limit is one on each file: of the state's and the journal's, either may be the first to reach it.
       assert.match(
         await cluster.log(0),
-        /^Cannot write (to the journal in .*; it takes no more|the state to .*: .*)$/m,
+        /^Cannot write (to the journal in .*; further writes are disabled|the state to .*: .*)$/m,
       );
     } finally {
       client.close();

@@ -125,7 +125,7 @@ describe("Recorded jobs", function () {
         ...["--", ...argv],
       ]);
     const failed = await run("/sorted", "sh", "-c", "echo so far; echo no >&2; exit 3");
-    assert.match(failed.stderr, /status 3 and said: no; its standard output ended with: so far/);
+    assert.match(failed.stderr, /status 3: no; its standard output ended with: so far/);
     assert.equal(failed.status, 15);
     // Nothing stands in the way of the next try.
     const done = await run("/sorted", ...sort);
@@ -195,7 +195,7 @@ describe("Recorded jobs", function () {
       onRecoveryWait: (wait) => progress.add(wait.progress),
     });
     const release = async () => {
-      await eventually("he is told", () => progress.has("2 jobs have yet to end"));
+      await eventually("he is told", () => progress.has("2 jobs have yet to finish"));
       await writeFile(told, "");
     };
     await Promise.all([buffer(reader.readFile("/second")), release()]).finally(() =>
@@ -271,7 +271,7 @@ describe("Recorded jobs", function () {
       const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
       assert.match(asked.stderr, /wrote no file/);
       assert.match(await said("cat now"), /wrote no file/);
-      assert.match(await said("echo no >&2; exit 3"), /status 3 and said: no/);
+      assert.match(await said("echo no >&2; exit 3"), /status 3: no/);
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);
       assert.deepEqual(await all(), before);

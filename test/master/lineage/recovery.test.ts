@@ -343,7 +343,7 @@ describe("the recovery of lost files", () => {
     const id = cluster.record([], ["/drawn"], { deterministic: false });
     await cluster.service.run(id, never);
     await cluster.loseHolders("/drawn");
-    const why = /makes other bytes each time: remove it, and record the job anew/;
+    const why = /is not deterministic; remove the file and record the job again/;
     await assert.rejects(cluster.recover("/drawn"), rejected("Lost", why));
     assert.equal(cluster.ran.length, 1);
   });
@@ -460,7 +460,7 @@ describe("the recovery of lost files", () => {
     cluster.behaviour = async (assignment) => exited(assignment, 7, "no such column\n");
     const failure = rejected(
       "JobFailed",
-      /"\/a".*failed 3 times.*status 7 and said: no such column$/,
+      /"\/a".*failed 3 times.*status 7: no such column$/,
     );
     await assert.rejects(cluster.recover("/a"), failure);
     assert.equal(cluster.ran.length, 3);
@@ -494,7 +494,7 @@ describe("the recovery of lost files", () => {
     cluster.record(["/a"], ["/b"]);
     cluster.record(["/b"], ["/c"]);
     cluster.behaviour = async (assignment) => exited(assignment, 2, "broken");
-    await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /status 2 and said: broken/));
+    await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /status 2: broken/));
     assert.deepEqual(new Set(cluster.order()), new Set([first]));
   });
 
@@ -554,7 +554,7 @@ describe("the recovery of lost files", () => {
         await cluster.service.untilReadable(inode, { attemptTimeoutMs: 1000, signal: never }),
       );
     }
-    assert.match([...said].join(), /yet to end, after one was cut short: .* the disk is full/);
+    assert.match([...said].join(), /yet to finish, after one was interrupted: .* the disk is full/);
   });
 
   it("has the worker end an attempt whose lineage was invalidated, and begins anew", async () => {
@@ -604,7 +604,7 @@ describe("the recovery of lost files", () => {
     cluster.behaviour = async (assignment) => done(assignment, { hash: "another" });
     await assert.rejects(
       cluster.recover("/a"),
-      rejected("JobFailed", /other bytes than the first time/),
+      rejected("JobFailed", /different content than the original run/),
     );
     assert.equal(cluster.lineage(first!).state, "failed");
   });
@@ -628,7 +628,7 @@ describe("the recovery of lost files", () => {
       await read();
       return cluster.ran.length === 1;
     });
-    assert.equal(await read(), "1 job has yet to end");
+    assert.equal(await read(), "1 job has yet to finish");
     release();
     await eventually("the file is whole", async () => (await read()) === undefined);
     assert.equal(cluster.ran.length, 1);
@@ -770,14 +770,14 @@ describe("the recovery of lost files", () => {
     cluster.lose(cluster.workers[1]!);
     await assert.rejects(
       cluster.recover("/plain"),
-      rejected("Lost", /"\/plain": every worker that kept it is lost.*no job is recorded/),
+      rejected("Lost", /"\/plain": every worker that held it is lost.*no recorded job produces it/),
     );
     for (const path of ["/a", "/b", "/c"]) cluster.freed.add(cluster.machine.at(path).id);
     overwrite("/in");
     cluster.machine.settle();
     await assert.rejects(
       cluster.recover("/c"),
-      rejected("Lost", /"\/c": its job needs "\/in", and its content is of version 3.* version 2/),
+      rejected("Lost", /"\/c": its job needs "\/in", and it is at version 3.* version 2/),
     );
     assert.deepEqual(cluster.ran, []);
   });
@@ -793,7 +793,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
     cluster.machine.settle();
     await cluster.loseHolders("/a");
-    await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and its content is of/));
+    await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and it is at version/));
   });
 
   it("reads what its job was recorded with also where a hole was made in that", async () => {
@@ -848,7 +848,7 @@ describe("the recovery of lost files", () => {
     overwrite("/in");
     cluster.givesFormer = false;
     await cluster.loseHolders("/a");
-    await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and its content is of/));
+    await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and it is at version/));
   });
 
   it("makes an output again whose input has outlived the lineage that made it", async () => {
@@ -867,7 +867,7 @@ describe("the recovery of lost files", () => {
     cluster.machine.done({ kind: "persist", inode: cluster.machine.at("/a").id });
     cluster.machine.settle();
     cluster.freed.add(cluster.machine.at("/b").id);
-    await assert.rejects(cluster.recover("/b"), rejected("Lost", /"\/a", and its content is of/));
+    await assert.rejects(cluster.recover("/b"), rejected("Lost", /"\/a", and it is at version/));
   });
 
   it("makes a deleted file again for the jobs that read it, and for them alone", async () => {
@@ -912,7 +912,7 @@ describe("the recovery of lost files", () => {
     };
     await assert.rejects(
       cluster.recover("/b"),
-      rejected("Lost", /"\/b": its job needs "\/other", and its content is of version 3/),
+      rejected("Lost", /"\/b": its job needs "\/other", and it is at version 3/),
     );
     assert.deepEqual(cluster.order(), [first]);
     assert.equal(cluster.lineage(second).committed, false);

@@ -104,7 +104,7 @@ describe("raft transport among strangers", function () {
       let reply = "";
       socket.on("data", (data) => (reply += data.toString()));
       socket.write(framed(encode(foreign, { version, other: "field" })));
-      const reason = `format version ${version}, wanted ${formatVersion}: run the same build`;
+      const reason = `format version ${version}, expected ${formatVersion}: run the same build`;
       await eventually("the refusal", () => reply.includes(reason));
     }
   });
@@ -116,7 +116,7 @@ describe("raft transport among strangers", function () {
       one.socket.write(announcing(announced));
       await eventually("the connection to end", () => one.isClosed);
       assert.equal(said.length, 1);
-      assert.match(said[0]!, /^closed a connection: it is no master's: Cannot read a frame/);
+      assert.match(said[0]!, /^closed a connection: the peer is not a Weir master: Cannot read a frame/);
       assert(said[0]!.includes(`it announces ${announced} bytes, expected at most 65536`));
     }
   });
@@ -198,7 +198,7 @@ describe("raft transport among strangers", function () {
       }
       const [complaint] = said;
       assert.equal(said.length, 1);
-      assert.match(complaint!, /^Cannot work with master ".*wanted "test"$/);
+      assert.match(complaint!, /^Cannot work with master ".*expected "test"$/);
       assert(complaint!.length < 2000, String(complaint!.length));
     }
   });

@@ -47,14 +47,14 @@ describe("raft handshake", () => {
   it("shows itself to who looks for a member, itself too", () => {
     const shown = answer({ purpose: "address", nodeId: "node-1", name: "master-1" });
     assert.equal(shown.kind === "accepted" && shown.nodeId, "node-1");
-    assert.match(refusal({ purpose: "address", to: "master-3" }).reason, /here is "master-1"/);
+    assert.match(refusal({ purpose: "address", to: "master-3" }).reason, /but reached "master-1"/);
     assert.match(refusal({ nodeId: "node-1" }).reason, /its data is a copy/);
   });
 
   it("refuses a node of another cluster for good, whatever it wants", () => {
     for (const purpose of ["messages", "snapshot", "bootstrap", "admission"] as const) {
       const { reason, permanent } = refusal({ purpose, clusterId: "cluster-2" });
-      assert.match(reason, /its data is of cluster cluster-2, wanted cluster-1/);
+      assert.match(reason, /its data is of cluster cluster-2, expected cluster-1/);
       assert.equal(permanent, true);
     }
     assert.equal(refusal({ clusterName: "other" }).permanent, true);

@@ -274,7 +274,7 @@ describe("raft node: members", function () {
       assert.match(error.message, /its data is of cluster .*remove its data directory and add it/);
       return true;
     });
-    await assert.rejects(leader.addMember({ ...asked, name: "master-9" }), /here is "master-2"/);
+    await assert.rejects(leader.addMember({ ...asked, name: "master-9" }), /but reached "master-2"/);
     await assert.rejects(leader.addMember({ ...asked, name: "master-9", raftPort: 1 }), (error) =>
       hasCode(error, "Unavailable"),
     );
@@ -298,7 +298,7 @@ describe("raft node: members", function () {
     for (let place = 0; place < 3; place++) await cluster.crash(place);
     await cluster.start(removed);
     const again = await eventually("its end", () => cluster.members[removed]!.fatal);
-    assert.match(again.message, /was removed from cluster "test", as its own state tells/);
+    assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
   it("ends a master that was added and removed when it is started again, with nobody there to tell it", async () => {
@@ -317,7 +317,7 @@ describe("raft node: members", function () {
     await member.journal.reset(index as Index, term as Term);
     await cluster.start(place);
     const again = await eventually("its end", () => member.fatal);
-    assert.match(again.message, /was removed from cluster "test", as its own state tells/);
+    assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
   it("tells a master that was away while it was removed", async () => {

@@ -310,7 +310,7 @@ describe("raft node", function () {
       await cluster.start(0, { peers: cluster.peers.slice(0, 2) });
       await cluster.start(1, { peers: cluster.peers.slice(0, 2) });
       const fatal = await eventually("the refusal", () => cluster.members[0]!.fatal);
-      assert.match(fatal.message, /Cannot form a cluster of 2 masters .*wanted an odd number/);
+      assert.match(fatal.message, /Cannot form a cluster of 2 masters .*expected an odd number/);
       assert.equal(cluster.members[0]!.journal.state.nodeId, undefined);
     });
 
@@ -330,7 +330,7 @@ describe("raft node", function () {
       await cluster.start(2, { clusterName: "other" });
       const fatal = await eventually("the refusal", () => cluster.members[2]!.fatal);
       assert.ok(hasCode(fatal, "ConfigInvalid"));
-      assert.match(fatal.message, /belongs to cluster "other", wanted "test"/);
+      assert.match(fatal.message, /belongs to cluster "other", expected "test"/);
     });
 
     it("refuses the journal of a master of another name", async () => {

@@ -181,7 +181,7 @@ describe("LevelDB's files before they are opened", () => {
       );
       const lost = async (directory: string) => {
         await rm(join(directory, "state-1", "CURRENT"));
-        assert.match((await findDamage(join(directory, "state-1")))!, /"CURRENT" is not/);
+        assert.match((await findDamage(join(directory, "state-1")))!, /"CURRENT" is missing/);
       };
       await withChanged(
         root,

@@ -49,7 +49,7 @@ async function remember(path: string, boot: string): Promise<void> {
 const thisBoot = async () => (await readFile("/proc/sys/kernel/random/boot_id", "latin1")).trim();
 
 const isDamage = (thrown: unknown) =>
-  hasCode(thrown, "Corrupt") && /ldb" is damaged at byte 0\. Two ways back/.test(thrown.message);
+  hasCode(thrown, "Corrupt") && /ldb" is damaged at byte 0\. To recover/.test(thrown.message);
 
 describe("tables that were verified", () => {
   it("are not read before the store is opened, and damage in them ends the store soon after", () =>

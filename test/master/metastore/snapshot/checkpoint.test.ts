@@ -275,7 +275,7 @@ describe("a state that is shipped as files", function () {
       await truncate(join(path, (await readdir(path)).find((name) => name.endsWith(".ldb"))!), 9);
       await assert.rejects(
         all(snapshot.files!()),
-        /"\d+\.ldb" is damaged at byte 9\. Two ways back/,
+        /"\d+\.ldb" is damaged at byte 9\. To recover/,
       );
       await assert.rejects(sender.flush(), (thrown) => hasCode(thrown, "Corrupt"));
     }));

@@ -1,44 +1,55 @@
 /**
- * Runs the tests in parallel by file, and ends with one line of totals. The exit status is 0 only
- * if nothing failed and nothing was left out except what `WEIR_TEST_WITHOUT` names.
- *
- * Usage: node --import tsx scripts/run-tests.ts [PHASE …]
+ * Sets up and runs test suites, in parallel by file, and ends with one line of totals. Tests are
+ * left out only on request (`WEIR_TEST_WITHOUT`, `--start-within`), and the output names them.
  */
+import { spawnSync } from "node:child_process";
 import { availableParallelism, constants } from "node:os";
+import pMap from "p-map";
 import { s3Server } from "../test/support/servers/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
 import { runCommand, runMocha } from "./tests/execute.ts";
 import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";
-import { type Phase, phases, testFilesOf } from "./tests/phases.ts";
+import { type Suite, suites, testFilesOf } from "./tests/suites.ts";
 import { addTally, emptyTally, type Tally, totalsLine } from "./tests/tally.ts";
+
+interface Job {
+  readonly name: string;
+  run(): Promise<Tally>;
+}
 
 /** A test file may run a whole cluster, with memory tiers in /dev/shm. */
 const maxJobs = 4;
+/** A job that runs for longer is considered hung. */
+const budgetMs = 15 * 60_000;
+/** Files per job of slow unit tests: enough to amortise the start of a process. */
+const batchSize = 16;
 
-const known = phases.map((phase) => phase.name).join(", ");
-const usage = `Usage: npm test -- [PHASE …]
-  PHASE   one of ${known} (default: all)
-  WEIR_TEST_WITHOUT=LIST in the environment leaves out, by name, the tests that need some of ${needs.join(", ")}
+const usage = `Usage: npm test [-- SUITE …]           default: the suites marked with *
+       npm run test:full [SUITE …]     default: all other suites
+${suites.map((s) => `  ${s.isDefault ? "*" : " "} ${s.name.padEnd(14)}${s.summary}`).join("\n")}
+
+  --start-within SECONDS   start no test file after this time, and list the remaining ones
+  WEIR_TEST_WITHOUT=LIST   leave out tests that need any of: ${needs.join(", ")}
 `;
-const { positionals: asked } = readCommandLine("run the tests", usage, { allowPositionals: true });
-const unknown = asked.find((name) => !phases.some((phase) => phase.name === name));
-if (unknown !== undefined) {
-  refuse(`Cannot run phase "${unknown}": wanted one of ${known}`, usage);
-}
-const chosen = phases.filter((phase) => asked.length === 0 || asked.includes(phase.name));
+const { positionals: names, values } = readCommandLine("run the tests", usage, {
+  allowPositionals: true,
+  options: {
+    full: { type: "boolean", default: false },
+    "start-within": { type: "string", default: "Infinity" },
+  },
+});
+const unknown = names.find((name) => !suites.some((suite) => suite.name === name));
+if (unknown !== undefined) refuse(`Cannot run "${unknown}": there is no such suite`, usage);
+const lastStartMs = Number(values["start-within"]) * 1000;
+if (Number.isNaN(lastStartMs)) refuse("Cannot use --start-within: expected seconds", usage);
+const chosen = suites.filter(({ name, isDefault = false }) =>
+  names.length === 0 ? isDefault !== values.full : names.includes(name),
+);
 
 const off = needsSwitchedOff();
-const files = chosen.flatMap(testFilesOf);
-const unmet = probeNeeds(needsOf(files).filter((need) => !off.includes(need)));
-if (unmet.length > 0) {
-  for (const { need, problem, hint } of unmet) {
-    process.stderr.write(
-      `Cannot run the tests that need ${need}: ${problem}. Hint: ${hint}; or leave them out by name: ` +
-        `WEIR_TEST_WITHOUT=${[...off, need].join(",")}\n`,
-    );
-  }
-  process.exit(1);
-}
+await setUp();
+// Tests stay on this machine, and every process would spend 0.1 s loading extra certificates.
+delete process.env["NODE_EXTRA_CA_CERTS"];
 
 let interruptedBy: NodeJS.Signals | undefined;
 for (const signal of ["SIGINT", "SIGTERM"] as const) {
@@ -49,16 +60,13 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 
 let total: Tally = emptyTally;
 const processors = availableParallelism();
-const left = chosen.flatMap(jobsOf);
-// Starting the S3 server takes longer than most test files, so they all share one.
-if (needsOf(files).includes("s3") && !off.includes("s3")) {
-  process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
-}
-await Promise.all(Array.from({ length: Math.min(processors, maxJobs) }, runWhatIsLeft));
+// A worker pool already occupies every core, so it runs alone.
+for (const suite of chosen.filter((each) => each.sharesProcesses)) await runJob(jobsOf(suite)[0]!);
+await pMap(chosen.filter((each) => !each.sharesProcesses).flatMap(jobsOf), runJob, {
+  concurrency: Math.min(processors, maxJobs),
+});
 if (off.length > 0 && total.skipped > 0) {
-  process.stdout.write(
-    `\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${String(total.skipped)}\n`,
-  );
+  process.stdout.write(`\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${total.skipped}\n`);
 }
 process.stdout.write(`\n${totalsLine(total)}\n`);
 if (interruptedBy !== undefined) {
@@ -68,31 +76,72 @@ if (interruptedBy !== undefined) {
   process.exitCode = total.failed === 0 && total.passed > 0 ? 0 : 1;
 }
 
-async function runWhatIsLeft(): Promise<void> {
-  for (let job = left.shift(); job !== undefined; job = left.shift()) {
-    if (interruptedBy !== undefined) return;
-    const startedMs = performance.now();
-    const tally = await job.run();
-    total = addTally(total, tally);
-    const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-    process.stdout.write(`== ${job.name}: ${totalsLine(tally)} in ${seconds} s\n`);
+/** Installs, builds and starts what the chosen suites need. Exits if something is unavailable. */
+async function setUp(): Promise<void> {
+  if (chosen.every(({ name }) => name === "unit" || name === "check")) return;
+  // The tooling tests contain tags only as sample input.
+  const files = chosen.filter(({ name }) => name !== "tooling").flatMap(testFilesOf);
+  const required = [
+    ...new Set([...needsOf(files), ...chosen.flatMap((suite) => suite.needs ?? [])]),
+  ].filter((need) => !off.includes(need));
+  const flags = required.map((need) => `--${need}`);
+  runScript("scripts/setup.sh", ...flags, ...(required.includes("fuse") ? [] : ["--no-fuse"]));
+  const unmet = probeNeeds(required);
+  for (const { need, problem, hint } of unmet) {
+    process.stderr.write(
+      `Cannot run the tests that need ${need}: ${problem}. Hint: ${hint}; or leave them out with ` +
+        `WEIR_TEST_WITHOUT=${[...off, need].join(",")}\n`,
+    );
   }
+  if (unmet.length > 0) process.exit(1);
+  // Built programs start faster than the sources.
+  runScript("scripts/build.sh", "programs");
+  process.env["WEIR_TEST_DIST"] = "1";
+  process.env["WEIR_TEST_WITHOUT"] = off.join(",");
+  // Starting the S3 server takes longer than most test files, so they all share one.
+  if (required.includes("s3")) process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
 }
 
-function jobsOf(phase: Phase): { name: string; run: () => Promise<Tally> }[] {
-  const { name, command, budgetMs } = phase;
-  if (command !== undefined) return [{ name, run: () => runCommand({ name, command, budgetMs }) }];
-  const specs = testFilesOf(phase);
-  const options = { without: off, budgetMs };
-  if (phase.sharesProcesses === true) {
-    return [{ name, run: () => runMocha({ ...options, specs, jobs: processors }) }];
+function runScript(...command: string[]): void {
+  if (spawnSync("sh", command, { stdio: "inherit" }).status !== 0) process.exit(1);
+}
+
+async function runJob(job: Job): Promise<void> {
+  if (interruptedBy !== undefined) return;
+  const startedMs = performance.now();
+  if (startedMs > lastStartMs) {
+    process.stdout.write(`== ${job.name}: NOT RUN, the time limit has passed\n`);
+    return;
   }
-  return specs.map((file) => ({ name: file, run: () => runMocha({ ...options, specs: [file] }) }));
+  const tally = await job.run();
+  total = addTally(total, tally);
+  const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
+  process.stdout.write(`== ${job.name}: ${totalsLine(tally)} in ${seconds} s\n`);
+}
+
+function jobsOf(suite: Suite): Job[] {
+  const { name, command, speed } = suite;
+  if (command !== undefined) return [{ name, run: () => runCommand({ name, command, budgetMs }) }];
+  const files = testFilesOf(suite);
+  const job = (title: string, specs: string[], jobs = 1): Job => ({
+    name: title,
+    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs }),
+  });
+  if (suite.sharesProcesses) return [job(name, files, processors)];
+  if (speed !== "slow") return files.map((file) => job(`${name}: ${file}`, [file]));
+  return Array.from({ length: Math.ceil(files.length / batchSize) }, (_, i) => {
+    const batch = files.slice(i * batchSize, (i + 1) * batchSize);
+    return job(`${name}: ${batch[0]!} to ${batch.at(-1)!}`, batch);
+  });
 }
 
 function needsSwitchedOff(): Need[] {
   try {
-    return switchedOff(process.env["WEIR_TEST_WITHOUT"]);
+    const named = switchedOff(process.env["WEIR_TEST_WITHOUT"]);
+    // Only root can start the engines and create network namespaces.
+    return named.includes("root")
+      ? [...new Set<Need>([...named, "slurm", "dask", "netns"])]
+      : named;
   } catch (error) {
     return refuse((error as Error).message, usage);
   }

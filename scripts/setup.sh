@@ -3,6 +3,7 @@
 # packages with apt-get. What it cannot install it names, each with its command, and exits 1. Quiet when all is there.
 #
 #   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--slurm] [--dask]
+#   setup.sh --npm-only    installs no Debian package
 #     --no-fuse: nothing for the mount;  --s3: also what the S3 server needs;  --programs: also those that are tried on a mount
 #     --netns: also what makes hosts of network namespaces, and cuts them off;  --slurm, --dask: also that engine of jobs
 set -u
@@ -59,6 +60,7 @@ if ! packages_are_current; then
   rm -f "$log"
 fi
 cmp -s package-lock.json "$stamp" || cp package-lock.json "$stamp"
+[ "${1:-}" != --npm-only ] || exit 0
 
 # --- Debian packages, by the thing they bring ---
 has_library() {

@@ -31,17 +31,22 @@ export async function runMocha(options: {
   budgetMs: number;
   /** Number of worker processes among which the files are divided. Default: 1. */
   jobs?: number;
+  /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
+  speed?: "fast" | "slow" | undefined;
   print?: Print;
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
   const pool = (options.jobs ?? 1) > 1 ? ["--parallel", `--jobs=${String(options.jobs)}`] : [];
   const reporter = ["--reporter=./scripts/tests/reporter.cjs", ...options.specs];
+  const speed = { all: "", fast: "(?!.*\\[slow\\])", slow: "(?=.*\\[slow\\])" }[
+    options.speed ?? "all"
+  ];
+  const unmet = `.*${patternOf(options.without)}`;
   const left =
     options.without.length === 0
       ? 0
-      : countTests([mocha, "--dry-run", `--grep=${patternOf(options.without)}`, ...reporter]);
-  const filter =
-    options.without.length === 0 ? [] : [`--grep=${patternOf(options.without)}`, "--invert"];
+      : countTests([mocha, "--dry-run", `--grep=^${speed}${unmet}`, ...reporter]);
+  const filter = [`--grep=^${speed}(?!${unmet})`];
   const child = spawn(process.execPath, [mocha, ...pool, ...filter, ...reporter], {
     stdio: ["ignore", "pipe", "inherit"],
     detached: true,

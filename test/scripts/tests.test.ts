@@ -15,7 +15,7 @@ describe("a suite", () => {
 });
 describe("another suite [needs: fuse]", () => {
   it("mounts", () => undefined);
-  it("unmounts", () => undefined);
+  it("unmounts [slow]", () => undefined);
 });
 `;
 
@@ -36,6 +36,11 @@ describe("the run of all tests", () => {
       const without = await runMocha({ specs: [file], without: ["fuse"], budgetMs: 60_000, print });
       assert.deepEqual(without, { passed: 1, failed: 1, skipped: 3 });
       assert.match(printed, /✗ a suite fails/);
+      const options = { specs: [file], without: [], budgetMs: 60_000, print };
+      const fast = await runMocha({ ...options, speed: "fast" });
+      assert.deepEqual(fast, { passed: 2, failed: 1, skipped: 1 });
+      const slow = await runMocha({ ...options, speed: "slow" });
+      assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
     })).timeout(60_000);
 
   it("counts a run that crashes, hangs or says nothing as failed", () =>

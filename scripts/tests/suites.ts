@@ -1,0 +1,97 @@
+/** Divides the tests into suites. Every test belongs to exactly one suite. */
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import type { Need } from "./needs.ts";
+
+export interface Suite {
+  readonly name: string;
+  readonly summary: string;
+  /** Whether `npm test` runs the suite. Such a suite may need only what `npm start` needs. */
+  readonly isDefault?: boolean;
+  /** The command to run. Without it, the suite runs its test files with mocha. */
+  readonly command?: readonly string[];
+  /** What the command needs. Test files state their needs in their titles. */
+  readonly needs?: readonly Need[];
+  /**
+   * Run the files in mocha's worker pool instead of one process each. This suits many short files,
+   * for which starting a process would take longer than the tests.
+   */
+  readonly sharesProcesses?: boolean;
+  /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
+  readonly speed?: "fast" | "slow";
+}
+
+/** In order of priority: a run with a time limit leaves out the last ones. */
+export const suites: readonly Suite[] = [
+  {
+    name: "unit",
+    summary: "tests that need no server and no mount",
+    isDefault: true,
+    sharesProcesses: true,
+    speed: "fast",
+  },
+  {
+    name: "check",
+    summary: "types, lint, imports, formatting and documentation",
+    isDefault: true,
+    command: ["sh", "scripts/check.sh"],
+  },
+  { name: "simulation", summary: "Raft clusters under simulated faults", isDefault: true },
+  { name: "smoke", summary: "real clusters with a real mount", isDefault: true },
+  {
+    name: "short-faults",
+    summary: "a short workload on a real cluster under kills, pauses and partitions",
+    isDefault: true,
+    command: "env WEIR_TEST_WITHOUT=netns,s3 sh scripts/jepsen.sh --workload creates".split(" "),
+  },
+  { name: "scenarios", summary: "ordinary use with default settings, from the shell" },
+  { name: "mount", summary: "FUSE, weir start and the tour" },
+  { name: "s3", summary: "buckets on a real S3 server" },
+  { name: "cluster", summary: "real masters, workers and NATS" },
+  {
+    name: "faults",
+    summary: "six workloads on real clusters under faults",
+    command: ["sh", "scripts/jepsen.sh"],
+    needs: ["fuse", "s3", "netns"],
+  },
+  {
+    name: "properties",
+    summary: "long property and model tests, and the other unit tests tagged [slow]",
+    speed: "slow",
+  },
+  { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
+  { name: "tooling", summary: "the scripts and the npm package" },
+  { name: "programs", summary: "git, rsync, gcc, SQLite and fio on a mount" },
+];
+
+const smokeFiles = [
+  "test/integration/namespace/metadata.test.ts",
+  "test/integration/fuse/quota-mount.test.ts",
+  "test/integration/lineage/lost-output.test.ts",
+  "test/integration/ufs/writeback-timing.test.ts",
+];
+
+const testFiles = readdirSync("test", { recursive: true, encoding: "utf8" })
+  .filter((file) => file.endsWith(".test.ts"))
+  .map((file) => join("test", file))
+  .sort();
+const suiteByFile = new Map(testFiles.map((file) => [file, suiteOf(file)]));
+
+/** Returns the test files of a suite, sorted. The fast and the slow unit tests share their files. */
+export function testFilesOf({ name, speed }: Suite): string[] {
+  return testFiles.filter((file) => suiteByFile.get(file) === (speed ? "unit" : name));
+}
+
+function suiteOf(file: string): string {
+  const text = readFileSync(file, "utf8");
+  if (smokeFiles.includes(file)) return "smoke";
+  if (file === "test/sim/raft.sim.test.ts") return "simulation";
+  if (file.startsWith("test/scripts/")) return "tooling";
+  if (file.startsWith("test/scenarios/")) return "scenarios";
+  if (text.includes("[needs: ") && file.includes("/engine")) return "engines";
+  if (text.includes("[needs: programs]")) return "programs";
+  if (text.includes("[needs: s3]")) return "s3";
+  if (text.includes("[needs: fuse]")) return "mount";
+  const usesServers = /\[needs: |support\/(local-cluster|servers\/nats-server)\.ts/.test(text);
+  return usesServers || file.startsWith("test/integration/") ? "cluster" : "unit";
+}

@@ -95,6 +95,11 @@ export class MasterConnection {
     return this.#known[this.#turns.current]!;
   }
 
+  /** Sends the next calls to `master`, which has just responded as the leader to a direct call. */
+  noteLeader(master: RpcClient): void {
+    this.#turns.current = this.#placeOf(master.address) ?? this.#turns.current;
+  }
+
   /**
    * Calls the leader, and again until the deadline: after `NotLeader`, after `Busy`, and after a lost connection or a
    * lost lead when nothing was applied for sure or the call is `idempotent`.

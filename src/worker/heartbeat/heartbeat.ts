@@ -247,6 +247,9 @@ export class WorkerHeartbeat {
         else if (reply.resync) reporter.reset();
         else reporter.acknowledged();
         if (reply.term >= this.#tasks.term) this.#follow(reply, reporting);
+        // Otherwise task results would first wait for a paused former leader to time out.
+        if (reply.leader && reply.term >= this.#tasks.term)
+          this.#options.masters.noteLeader(master);
         await this.#take(reply, startedMs);
         // A reply that came at once for no reason must not make a tight loop.
         const tookMs = performance.now() - startedMs;

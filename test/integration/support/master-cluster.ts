@@ -270,6 +270,7 @@ export class ListingWorker {
           { deadlineMs: 5000, signal },
         );
         sequence = reply.resync ? 0 : sequence + 1;
+        if (reply.leader) this.#connection.noteLeader(master);
         for (const task of reply.tasks) void this.#execute(worker, task);
       } catch {
         await new Promise((resolve) => setTimeout(resolve, 50));

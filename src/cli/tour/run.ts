@@ -18,6 +18,8 @@ const defaultLimitMs = 120_000;
 const keptOutputBytes = 16 * 1024 * 1024;
 
 export class Runner {
+  /** The command that is running, for progress messages. */
+  current = "";
   readonly #config: string;
   readonly #home: string;
   readonly #signal: AbortSignal;
@@ -35,6 +37,8 @@ export class Runner {
   async run(program: string, args: readonly string[], options: RunOptions = {}): Promise<Ran> {
     const limitMs = options.limitMs ?? defaultLimitMs;
     const startedMs = performance.now();
+    const words = program === process.execPath ? ["weir", ...args.slice(1)] : [program, ...args];
+    this.current = words.join(" ");
     const child = spawn(program, args, {
       cwd: options.cwd ?? this.#home,
       env: { ...process.env, LC_ALL: "C", ...options.environment },
@@ -49,6 +53,7 @@ export class Runner {
       child.once("error", (error) => resolve(error.message));
       child.once("close", (status, signal) => resolve(status ?? signal ?? "unknown"));
     });
+    this.current = "";
     this.#signal.throwIfAborted();
     const durationMs = performance.now() - startedMs;
     if (end === 0) return { stdout: stdout(), durationMs };

@@ -49,7 +49,8 @@ export async function runTour(options: TourOptions): Promise<TourOutcome> {
   for (const [index, step] of steps.entries()) {
     // The first step's duration includes the cluster's start-up time.
     const headStartMs = index === 0 ? cluster.upAfterMs : 0;
-    const record = await runStep(step, index + 1, context, headStartMs);
+    const stopProgress = showProgress(output, step, context.runner);
+    const record = await runStep(step, index + 1, context, headStartMs).finally(stopProgress);
     if (signal.aborted) return "interrupted";
     records.push(record);
     output.write(output.json ? `${JSON.stringify(record)}\n` : stepText(record, output));
@@ -71,6 +72,22 @@ export async function runTour(options: TourOptions): Promise<TourOutcome> {
     output.write(summaryText(records, about, output));
   }
   return failed === 0 ? "passed" : "failed";
+}
+
+/** Shows the elapsed time and the running command until the returned function is called. */
+function showProgress(output: Output, { title }: Step, runner: Runner): () => void {
+  if (output.json) return () => undefined;
+  // A terminal gets one line that is updated in place; a log gets a new line now and then.
+  const [clear, end, interval] = output.colour ? ["\r\x1b[K", "", 1] : ["", "\n", 10];
+  let seconds = 0;
+  const timer = setInterval(() => {
+    seconds += interval;
+    output.write(clear + `   … ${title}, ${seconds} s  ${runner.current}`.slice(0, 79) + end);
+  }, interval * 1000);
+  return () => {
+    clearInterval(timer);
+    output.write(clear);
+  };
 }
 
 async function runStep(

@@ -2,7 +2,8 @@
  * Step 2: mounts a local tree as a UFS and compares it with `diff -r`. Then checks the SHA-256 of a
  * file over 100 MB with a cold and a warm cache.
  */
-import { copyFile, link, mkdir, stat } from "node:fs/promises";
+import { randomBytes } from "node:crypto";
+import { mkdir, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { bytesText, countText, durationText, rateText } from "../../output.ts";
 import { fileUri } from "../../start/layout.ts";
@@ -11,7 +12,7 @@ import { measureTree } from "../data.ts";
 import type { Ran } from "../run.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 
-const largeBytes = 100_000_000;
+const largeBytes = 128_000_000;
 
 export const realTree: Step = {
   title: "A real tree, read back",
@@ -39,30 +40,18 @@ export const realTree: Step = {
     expectEqual(`sha256 of ${inside}, cold`, hashOf(cold), expected);
     const warm = await hashThrough(tour, inside);
     expectEqual(`sha256 of ${inside}, warm`, hashOf(warm), expected);
-    const { size: largeSize } = await stat(large);
     return [
       `${countText(size.files)} files, ${countText(size.links)} links, ${bytesText(size.bytes)}: no difference (${durationText(compared.durationMs)})`,
-      `${basename(large)}, ${bytesText(largeSize)}: sha256 equal, cold ${rateText(largeSize, cold.durationMs)}, warm ${rateText(largeSize, warm.durationMs)}`,
+      `${basename(large)}, ${bytesText(largeBytes)}: sha256 equal, cold ${rateText(largeBytes, cold.durationMs)}, warm ${rateText(largeBytes, warm.durationMs)}`,
     ];
   },
 };
 
-/** Returns a file over 100 MB: the Node binary, or a tar archive padded to that size. */
-async function largeFile({ scratch, runner, data }: TourContext): Promise<string> {
-  const directory = join(scratch, "large");
-  await mkdir(directory, { recursive: true });
-  const node = process.execPath;
-  if ((await stat(node)).size > largeBytes) {
-    const file = join(directory, "node");
-    await link(node, file).catch(() => copyFile(node, file));
-    return file;
-  }
-  const file = join(directory, "node.tar");
-  const parts = ["-C", dirname(node), basename(node), "-C", dirname(data), basename(data)];
-  await runner.run("tar", ["-cf", file, ...parts]);
-  while ((await stat(file)).size <= largeBytes) {
-    await runner.run("tar", ["-rf", file, "-C", dirname(node), basename(node)]);
-  }
+/** Writes a large file of random bytes and returns its path. */
+async function largeFile({ scratch }: TourContext): Promise<string> {
+  const file = join(scratch, "large", "random.bin");
+  await mkdir(dirname(file), { recursive: true });
+  await writeFile(file, randomBytes(largeBytes));
   return file;
 }
 

@@ -1,13 +1,13 @@
 /**
- * How the blocks of a block file are described: their lengths, and a crc for each 64 KiB of them. Who writes the bytes makes it,
- * be that the worker or a client that shares its storage.
+ * Block lengths and CRCs (one per 64 KiB), computed by the process that writes the block file: the
+ * worker or a co-located client.
  */
 import { crc32 } from "../lib/codec/crc32.ts";
 import { partOf, unitBytes, chunkChecksumsOf } from "../lib/codec/chunk-checksums.ts";
 
 export interface BlockInfo {
   readonly length: number;
-  /** One for each started 64 KiB. */
+  /** One CRC per 64 KiB; the last may cover less. */
   readonly crcs: Uint32Array;
 }
 
@@ -28,7 +28,8 @@ export class BlockChecksums {
   add(chunk: Uint8Array): void {
     if (this.#length % unitBytes === 0) {
       const first = this.#length / unitBytes;
-      for (const [i, sum] of chunkChecksumsOf(chunk).entries()) this.#crcs[first + i] = sum;
+      for (const [i, checksum] of chunkChecksumsOf(chunk).entries())
+        this.#crcs[first + i] = checksum;
       this.#length += chunk.length;
       return;
     }
@@ -47,7 +48,7 @@ export class BlockChecksums {
   }
 }
 
-/** The blocks of a block file that grow, as bytes are added to it in order. */
+/** Tracks block checksums while a block file is appended to. */
 export class GrowingBlocks {
   readonly #blockSizeBytes: number;
   readonly #growing = new Map<number, BlockChecksums>();
@@ -56,7 +57,7 @@ export class GrowingBlocks {
     this.#blockSizeBytes = blockSizeBytes;
   }
 
-  /** Takes the bytes that lie at `position`; `known`: what the blocks were before that, as far as they are not new. */
+  /** Adds the bytes at `position`. `known` has the checksums of blocks that already existed. */
   add(
     position: number,
     chunk: Uint8Array,
@@ -76,14 +77,14 @@ export class GrowingBlocks {
     }
   }
 
-  /** Those that grew since the last `settle`. */
+  /** Returns the blocks that grew since the last `settle`. */
   infos(): ReadonlyMap<number, BlockInfo> {
     return new Map(
       [...this.#growing].map(([index, checksums]) => [index, checksums.info()] as const),
     );
   }
 
-  /** All up to `length` is described somewhere: of what is known here only the last block may grow. */
+  /** Drops all but the last block, once checksums up to `length` have been saved. */
   settle(length: number): void {
     const last = Math.floor(length / this.#blockSizeBytes);
     for (const index of this.#growing.keys()) if (index !== last) this.#growing.delete(index);

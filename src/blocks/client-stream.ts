@@ -1,6 +1,6 @@
 /**
- * A client's end of one stream, what reads and writes share: the inbox, the deadline on silence, the signs of life, and
- * how a stream ends. Every way in which a worker can go away ends in an `Unavailable` that names it.
+ * The client end of a read or write stream: inbox, idle timeout, keep-alives and shutdown. Any loss
+ * of the worker results in an `Unavailable` error that names it.
  */
 import { knownCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -19,13 +19,13 @@ export interface StreamOptions {
   readonly connection: BlockConnection;
   readonly clusterName: string;
   readonly worker: WorkerId;
-  /** Opens the messages of errors: `Cannot read block 1 of "5.77"`. */
+  /** Prefix of error messages: `Cannot read block 1 of "5.77"`. */
   readonly operation: string;
-  /** Longest silence of a worker from which something is due. */
+  /** Idle timeout while a response from the worker is expected. */
   readonly deadlineMs: number;
-  /** Takes what arrives, but errors and signs of life. */
+  /** Receives all messages except errors and keep-alives. */
   onMessage(message: Message): void;
-  /** Called once, when the stream cannot go on. */
+  /** Called once, when the stream fails. */
   onFailure(error: WeirError): void;
 }
 
@@ -49,7 +49,7 @@ export class ClientStream {
         this.#receive(body);
       },
       noResponders: () => {
-        this.fail(this.unavailable("it is not there"));
+        this.fail(this.unavailable("it is not connected to NATS"));
       },
       disconnected: (error) => {
         this.fail(this.unavailable(error.message, error));
@@ -67,7 +67,7 @@ export class ClientStream {
     return this.#ended;
   }
 
-  /** Whether the worker has something to send; its silence counts only then. */
+  /** Whether a response is expected. The idle timeout applies only then. */
   set expecting(value: boolean) {
     if (value && !this.#expecting) this.#heardAt = performance.now();
     this.#expecting = value;
@@ -92,12 +92,16 @@ export class ClientStream {
     return this.#options.connection.sendChunk(this.#flow, header, payload, this.#inbox.subject);
   }
 
-  unavailable(why: string, cause?: unknown): WeirError {
+  unavailable(reason: string, cause?: unknown): WeirError {
     const { operation, worker } = this.#options;
-    return new WeirError("Unavailable", `${operation}: worker ${worker} does not answer: ${why}`, {
-      cause,
-      outcome: "unknown",
-    });
+    return new WeirError(
+      "Unavailable",
+      `${operation}: worker ${worker} does not answer: ${reason}`,
+      {
+        cause,
+        outcome: "unknown",
+      },
+    );
   }
 
   fail(error: WeirError): void {
@@ -106,7 +110,7 @@ export class ClientStream {
     this.#options.onFailure(error);
   }
 
-  /** Lets go of the stream; `cancel` tells the worker to do so as well. */
+  /** Closes the stream. With `cancel`, also notifies the worker. */
   end(options: { cancel: boolean }): void {
     if (this.#ended) return;
     this.#ended = true;
@@ -116,7 +120,7 @@ export class ClientStream {
       try {
         this.#options.connection.send(this.#flow, encodeMessage({ kind: "cancel" }));
       } catch {
-        // The worker notices by the silence.
+        // The worker's idle timeout will end the stream.
       }
     }
   }
@@ -145,7 +149,7 @@ export class ClientStream {
     const now = performance.now();
     const lateMs = now - this.#tickedAt - this.#tickMs;
     this.#tickedAt = now;
-    // While this process stood still, it heard nobody: what was said meanwhile is read after this.
+    // Do not count time when this process was paused: messages may be waiting unread.
     if (lateMs > this.#tickMs) this.#heardAt += lateMs;
     const silentMs = now - this.#heardAt;
     if (this.#expecting && silentMs >= this.#options.deadlineMs) {
@@ -155,7 +159,7 @@ export class ClientStream {
     try {
       this.send({ kind: "alive" });
     } catch (error) {
-      this.fail(this.unavailable("NATS is away", error));
+      this.fail(this.unavailable("NATS is unreachable", error));
     }
   }
 }

@@ -1,4 +1,4 @@
-/** The client of the block protocol: reads blocks from workers and writes block files to chains of them. */
+/** The block protocol client: reads blocks from workers and writes to replication chains. */
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
 import type { BlockConnection } from "./connection.ts";
@@ -9,11 +9,11 @@ import { openWriter } from "./write-stream.ts";
 export interface BlockClientOptions {
   readonly clusterName: string;
   readonly logger: Logger;
-  /** Longest silence of a worker from which something is due; default 10 s. */
+  /** Idle timeout while a response from a worker is expected. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
 }
 
-/** Streams over `connection`, which stays the caller's: closing the client leaves it open. */
+/** Creates a client on `connection`. Closing the client leaves the connection open. */
 export function createBlockClient(
   connection: BlockConnection,
   options: BlockClientOptions,

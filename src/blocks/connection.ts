@@ -1,10 +1,10 @@
 /**
- * One connection to NATS, which comes and goes: it connects in the background, again for ever, and tells the streams
- * that run over it when it breaks (messages in flight are lost then, so they cannot go on).
+ * A NATS connection that reconnects indefinitely in the background. A disconnect loses in-flight
+ * messages, so it fails all open streams.
  *
  * Invariants
- * 1. Nothing is queued while NATS is down: a send fails with `Unavailable`, and starts anew with the next connection.
- * 2. At most `unsentLimitBytes` of bulk data wait in this process for the server to take them.
+ * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
+ * 2. At most `unsentLimitBytes` of block data are buffered for sending.
  */
 import { type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { sleep } from "../lib/clock.ts";
@@ -20,20 +20,20 @@ export interface ConnectBlocksOptions extends NatsAccess {
   /** Shown by the NATS server's monitoring. */
   readonly name: string;
   readonly logger: Logger;
-  /** Of what is received over the connection; see there for what is usual. */
+  /** Overrides the flow control limits for incoming data. */
   readonly credit?: Partial<CreditOptions> | undefined;
 }
 
-/** What arrives at an inbox. */
+/** Callbacks for the events of an inbox. */
 export interface InboxHandler {
   message(body: Uint8Array): void;
-  /** Nobody listens at the subject that was written to. */
+  /** The destination subject has no subscriber. */
   noResponders(): void;
   /** The connection broke. */
   disconnected(error: WeirError): void;
 }
 
-/** Where answers to one stream go. */
+/** The reply subject of one stream. */
 export interface Inbox {
   readonly subject: string;
   close(): void;
@@ -46,8 +46,8 @@ const spareBuffers = 4;
 const isSubject = /^[^ \t\r\n]+$/;
 
 /**
- * Starts connecting. Resolves at once, whether NATS is there or not.
- * @throws WeirError `ConfigInvalid` when a file of ours that NATS asks for cannot be used
+ * Starts connecting, without waiting for NATS to be reachable.
+ * @throws WeirError `ConfigInvalid` if a credential or TLS file is unusable
  */
 export async function connectBlocks(options: ConnectBlocksOptions): Promise<BlockConnection> {
   await checkAccess(options);
@@ -70,17 +70,17 @@ export class BlockConnection {
   readonly #broken = new Set<(error: WeirError) => void>();
   readonly #id = nuid.next();
   #streams = 0;
-  /** The connection that may be used. */
+  /** The connection, once it is ready for use. */
   #nats: NatsConnection | undefined;
-  /** The connection that takes subscriptions: already while it is being set up. */
+  /** The connection to subscribe on. Set before it is ready. */
   #newest: NatsConnection | undefined;
-  /** What the last try to connect said, if it failed. */
-  #refusal: string | undefined;
+  /** The error message of the last connection attempt, if it failed. */
+  #connectError: string | undefined;
   #waiting: (() => void)[] = [];
   #unsentBytes = 0;
   #unsentWaiting: (() => void)[] = [];
-  /** Where messages are put together. */
-  readonly #rooms: Buffer[] = [];
+  /** Reusable buffers for encoding messages. */
+  readonly #buffers: Buffer[] = [];
 
   constructor(options: ConnectBlocksOptions) {
     this.#options = options;
@@ -98,7 +98,7 @@ export class BlockConnection {
     return Math.max(1024, Math.min(largestChunkBytes, limit - headerReserveBytes));
   }
 
-  /** For people: without what a URL may say of user and password. */
+  /** Server URLs without credentials, for messages and logs. */
   get #urls(): readonly string[] {
     return this.#options.urls.map(withoutCredentials);
   }
@@ -106,11 +106,13 @@ export class BlockConnection {
   /** The error of a call while NATS is down. */
   unreachable(cause?: unknown): WeirError {
     const urls = this.#urls.join(", ");
-    const reason = this.#refusal === undefined ? "" : `: ${this.#refusal}`;
+    const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
     return new WeirError("Unavailable", `NATS at ${urls} cannot be reached${reason}`, { cause });
   }
 
-  /** Waits for the connection. @throws WeirError `Unavailable` after `waitMs`; the signal's reason */
+  /**
+   * Waits for the connection. @throws WeirError `Unavailable` after `waitMs`; the signal's reason
+   */
   async ready(waitMs: number, signal?: AbortSignal): Promise<void> {
     signal?.throwIfAborted();
     if (this.#nats !== undefined) return;
@@ -135,7 +137,10 @@ export class BlockConnection {
     });
   }
 
-  /** Waits until the server has all subscriptions that were made before. @throws WeirError `Unavailable` as `ready` */
+  /**
+   * Waits until the server has all subscriptions that were made before. @throws WeirError
+   * `Unavailable` as `ready`
+   */
   async subscribed(waitMs: number): Promise<void> {
     await this.ready(waitMs);
     await Promise.race([
@@ -146,21 +151,21 @@ export class BlockConnection {
 
   /**
    * Sends a small message.
-   * @throws WeirError `Unavailable`; `InvalidArgument` for a subject with white space, or none, as of a message that wants no answer
+   * @throws WeirError `Unavailable`; `InvalidArgument` if a subject is empty or has white space
    */
   send(subject: string, body: Uint8Array, reply?: string): void {
     const nats = this.#toSendWith(subject, reply);
     try {
       nats.publish(subject, body, reply === undefined ? {} : { reply });
     } catch (cause) {
-      // What the client refuses while it is connected is wrong with the message, and no outage.
+      // While connected, a publish error means a bad message, not an outage.
       throw new WeirError("Internal", `Cannot send over NATS to "${subject}": ${String(cause)}`, {
         cause,
       });
     }
   }
 
-  /** Sends block bytes; resolves when there is room for more. @throws WeirError `Unavailable` */
+  /** Sends block data, waiting while the send buffer is full. @throws WeirError `Unavailable` */
   async sendChunk(
     subject: string,
     header: Header,
@@ -168,12 +173,12 @@ export class BlockConnection {
     reply?: string,
   ): Promise<void> {
     const nats = this.#toSendWith(subject, reply);
-    // Memory that is used again costs less than the copy, new one more.
-    const space = payload.length > largestChunkBytes / 2 ? this.#takeBuffer() : undefined;
-    const body = encodeMessage(header, payload, space);
+    // Reuse large buffers: allocating one costs more than the copy.
+    const buffer = payload.length > largestChunkBytes / 2 ? this.#takeBuffer() : undefined;
+    const body = encodeMessage(header, payload, buffer);
     this.#unsentBytes += body.length;
     publishInPlace(nats, { subject, reply, body }, () => {
-      if (space !== undefined && this.#rooms.length < spareBuffers) this.#rooms.push(space);
+      if (buffer !== undefined && this.#buffers.length < spareBuffers) this.#buffers.push(buffer);
       if (this.#nats !== nats) return;
       this.#unsentBytes -= body.length;
       if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
@@ -183,7 +188,7 @@ export class BlockConnection {
     }
   }
 
-  /** Listens at a subject, over reconnections as well, until the returned function is called. */
+  /** Subscribes to a subject, across reconnects, until the returned function is called. */
   subscribe(subject: string, callback: (message: Msg) => void): () => void {
     const subscription: { subject: string; callback: typeof callback; live?: Subscription } = {
       subject,
@@ -197,7 +202,7 @@ export class BlockConnection {
     };
   }
 
-  /** Makes an inbox below `root`; all inboxes of a root share one subscription. */
+  /** Creates an inbox under `root`. All inboxes of a root share one subscription. */
   openInbox(root: string, handler: InboxHandler): Inbox {
     if (!this.#inboxRoots.has(root)) {
       this.#inboxRoots.add(root);
@@ -229,7 +234,7 @@ export class BlockConnection {
   async close(): Promise<void> {
     if (this.#closing.signal.aborted) return;
     this.#closing.abort();
-    // What was sent last (cancels, answers) should still leave; a server that is gone must not hold us up.
+    // Flush the last messages, but do not wait long for a dead server.
     const nats = this.#nats;
     if (nats !== undefined) {
       await Promise.race([nats.flush().catch(() => undefined), sleep(500)]);
@@ -249,14 +254,14 @@ export class BlockConnection {
   }
 
   #takeBuffer(): Buffer {
-    return this.#rooms.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
+    return this.#buffers.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
   }
 
   async #run(): Promise<void> {
     const { logger, name } = this.#options;
     const urls = this.#urls;
     const { signal } = this.#closing;
-    let complained = false;
+    let warned = false;
     while (!signal.aborted) {
       try {
         const nats = await connectToNats(this.#options, name);
@@ -264,15 +269,16 @@ export class BlockConnection {
           await nats.close();
           return;
         }
-        complained = false;
-        this.#refusal = undefined;
+        warned = false;
+        this.#connectError = undefined;
         this.#newest = nats;
         for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
-        // Once the server answered, it has our subscriptions: who is told that we are here can reach us.
-        // The client never gives up that question, not even with its connection.
+        // The flush confirms our subscriptions. The library never settles it if the connection
+        // closes.
         await Promise.race([nats.flush(), nats.closed()]);
-        if (nats.isClosed()) throw new WeirError("Unavailable", "it ended the connection at once");
-        // `close` may have come meanwhile, and found no connection to end.
+        if (nats.isClosed())
+          throw new WeirError("Unavailable", "the server closed the connection immediately");
+        // `close` may have run before there was a connection to close.
         if (signal.aborted) {
           await nats.close();
           return;
@@ -285,9 +291,9 @@ export class BlockConnection {
         if (!signal.aborted) logger.warn({ urls, err: reason }, "NATS connection lost");
       } catch (err) {
         this.#newest = undefined;
-        this.#refusal = err instanceof Error ? err.message : String(err);
-        if (!complained) logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
-        complained = true;
+        this.#connectError = err instanceof Error ? err.message : String(err);
+        if (!warned) logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
+        warned = true;
       }
       await sleep(retryMs, signal).catch(() => undefined);
     }

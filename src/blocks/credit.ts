@@ -1,25 +1,22 @@
 /**
- * Credit: how many bytes a sender may have in flight. The receiver owns it, per connection, since the NATS server cuts a
- * connection that lets too much pile up; a sender only counts down what it was granted.
+ * Credit-based flow control. The receiver grants senders bytes from a per-connection pool, because
+ * the NATS server disconnects slow consumers.
  *
  * Invariants
- * 1. The sum of what all shares of a pool hold never exceeds `totalBytes`.
- * 2. A share can always take what it lacks of `floorBytes`: every open stream makes progress, however many stall.
- * 3. A stream that waits for a pool elsewhere never waits for one that waits for it: of `streams`, at most a half are open
- *    with one more pool behind them, a quarter with two, and so on. What has none behind always has room of its own.
+ * 1. The shares of a pool never hold more than `totalBytes` in total.
+ * 2. A share can always take up to `floorBytes`, so stalled streams cannot starve others.
+ * 3. Replication chains cannot deadlock: at most half of `streams` have a downstream worker, a
+ *    quarter have two, and so on. Streams at the end of a chain always have reserved slots.
  */
 import { WeirError } from "../lib/errors.ts";
 
-/**
- * No sender waits for more credit than this before it sends a chunk: a stream on whose way less is left is given more. A
- * smaller chunk is not worth its message.
- */
+/** Senders wait for at most this much credit; receivers top up a stream that has less. */
 export const smallestChunkBytes = 32 * 1024;
 
 export interface CreditOptions {
   readonly totalBytes: number;
   readonly floorBytes: number;
-  /** Streams that may be open at once; floors of all of them are part of the total. */
+  /** Maximum number of open streams. `floorBytes` of the total is reserved for each. */
   readonly streams: number;
 }
 
@@ -29,7 +26,7 @@ const defaults: CreditOptions = {
   streams: 512,
 };
 
-interface Turn {
+interface Waiter {
   readonly behind: number;
   readonly begin: () => void;
 }
@@ -37,8 +34,8 @@ interface Turn {
 /** A receiver's credit, shared by the streams of one connection. */
 export class CreditPool {
   readonly #options: CreditOptions;
-  readonly #waiting: Turn[] = [];
-  /** Open streams, by the number of pools behind them. */
+  readonly #waiting: Waiter[] = [];
+  /** Counts of open streams, indexed by their number of downstream workers. */
   readonly #open: number[] = [];
   #sharedFree: number;
   #held = 0;
@@ -52,15 +49,15 @@ export class CreditPool {
     return this.#options.totalBytes - this.#options.streams * this.#options.floorBytes;
   }
 
-  /** Bytes granted and not yet given back, of all streams together. */
+  /** Outstanding credit of all streams. */
   get heldBytes(): number {
     return this.#held;
   }
 
   /**
-   * A share for one stream; waits in order of arrival while too many are open. `behind`: how many workers further down a
-   * chain the stream will wait for, while it holds the share.
-   * @throws WeirError `Busy` after `waitMs`, or the reason of the signal
+   * Returns a share for one stream, queueing in FIFO order while too many are open. `behind` is the
+   * number of downstream workers in the stream's chain.
+   * @throws WeirError `Busy` after `waitMs`, or the signal's reason
    */
   async open(options: {
     waitMs: number;
@@ -69,9 +66,9 @@ export class CreditPool {
   }): Promise<CreditShare> {
     options.signal?.throwIfAborted();
     const behind = options.behind ?? 0;
-    // Whoever waits cannot begin yet, so nobody is overtaken who could.
+    // No queued stream can start now, so bypassing the queue is fair.
     if (this.#hasSpace(behind)) this.#count(behind, 1);
-    else await this.#turn(behind, options);
+    else await this.#waitForSlot(behind, options);
     let held = 0;
     let shared = 0;
     let closed = false;
@@ -114,7 +111,7 @@ export class CreditPool {
     this.#open[behind] = (this.#open[behind] ?? 0) + change;
   }
 
-  /** Open streams with at least so many pools behind them. */
+  /** Counts the open streams with at least `behind` downstream workers. */
   #openFrom(behind: number): number {
     let count = 0;
     for (let at = behind; at < this.#open.length; at++) count += this.#open[at] ?? 0;
@@ -129,16 +126,16 @@ export class CreditPool {
   }
 
   #beginWaiting(): void {
-    for (const turn of [...this.#waiting]) {
+    for (const waiter of [...this.#waiting]) {
       if (this.#openFrom(0) >= this.#options.streams) return;
-      if (!this.#hasSpace(turn.behind)) continue;
-      this.#waiting.splice(this.#waiting.indexOf(turn), 1);
-      this.#count(turn.behind, 1);
-      turn.begin();
+      if (!this.#hasSpace(waiter.behind)) continue;
+      this.#waiting.splice(this.#waiting.indexOf(waiter), 1);
+      this.#count(waiter.behind, 1);
+      waiter.begin();
     }
   }
 
-  #turn(
+  #waitForSlot(
     behind: number,
     options: { waitMs: number; signal?: AbortSignal | undefined },
   ): Promise<void> {
@@ -148,12 +145,12 @@ export class CreditPool {
         options.signal?.removeEventListener("abort", onAbort);
       };
       const leave = (error: Error): void => {
-        const at = this.#waiting.indexOf(turn);
+        const at = this.#waiting.indexOf(waiter);
         if (at >= 0) this.#waiting.splice(at, 1);
         stop();
         reject(error);
       };
-      const turn = {
+      const waiter = {
         behind,
         begin: (): void => {
           stop();
@@ -172,7 +169,7 @@ export class CreditPool {
         );
       }, options.waitMs);
       options.signal?.addEventListener("abort", onAbort, { once: true });
-      this.#waiting.push(turn);
+      this.#waiting.push(waiter);
     });
   }
 }
@@ -181,14 +178,14 @@ export class CreditPool {
 export interface CreditShare {
   /** Bytes taken and not given back. */
   readonly held: number;
-  /** Takes up to `wanted` bytes; what it returns may be granted to the sender. */
+  /** Takes up to `wanted` bytes and returns the amount that may be granted to the sender. */
   take(wanted: number): number;
-  /** Bytes that were received and consumed. */
+  /** Returns credit for bytes that were received and consumed. */
   give(bytes: number): void;
   close(): void;
 }
 
-/** A sender's side: what it was granted and has not sent yet. */
+/** A sender's unused credit. */
 export class SendWindow {
   #available: number;
   #wake: (() => void) | undefined;
@@ -207,13 +204,13 @@ export class SendWindow {
     this.#wake?.();
   }
 
-  /** Ends all waiting, now and later. */
+  /** Fails current and future waits. */
   abort(error: Error): void {
     this.#error ??= error;
     this.#wake?.();
   }
 
-  /** Waits until there are `min` bytes of credit. One caller at a time, this or `take`. */
+  /** Waits for `min` bytes of credit. Must not run concurrently with itself or `take`. */
   async has(min: number): Promise<void> {
     await this.take(min, 0);
   }

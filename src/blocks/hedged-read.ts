@@ -1,10 +1,10 @@
 /**
- * Reads a stretch from the first of several places, and from the next copy as well when the first byte is late: who answers
- * first goes on, the other one is cancelled.
+ * Hedged reads: if the first byte from one source is late, the next replica is asked too. The first
+ * to respond wins and the other is cancelled.
  *
  * Invariants
- * 1. At most two places are asked at once, and the second one only as `Replicas` allows.
- * 2. Who lost a race is asked again when nobody else is left: to be slow is not to fail.
+ * 1. At most two sources are read at once, the second only if `Replicas` allows it.
+ * 2. The slower source has not failed, and is retried if no other is left.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -13,42 +13,42 @@ import type { BlockRead } from "./types.ts";
 export interface Place {
   readonly worker: WorkerId;
   readonly ufs: BlockRead["ufs"];
-  /** It had a copy when the layout was made; else it would read the store. */
+  /** The worker had a replica according to the layout. Otherwise it must read the UFS. */
   readonly isCopy: boolean;
 }
 
-/** What a client knows of the workers that have copies. */
+/** The replica selection and hedging policy. */
 export interface Replicas {
-  /** The workers, those first that are to be asked first. */
+  /** Sorts workers by preference. */
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
-  /** A worker is asked from now on. */
+  /** Records the start of a read from `worker`. */
   begin(worker: WorkerId): ReplicaRead;
-  /** Calls `onLate` once when the first byte of a read that begins now is late; the answer takes it back. */
+  /** Schedules `onLate` after the hedging delay. Returns a function that cancels it. */
   whenLate(onLate: () => void): () => void;
-  /** Whether another copy may be asked now beside the one that is late; if so, it is counted. */
+  /** Takes one hedged read from the budget. Returns false if the budget is exhausted. */
   takeSecond(): boolean;
 }
 
 export interface ReplicaRead {
-  /** The first byte of a copy is here. */
+  /** Records the arrival of a replica's first byte. */
   answered(): void;
-  ended(how: End): void;
+  ended(outcome: End): void;
 }
 
-/** `late`: another one was faster; `failed`: the worker is in trouble, not only this copy. */
+/** `late`: another source was faster. `failed`: the worker is unhealthy, not just the replica. */
 export type End = "done" | "failed" | "late";
 
 export interface Asking {
   readonly read: (place: Place, signal: AbortSignal) => AsyncIterable<Uint8Array>;
   readonly signal: AbortSignal;
   readonly replicas: Replicas | undefined;
-  /** Told of each place that fails; what it throws ends the reading. */
+  /** Called for each failed source. Throwing aborts the read. */
   readonly onFailure: (place: Place, error: unknown) => void;
 }
 
 type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: unknown };
 
-/** One place that is being read. */
+/** A read in flight from one source. */
 class Reading {
   readonly place: Place;
   /** Never rejects. */
@@ -77,16 +77,16 @@ class Reading {
     return this.#chunks.next();
   }
 
-  async end(how: End): Promise<void> {
+  async end(outcome: End): Promise<void> {
     this.#outer.removeEventListener("abort", this.#onAbort);
-    this.#noted?.ended(how);
+    this.#noted?.ended(outcome);
     await this.#chunks.return?.();
   }
 
-  /** Lets go of a place that has not answered. */
-  cancel(how: "done" | "late"): void {
-    this.#abort.abort(new WeirError("Cancelled", "Another copy was faster"));
-    this.end(how).catch(() => undefined);
+  /** Cancels a read that has not responded. */
+  cancel(outcome: "done" | "late"): void {
+    this.#abort.abort(new WeirError("Cancelled", "Another replica responded first"));
+    this.end(outcome).catch(() => undefined);
   }
 
   readonly #onAbort = (): void => {
@@ -94,16 +94,19 @@ class Reading {
   };
 }
 
-/** Chunks of one place, until its end or failure. Takes out of `places` whom it is done with; there must be one. */
+/**
+ * Yields chunks from one source until it ends or fails. Removes used sources from `places`, which
+ * must not be empty.
+ */
 export async function* readFirstAnswer(
   places: Place[],
-  asking: Asking,
+  options: Asking,
 ): AsyncGenerator<Uint8Array, void, undefined> {
-  const { replicas, onFailure } = asking;
-  const preferred = new Reading(places.shift()!, asking);
+  const { replicas, onFailure } = options;
+  const preferred = new Reading(places.shift()!, options);
   let asked = [preferred];
   let reading: Reading | undefined;
-  let how: End = "done";
+  let outcome: End = "done";
   let notLate: (() => void) | undefined;
   try {
     let late: Promise<undefined> | undefined;
@@ -120,7 +123,7 @@ export async function* readFirstAnswer(
       const answer = await Promise.race(late === undefined ? answers : [...answers, late]);
       if (answer === undefined) {
         late = undefined;
-        if (replicas?.takeSecond() === true) asked.push(new Reading(places.shift()!, asking));
+        if (replicas?.takeSecond() === true) asked.push(new Reading(places.shift()!, options));
         continue;
       }
       const { came } = answer;
@@ -138,7 +141,7 @@ export async function* readFirstAnswer(
     }
     notLate?.();
     for (const slower of asked) {
-      // Who was asked second was not late, but in vain.
+      // A hedge that loses started later, so it does not count as slow.
       slower.cancel(slower === preferred ? "late" : "done");
       places.push(slower.place);
     }
@@ -146,12 +149,12 @@ export async function* readFirstAnswer(
     for (let next = first; next.done !== true; next = await reading!.next()) yield next.value;
   } catch (error) {
     if (reading === undefined) throw error;
-    how = endBy(error);
+    outcome = endBy(error);
     onFailure(reading.place, error);
   } finally {
     notLate?.();
     for (const each of asked) each.cancel("done");
-    await reading?.end(how);
+    await reading?.end(outcome);
   }
 }
 

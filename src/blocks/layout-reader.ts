@@ -1,13 +1,14 @@
 /**
- * Reads a file by its layout: each stretch from the best place that has it, going on at the byte where a place failed.
- * Clients and workers share it. The layout's types are structural, since this folder knows nothing of the masters.
+ * Reads a file by its layout, for clients and workers. Each range comes from the best source, with
+ * failover at the byte where a source failed. Types are structural to avoid importing the RPC
+ * layer.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
 import { type Replicas, type Place, readFirstAnswer } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "./types.ts";
 
-/** What is needed of a file's layout (`FileLayout` of the RPC fits). */
+/** The subset of the RPC type `FileLayout` needed for reading. */
 export interface Layout {
   readonly status: { readonly inode: InodeId; readonly size: number };
   readonly blockSizeBytes: number;
@@ -39,7 +40,7 @@ export interface LayoutSegment {
 }
 
 export interface LayoutSources {
-  /** Up to `length` bytes that are at hand without a worker, at least one; `undefined` when they are not. */
+  /** Reads 1 to `length` bytes locally, or returns undefined if they are not available. */
   readonly local?: (
     blockFile: BlockFileId,
     blockIndex: number,
@@ -47,12 +48,12 @@ export interface LayoutSources {
     length: number,
   ) => Promise<Uint8Array | undefined>;
   readonly client: Pick<BlockClient, "read">;
-  /** Which copy is asked, and when another one beside it; by default they are asked in turn, as the layout names them. */
+  /** Replica selection and hedging. Default: try replicas one at a time in layout order. */
   readonly replicas?: Replicas;
-  /** Workers that could read from under storage, in the order to prefer. */
+  /** Returns the workers that could read from the UFS, in order of preference. */
   anyWorker(): readonly WorkerId[];
   readonly signal: AbortSignal;
-  /** Whether what is read from under storage stays in the worker's tiers; default true. */
+  /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
   /** See `BlockRead`. */
   readonly promote?: boolean | undefined;
@@ -61,9 +62,9 @@ export interface LayoutSources {
 const zeros = new Uint8Array(256 * 1024);
 
 /**
- * Bytes [offset, offset + length) of the file, cut at its end, in chunks of any size.
- * @throws WeirError `Unavailable` when no place can serve a stretch; `Corrupt` when all copies are damaged; `Stale` when
- * the store's object is no longer what the layout says: ask for a new layout
+ * Yields bytes [offset, offset + length), clamped to the file size, in chunks of any size.
+ * @throws WeirError `Unavailable` if no source can serve a range; `Corrupt` if all replicas are
+ *   corrupt; `Stale` if the UFS object has changed and a new layout is needed
  */
 export async function* readLayout(
   layout: Layout,
@@ -90,7 +91,7 @@ export async function* readLayout(
   if (at < end) yield* hole(end - at);
 }
 
-/** So many zero bytes, in chunks that must not be changed. */
+/** Yields `length` zero bytes in shared chunks that must not be modified. */
 export function* hole(length: number): Iterable<Uint8Array> {
   for (let left = length; left > 0; left -= zeros.length) {
     yield zeros.subarray(0, Math.min(left, zeros.length));
@@ -136,7 +137,7 @@ async function* readSegment(
 
   const source = sourceOf(layout, block);
   const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
-  // A location may have evicted its copy meanwhile: it then reads the store itself.
+  // A worker that has evicted its replica falls back to the UFS.
   const places: Place[] = holders.map((worker) => ({ worker, ufs: source, isCopy: true }));
   if (source !== undefined) {
     for (const worker of sources.anyWorker()) {
@@ -162,7 +163,7 @@ async function* readSegment(
     const damaged: Place[] = [];
     failures = [];
     const onFailure = (place: Place, error: unknown): void => {
-      // Another place may do better; an object that changed is the same for all of them.
+      // Failover cannot help if the UFS object has changed.
       if (!(error instanceof WeirError) || sources.signal.aborted || hasCode(error, "Stale")) {
         throw error;
       }
@@ -178,7 +179,7 @@ async function* readSegment(
         yield chunk;
       }
     }
-    // Copies that are damaged are so in different places: behind what others gave, these may be good again.
+    // Corruption is local to a range, so retry corrupt replicas after making progress.
     left = at > before ? damaged : [];
   }
   if (at >= range.to) return;
@@ -189,7 +190,7 @@ async function* readSegment(
     `Cannot read bytes ${at} to ${range.to} of inode ${inode}: ${
       first === undefined
         ? "no worker has them"
-        : `${failures.length} places failed, first: ${first.message}`
+        : `${failures.length} sources failed, first: ${first.message}`
     }`,
     { cause: first },
   );

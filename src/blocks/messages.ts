@@ -1,16 +1,16 @@
 /**
- * The messages of the block protocol. A NATS message body is: header length (u16, big-endian) | header (msgpack by
- * schema) | payload. Only `chunk` has a payload: block bytes, raw.
+ * Block protocol messages. A NATS message body is: header length (u16, big-endian) | header
+ * (msgpack) | payload. Only `chunk` has a payload, the raw block bytes.
  *
- * Subjects, where `C` is the cluster and `W` the worker's id:
- *   weir.C.w.W.read, weir.C.w.W.open    requests; their reply subject is the stream's inbox
- *   weir.C.w.W.flow.CONNECTION.STREAM   what goes on to the worker on an open stream, named by its inbox
- *   weir.C.r.CONNECTION.STREAM          inboxes
+ * Subjects, for cluster `C` and worker `W`:
+ * - `weir.C.w.W.read`, `weir.C.w.W.open`: requests; the reply subject is the stream's inbox
+ * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
+ * - `weir.C.r.CONNECTION.STREAM`: inboxes
  *
- * A read: `read`, then `chunk`s back under credit (`grant`), the one with `last` ends it; or `error`. A write: `open` →
- * `opened`, then `chunk`s under the credit that `opened` and `grant` give, `flush` and `close` → `done`; or `error`.
- * `cancel` ends either; `alive` goes both ways in silence, so that a peer that is gone is told from one that is slow.
- * Every message to a worker has a reply subject: a worker that is gone shows as "no responders" at once.
+ * Read: `read`, then the worker sends `chunk`s as credit allows (`grant`), until one has `last`.
+ * Write: `open` → `opened`, `chunk`s as credit allows, then `flush` or `close` → `done`. `error`
+ * and `cancel` end any stream. Both sides send `alive` to distinguish a slow peer from a dead one.
+ * Messages to a worker carry a reply subject, so a dead worker causes an immediate "no responders".
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
 import {
@@ -48,27 +48,29 @@ const header = union({
       }),
     ),
     cache: boolean,
-    /** Bytes that the worker may send at once. */
+    /** Initial credit, in bytes. */
     credit: unsigned(),
     promote: appended(boolean),
   },
-  /** `chain`: the workers behind this one; `silenceMs`: how long each may be silent before it is left out. */
+  /** `chain`: the downstream workers. `silenceMs`: the idle timeout after which one is dropped. */
   open: {
     blockFile,
     resumeAt: unsigned(),
     chain: list(worker),
     silenceMs: optional(unsigned()),
   },
-  /** `holders`: the workers that take part; `trouble` says why others do not. */
+  /** `holders`: the workers in the chain. `trouble`: why any others were dropped. */
   opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },
-  /** `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read. */
+  /**
+   * `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read.
+   */
   chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
-  /** More credit: `bytes` on top of all that was granted before. */
+  /** Grants `bytes` of additional credit. */
   grant: { bytes: unsigned() },
-  /** Everything before it is to be held by all workers of the chain; on disk with `sync`. */
+  /** Asks every worker of the chain to store all earlier chunks; with `sync`, to fsync them. */
   flush: { id: unsigned(), sync: boolean, toDisk: appended(boolean) },
   close: { id: unsigned(), keep: boolean },
-  /** A `flush` or `close` was carried out by `holders`; `trouble` says why not by others. */
+  /** Acknowledges a `flush` or `close`. The other fields are as in `opened`. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
   error: { code: text, message: text },
   cancel: {},
@@ -87,21 +89,21 @@ export interface Message {
 const lengthBytes = 2;
 const none = new Uint8Array(0);
 
-/** Bytes that a chunk's header may take of the server's `max_payload`. */
+/** Bytes of the server's `max_payload` reserved for a chunk's header. */
 export const headerReserveBytes = 1024;
 
-/** The body of a message, in `space` if that is given; the payload is copied, so the caller may reuse its buffer. */
-export function encodeMessage(value: Header, payload: Uint8Array = none, space?: Buffer): Buffer {
+/** Encodes a message, into `buffer` if given. The payload is copied. */
+export function encodeMessage(value: Header, payload: Uint8Array = none, buffer?: Buffer): Buffer {
   const head = encode(header, value);
   const length = lengthBytes + head.length + payload.length;
-  const body = space?.subarray(0, length) ?? Buffer.allocUnsafe(length);
+  const body = buffer?.subarray(0, length) ?? Buffer.allocUnsafe(length);
   body.writeUInt16BE(head.length, 0);
   head.copy(body, lengthBytes);
   body.set(payload, lengthBytes + head.length);
   return body;
 }
 
-/** @throws WeirError `ProtocolError` for bytes that are no message */
+/** @throws WeirError `ProtocolError` for a malformed message */
 export function decodeMessage(body: Uint8Array): Message {
   const headLength = body.length < lengthBytes ? 0 : body[0]! * 256 + body[1]!;
   const payloadAt = lengthBytes + headLength;
@@ -125,7 +127,7 @@ export function inboxRoot(clusterName: string): string {
   return `weir.${clusterName}.r`;
 }
 
-/** The two last tokens of an inbox name its stream at the worker as well. */
+/** Returns the stream id, which is the last two tokens of its inbox subject. */
 export function streamOfInbox(subject: string): string {
   return subject.split(".").slice(-2).join(".");
 }

@@ -1,18 +1,18 @@
-/** How a process gets into the NATS cluster: where it is, who we are, and whom we trust. */
+/** NATS connection settings: server addresses, credentials and TLS. */
 import { readFile } from "node:fs/promises";
 import { type ConnectionOptions, type NatsConnection, nkeyAuthenticator } from "nats";
 import { WeirError } from "../lib/errors.ts";
 import { connectInBulk } from "./nats-transport.ts";
 
 export interface NatsAccess {
-  /** `nats://` or `tls://`, one or more servers of a cluster; with `tls://`, or a file for TLS, never without it. */
+  /** `nats://` or `tls://` server URLs. A `tls://` URL or a TLS file makes TLS mandatory. */
   readonly urls: readonly string[];
-  /** These two may also stand in the first URL. */
+  /** User and password may also be given in the first URL. */
   readonly user?: string | undefined;
   readonly password?: string | undefined;
   /** File with the seed of an nkey, "SU…"; used instead of user and password. */
   readonly nkeyFile?: string | undefined;
-  /** PEM files: who may have signed the servers' certificates, and our own certificate where they ask for one. */
+  /** PEM files: the trusted CAs, and the client certificate and key for mutual TLS. */
   readonly caFile?: string | undefined;
   readonly certFile?: string | undefined;
   readonly keyFile?: string | undefined;
@@ -20,7 +20,7 @@ export interface NatsAccess {
 
 const connectTimeoutMs = 2000;
 
-/** @throws WeirError `ConfigInvalid` when a file cannot be used, or lacks its other half */
+/** @throws WeirError `ConfigInvalid` if a file is unusable, or certificate or key is missing */
 export async function checkAccess(access: NatsAccess): Promise<void> {
   if ((access.certFile === undefined) !== (access.keyFile === undefined)) {
     throw new WeirError(
@@ -32,8 +32,8 @@ export async function checkAccess(access: NatsAccess): Promise<void> {
 }
 
 /**
- * Connects once, to any server that answers. Files are read each time: renewed ones count from the next connection on.
- * @throws WeirError `ConfigInvalid` when a file cannot be used; the client's own errors
+ * Connects once to any server. Rereads the files, so reconnects pick up renewed credentials.
+ * @throws WeirError `ConfigInvalid` if a file is unusable; errors of the NATS library
  */
 export async function connectToNats(access: NatsAccess, name: string): Promise<NatsConnection> {
   const servers = access.urls.map((url) => new URL(url));
@@ -44,9 +44,9 @@ export async function connectToNats(access: NatsAccess, name: string): Promise<N
     servers: servers.map(({ host }) => host),
     name,
     ...(await identity(access, servers[0]!)),
-    // With these options a server that speaks no TLS is refused before it is told who we are.
+    // This rejects a server without TLS before any credentials are sent.
     ...(hasTls ? { tls: await trust(access) } : {}),
-    // A new connection starts clean; the client's own would replay what was pending into a stream that is over.
+    // The library's reconnect would replay pending messages into streams that have failed.
     reconnect: false,
     timeout: connectTimeoutMs,
     pingInterval: 5000,
@@ -86,6 +86,6 @@ async function textOf(key: keyof NatsAccess, path: string): Promise<string> {
   }
 }
 
-function unusable(key: keyof NatsAccess, path: string, why: string, cause: unknown): WeirError {
-  return new WeirError("ConfigInvalid", `Cannot use "nats.${key}" "${path}": ${why}`, { cause });
+function unusable(key: keyof NatsAccess, path: string, reason: string, cause: unknown): WeirError {
+  return new WeirError("ConfigInvalid", `Cannot use "nats.${key}" "${path}": ${reason}`, { cause });
 }

@@ -1,7 +1,7 @@
 /**
- * The NATS client's transport for Node, fitted to large messages: the socket reads each straight into memory of its length, and writes
- * each from where it lies. TLS and the protocol stay the client's, but for the line PUB of such a message; what comes by TLS is
- * read in the client's way.
+ * A NATS transport that avoids copying large messages: each is read into a buffer of its exact size
+ * and written from the caller's buffer. The library still handles TLS (including TLS reads) and the
+ * protocol, except for the PUB line of those messages.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
@@ -14,16 +14,17 @@ import {
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WholeMessages } from "./whole-messages.ts";
 
-/** As `connect` of the client. */
+/** Like the NATS library's `connect`, using this transport. */
 export function connectInBulk(options: ConnectionOptions): Promise<NatsConnection> {
-  // One for the whole process, so other users of the client may get this one, or set theirs before it is used: either works.
+  // The factory is process-wide. Other code may use or replace it; either transport works.
   setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
   return NatsConnectionImpl.connect(options);
 }
 
 /**
- * As `publish` of the client, and behind all that was given to that, but without its copy of `body`. `onWritten` is called when
- * `body` is needed no more, whether or not it has arrived. The subjects have no white space; `body` is within `max_payload`.
+ * Like the library's `publish` and ordered after it, but does not copy `body`. Calls `onWritten`
+ * when `body` can be reused, delivered or not. Subjects must have no white space, and `body` must
+ * fit in `max_payload`.
  */
 export function publishInPlace(
   nats: NatsConnection,
@@ -47,7 +48,7 @@ export function publishInPlace(
 class BulkTransport extends NodeTransport {
   #dialed: Socket | undefined;
 
-  /** The socket itself: TLS takes its bytes from there, and hands them on in its own way. */
+  /** Opens the TCP socket. A TLS layer on top of it bypasses `onread`. */
   override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
     const messages = new WholeMessages((piece) => socket.emit("data", piece));
     const callback = (count: number) => {
@@ -61,16 +62,16 @@ class BulkTransport extends NodeTransport {
     return socket;
   }
 
-  /** The client would leave a socket open over which the server has not said who it is. */
+  /** The library would leak the socket if the server has not sent INFO yet. */
   override close(error?: Error): Promise<void> {
     if (!this.connected) this.#dialed?.destroy();
     return super.close(error);
   }
 
-  /** The server does not answer any more. The client would wait first until it has taken all that was written. */
+  /** Destroys the socket. The library would wait for an unresponsive server to drain it. */
   override disconnect(): void {
     super.disconnect();
-    // Undefined once it is closed, whatever the types say.
+    // The socket is undefined after close, despite its type.
     (this.socket as Socket | undefined)?.destroy();
   }
 }

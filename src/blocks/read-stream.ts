@@ -1,4 +1,4 @@
-/** The reading end of a block stream: checks order and crc of what arrives, and grants credit as it is consumed. */
+/** The receiver of a block read: verifies order and CRCs, and grants credit as data is consumed. */
 import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -15,17 +15,17 @@ export interface ReadOptions {
   readonly request: BlockRead;
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
-  /** The client is closed. */
+  /** Aborted when the client closes. */
   readonly closing: AbortSignal;
 }
 
-/** Grants below this part of what is in flight are put together, unless the sender could stand still. */
+/** Grants below this fraction of the held credit are batched, unless the sender could stall. */
 const smallGrant = 1 / 4;
 
 /**
- * The bytes of `request`, in chunks that the caller may keep.
- * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy` and what the worker answers; what was yielded before is
- * valid, so a caller may go on at that byte elsewhere
+ * Yields the requested bytes in chunks that the caller may keep. After an error the chunks already
+ * yielded are valid, so the caller can resume on another worker.
+ * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
  */
 export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
   const { connection, request, signal, deadlineMs } = options;
@@ -41,10 +41,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
 
   const onMessage = ({ header, payload }: Message): void => {
     if (header.kind !== "chunk" || finished) {
-      throw new WeirError(
-        "ProtocolError",
-        `${operation}: a "${header.kind}" message came in between`,
-      );
+      throw new WeirError("ProtocolError", `${operation}: unexpected "${header.kind}" message`);
     }
     if (header.offset !== nextOffset) {
       throw stream.unavailable(`byte ${nextOffset} was lost on the way`);
@@ -59,7 +56,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (nextOffset > endOffset || (header.last && nextOffset !== endOffset)) {
       throw new WeirError(
         "ProtocolError",
-        `${operation}: got ${nextOffset}, wanted up to ${endOffset}`,
+        `${operation}: received data up to offset ${nextOffset}, expected ${endOffset}`,
       );
     }
     if (payload.length > 0) received.push(payload);
@@ -68,7 +65,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (finished) stream.end({ cancel: false });
     wake?.();
   };
-  /** Whole chunks, where there is credit for any: each rest of a grant would be a message of its own. */
+  /** Round down to whole chunks, because a remainder would cost an extra message. */
   const takeCredit = (wanted: number): number => {
     const taken = share.take(wanted);
     const { maxChunkBytes } = connection;
@@ -107,7 +104,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
         share.give(chunk.length);
         const wanted = endOffset - grantedTo;
         if (wanted > 0 && !stream.ended) {
-          // What is left of its credit may be too little for the sender's next chunk: it would wait for ever.
+          // The sender would wait forever if its remaining credit is too small for a chunk.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
           const more = takeCredit(wanted);
           if (more >= Math.min(share.held * smallGrant, wanted) || isShort) {

@@ -1,4 +1,4 @@
-/** The sending end of a block stream: as much as the reader's credit allows, and no more. */
+/** The sender of a block read, limited by the reader's credit. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { freePassing } from "../lib/passing-bytes.ts";
 import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
@@ -29,7 +29,7 @@ export async function serveRead(
       await stream.sendChunk({ kind: "chunk", offset, crc: 0, last: true }, new Uint8Array(0));
       return;
     }
-    // What is read can leave: a stalled reader holds no memory here.
+    // Read only as much as can be sent, so that a stalled reader ties up no memory.
     const demand = async (): Promise<number> => {
       stream.rests();
       await window.has(Math.min(endOffset - offset, smallestChunkBytes));
@@ -53,7 +53,7 @@ export async function serveRead(
       stream.begins();
     }
     if (offset !== endOffset) {
-      throw new WeirError("Internal", `${operation}: it ends at ${offset}, wanted ${endOffset}`);
+      throw new WeirError("Internal", `${operation}: it ends at ${offset}, expected ${endOffset}`);
     }
   } catch (error) {
     if (!stream.signal.aborted) stream.fail(toWeirError(error, operation));

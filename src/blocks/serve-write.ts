@@ -1,8 +1,8 @@
 /**
- * The receiving end of a block file stream: appends in order, passes each chunk on to the next worker of the chain, and
- * gives credit back for what both took.
+ * The receiver of a block file write: appends each chunk, forwards it to the next worker of the
+ * chain, and then returns its credit.
  *
- * Invariant: messages are carried out one after the other, so a `flush` covers exactly what came before it.
+ * Invariant: messages are processed sequentially, so a `flush` covers exactly the earlier chunks.
  */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -21,11 +21,11 @@ import {
 export interface WriteServer {
   readonly worker: WorkerId;
   readonly service: BlockService;
-  /** For the rest of the chain. */
+  /** Forwards data to the downstream workers. */
   readonly client: BlockClient;
 }
 
-/** Credit that a writer gets, if there is so much: more does not make a stream faster. */
+/** Maximum credit per writer. More does not increase throughput. */
 const windowBytes = 4 * 1024 * 1024;
 
 /** Serves one block file stream until it is closed, failed or cancelled. Never rejects. */
@@ -44,7 +44,7 @@ export async function serveWrite(
   };
   const onAbort = (): void => {
     write.letGoOfNext();
-    // What hangs here may do so for ever; others need the credit.
+    // Release the credit now, because the current disk operation may hang forever.
     share.close();
     wake?.();
   };
@@ -78,8 +78,8 @@ class ServedWrite {
   readonly #share: CreditShare;
   #sink: BlockFileSink | undefined;
   #next: BlockFileWriter | undefined;
-  /** Why the rest of the chain takes no part any more. */
-  #trouble: string | undefined;
+  /** Why the downstream workers were dropped. */
+  #downstreamError: string | undefined;
 
   constructor(server: WriteServer, request: OpenHeader, stream: ServerStream, share: CreditShare) {
     this.#server = server;
@@ -102,7 +102,12 @@ class ServedWrite {
       });
     }
     const credit = this.#share.take(windowBytes);
-    this.#stream.send({ kind: "opened", credit, holders: this.#holders(), trouble: this.#trouble });
+    this.#stream.send({
+      kind: "opened",
+      credit,
+      holders: this.#holders(),
+      trouble: this.#downstreamError,
+    });
   }
 
   async handle({ header, payload }: Message): Promise<void> {
@@ -126,16 +131,21 @@ class ServedWrite {
       throw new WeirError("ProtocolError", `${this.operation}: got a "${header.kind}" message`);
     }
     const { id } = header;
-    this.#stream.send({ kind: "done", id, holders: this.#holders(), trouble: this.#trouble });
+    this.#stream.send({
+      kind: "done",
+      id,
+      holders: this.#holders(),
+      trouble: this.#downstreamError,
+    });
   }
 
-  /** Leaves nothing open: without a close, only what was flushed stays. */
+  /** Aborts an unclosed write, keeping only flushed data. */
   async end(): Promise<void> {
     if (this.closed) return;
     await Promise.allSettled([this.#sink?.abort(), this.#next?.abort()]);
   }
 
-  /** Ends the waiting for a next worker that may be gone. */
+  /** Stops waiting for the next worker, which may be dead. */
   letGoOfNext(): void {
     void this.#next?.abort();
   }
@@ -148,7 +158,7 @@ class ServedWrite {
         `${this.operation}: bytes from ${sink.length} to ${header.offset} were lost on the way`,
       );
     }
-    // What is compared here is what goes to the disk, and to the next worker.
+    // The checksums verified here are reused for the disk and the next worker.
     rememberChunkChecksums(chunk, chunkChecksumsOf(chunk));
     if (sumOf(chunk) !== header.crc) {
       throw new WeirError(
@@ -164,7 +174,9 @@ class ServedWrite {
     this.#stream.send({ kind: "grant", bytes: this.#share.take(windowBytes - this.#share.held) });
   }
 
-  /** Here and at the next worker at once; a failure here ends the stream, one there ends only the chain. */
+  /**
+   * Runs a step locally and downstream concurrently. A downstream failure only shortens the chain.
+   */
   async #both(
     here: () => Promise<void>,
     there: (next: BlockFileWriter) => Promise<void>,
@@ -181,7 +193,7 @@ class ServedWrite {
     try {
       await action();
     } catch (error) {
-      this.#trouble = toWeirError(error, this.operation).message;
+      this.#downstreamError = toWeirError(error, this.operation).message;
       const next = this.#next;
       this.#next = undefined;
       await next?.abort().catch(() => undefined);

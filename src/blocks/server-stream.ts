@@ -1,21 +1,20 @@
-/** A worker's end of one stream, what reads and writes share: answering, signs of life, and how the stream ends. */
+/** The worker end of a read or write stream: responses, keep-alives and shutdown. */
 import { WeirError } from "../lib/errors.ts";
 import type { BlockConnection } from "./connection.ts";
 import { encodeMessage, type Header, type Message } from "./messages.ts";
 
-/** A client that said nothing for so long is gone: it sends a sign of life each second. */
+/** Idle timeout for clients, which send a keep-alive every second. */
 const clientSilenceMs = 30_000;
 const aliveMs = 1000;
 
 /**
- * How long a disk or a store may take for one step, which may be to sync all that was written, or to move it to another tier.
- * Signs of life come from this process, whatever its disk does: without an end of the patience a disk that hangs would hold up
- * the client for ever.
+ * Timeout for one disk or UFS operation, which may sync or move a whole block file. Keep-alives
+ * continue while a disk hangs, so without it the client would wait forever.
  */
 const defaultAttemptTimeoutMs = 300_000;
 
 export class ServerStream {
-  /** Takes what comes after the request; signs of life and cancels excepted. */
+  /** Receives the messages after the request, except keep-alives and cancellations. */
   onMessage: (message: Message) => void = () => undefined;
   readonly #connection: BlockConnection;
   readonly #inbox: string;
@@ -25,7 +24,7 @@ export class ServerStream {
   readonly #ticker: NodeJS.Timeout;
   #heardAt = performance.now();
   #sentAt = performance.now();
-  /** When the step in flight has taken too long; infinite where none is. */
+  /** Deadline of the running I/O operation; infinite if there is none. */
   #dueAt = Number.POSITIVE_INFINITY;
   #ended = false;
 
@@ -53,12 +52,12 @@ export class ServerStream {
     return this.#connection.maxChunkBytes;
   }
 
-  /** A disk or a store begins with something: the stream fails when that takes too long. */
+  /** Starts the timeout for a disk or UFS operation. */
   begins(): void {
     this.#dueAt = performance.now() + this.#attemptTimeoutMs;
   }
 
-  /** It is the client's turn, or that of the wire. */
+  /** Stops the I/O timeout while waiting for the client or the network. */
   rests(): void {
     this.#dueAt = Number.POSITIVE_INFINITY;
   }
@@ -66,13 +65,13 @@ export class ServerStream {
   receive(message: Message): void {
     this.#heardAt = performance.now();
     if (message.header.kind === "cancel") {
-      this.abort(new WeirError("Cancelled", "The client let go of the stream"));
+      this.abort(new WeirError("Cancelled", "The client cancelled the stream"));
     } else if (message.header.kind !== "alive") {
       this.onMessage(message);
     }
   }
 
-  /** Answers; when NATS is away the stream is over instead. */
+  /** Sends a response, or aborts the stream if NATS is unreachable. */
   send(header: Header): void {
     if (this.#ended) return;
     this.#sentAt = performance.now();
@@ -89,7 +88,7 @@ export class ServerStream {
     await this.#connection.sendChunk(this.#inbox, header, payload);
   }
 
-  /** Tells the client why the stream is over. */
+  /** Sends the error to the client and aborts the stream. */
   fail(error: WeirError): void {
     this.send({ kind: "error", code: error.code, message: error.message });
     this.abort(error);
@@ -112,7 +111,7 @@ export class ServerStream {
     if (now - this.#heardAt > clientSilenceMs) {
       this.abort(new WeirError("Unavailable", "The client of the stream went silent"));
     } else if (now > this.#dueAt) {
-      this.fail(new WeirError("Unavailable", "its disk or store does not answer"));
+      this.fail(new WeirError("Unavailable", "its disk or UFS does not respond"));
     } else if (now - this.#sentAt >= aliveMs / 2) {
       this.send({ kind: "alive" });
     }

@@ -1,4 +1,4 @@
-/** The worker's end of the block protocol: one subscription below its subject root, streams told apart by their inbox. */
+/** The block protocol server: one subscription per worker, with streams identified by inbox. */
 import type { Msg } from "nats";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -16,13 +16,13 @@ export interface ServeBlocksOptions {
   readonly worker: WorkerId;
   readonly service: BlockService;
   readonly logger: Logger;
-  /** Longest silence of the next worker of a chain; default 10 s. */
+  /** Idle timeout for the next worker of a chain. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
-  /** How long a disk or a store may take for one step; default 5 min. */
+  /** Timeout for one disk or UFS operation. Default: 5 min. */
   readonly attemptTimeoutMs?: number | undefined;
 }
 
-/** Serves reads and writes of `worker` until it is closed; NATS may come and go meanwhile. */
+/** Serves a worker's reads and writes until closed, across NATS reconnects. */
 export function serveBlocks(
   connection: BlockConnection,
   options: ServeBlocksOptions,
@@ -36,7 +36,7 @@ export function serveBlocks(
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
     const stream = new ServerStream(connection, inbox, () => streams.delete(key), attemptTimeoutMs);
-    // The entry is made first: what follows the request must find its stream.
+    // Register the stream first, so that follow-up messages find it.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
     entry.done = run(stream).catch((error: unknown) => {
@@ -45,7 +45,7 @@ export function serveBlocks(
   };
 
   const onMessage = (received: Msg): void => {
-    // A message that wants no answer (a cancel that comes late) has an empty reply subject.
+    // A message that expects no response, such as a cancel, has an empty reply subject.
     const reply = received.reply === "" ? undefined : received.reply;
     const action = received.subject.slice(root.length + 1);
     const message = decodeMessage(received.data);
@@ -90,7 +90,7 @@ export function serveBlocks(
       unsubscribe();
       offBroken();
       const open = [...streams.values()];
-      for (const { stream } of open) stream.abort(new Error("the worker stops"));
+      for (const { stream } of open) stream.abort(new Error("the worker is stopping"));
       await Promise.all(open.map(({ done }) => done));
       await client.close();
     },

@@ -1,7 +1,7 @@
 /**
- * Blocks over NATS as both ends see them. Bytes flow in chunks of at most `max_payload` less headers, in order, each
- * with offset and crc, under a credit that is bounded per connection. Every call has a deadline or a signal; a dead
- * peer shows as `Unavailable` (no responders, or silence), and what was received before it stays valid.
+ * Interfaces for block transfer over NATS. Data flows in ordered chunks that fit in `max_payload`,
+ * each with an offset and a CRC, under credit-based flow control. Every call has a deadline or a
+ * signal. A dead peer causes `Unavailable`; data received before that stays valid.
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
 
@@ -15,12 +15,12 @@ export function blockFileName(blockFile: BlockFileId): string {
   return `${String(blockFile.inode)}.${String(blockFile.writeId)}`;
 }
 
-/** Where a missing block can be read. */
+/** The UFS object to read a block from on a cache miss. */
 export interface UfsSource {
   readonly mountId: MountId;
   readonly path: string;
   readonly fingerprint: string;
-  /** Where byte 0 of the block lies in the object. */
+  /** Offset of the block in the object. */
   readonly blockOffset: number;
 }
 
@@ -33,26 +33,30 @@ export interface BlockRead {
   readonly offset: number;
   readonly length: number;
   readonly ufs?: UfsSource | undefined;
-  /** Whether a miss is kept in the worker's tiers. */
+  /** Whether the worker caches the block after a miss. */
   readonly cache: boolean;
-  /** Whether it is to lie in the worker's fastest tier from then on. */
+  /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
 }
 
 /**
- * Of who passes bytes on at once, and keeps none: resolves when it can take some, with how many. What it is given is good until it
- * asks for more.
+ * Waits until the consumer is ready and returns how many bytes it accepts. A chunk is valid only
+ * until the consumer requests the next.
  */
 export type Demand = () => Promise<number>;
 
-/** A worker's side: what the server half calls. */
+/** The worker's storage operations, called by the block server. */
 export interface BlockService {
   /**
-   * With `demand` nothing is read ahead of it, and its memory is used again; else the caller may keep what it gets.
-   * @throws WeirError `NotFound` when the block is not here and no `ufs` says where it could be read
+   * Reads a block. With `demand` there is no read-ahead and buffers are reused; otherwise the
+   * caller may keep the chunks.
+   * @throws WeirError `NotFound` if the block is not cached and the request has no `ufs`
    */
   read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array>;
-  /** Opens a block file for appending; one writer at a time, the latest wins. `resumeAt` must equal its length. */
+  /**
+   * Opens a block file for appending; one writer at a time, the latest wins. `resumeAt` must equal
+   * its length.
+   */
   openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink>;
 }
 
@@ -60,28 +64,28 @@ export interface BlockService {
 export interface BlockFileSink {
   readonly length: number;
   append(chunk: Uint8Array): Promise<void>;
-  /** All appended bytes can be read by others; with `sync` they are also fsynced where the tier is a disk. */
+  /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;
-  /** `keep: false` takes back what was appended since the opening: the caller never committed it. */
+  /** `keep: false` discards everything appended since opening, which must be uncommitted. */
   close(options: { keep: boolean }): Promise<void>;
-  /** The writer went away without a close: only what was flushed stays. */
+  /** Ends a write that was not closed, keeping only flushed data. */
   abort(): Promise<void>;
 }
 
-/** A client's side of one block file on a chain of workers; the first passes on to the next. */
+/** Writes one block file to a chain of workers, each of which forwards to the next. */
 export interface BlockFileWriter {
   /** Workers that hold every byte so far, in chain order. */
   readonly workers: readonly WorkerId[];
-  /** Bytes handed over so far. */
+  /** Bytes written so far. */
   readonly length: number;
-  /** Takes the next bytes; resolves when there is credit for more. The buffer is the callee's until then. */
+  /** Appends a chunk. The caller must not reuse the buffer until the promise resolves. */
   write(chunk: Uint8Array): Promise<void>;
-  /** As `write` of one after the other, where that is done sooner at once. */
+  /** Vectored `write`, provided where it is faster. */
   writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
   flush(options: FlushOptions): Promise<void>;
   close(options: { keep: boolean }): Promise<void>;
-  /** Lets go at once; the workers keep only what was flushed. */
+  /** Stops immediately. The workers keep only flushed data. */
   abort(): Promise<void>;
 }
 
@@ -92,10 +96,9 @@ export interface BlockClient {
     options: { signal: AbortSignal },
   ): AsyncIterable<Uint8Array>;
   /**
-   * Opens a block file for appending on all workers of `chain`; `signal` ends only the opening. When a worker behind the
-   * first goes away, the next call fails with `Unavailable` that names it; with `degrade` the others go on instead, and
-   * `workers` says who they are after each `flush`. `silenceMs`: longest silence of a worker of the chain; by default the
-   * client's own.
+   * Opens a block file for appending on all workers of `chain`; `signal` aborts only the open. If a
+   * downstream worker fails, the next call fails with `Unavailable`. With `degrade` the write
+   * continues instead, and each `flush` updates `workers`. `silenceMs` overrides the idle timeout.
    */
   openBlockFile(
     chain: readonly WorkerId[],

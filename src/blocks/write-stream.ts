@@ -1,6 +1,6 @@
 /**
- * The writing end of a block file stream. Bytes go to the first worker of the chain, which passes them on; `flush` says
- * that all of them hold everything so far. Errors stick: after the first one every call fails with it.
+ * The sender of a block file write. Data goes to the first worker of the chain, which forwards it;
+ * `flush` confirms that all workers have it. After an error, every call fails with that error.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -27,18 +27,20 @@ export interface OpenOptions {
   readonly signal: AbortSignal;
 }
 
-interface Answer {
+interface Acknowledgement {
   readonly holders: readonly WorkerId[];
   readonly trouble: string | undefined;
 }
 
-/** Opens the block file on the whole chain. @throws WeirError as `BlockClient.openBlockFile` says */
+/**
+ * Opens the block file on the whole chain. @throws WeirError as `BlockClient.openBlockFile` says
+ */
 export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
   const { connection, chain, deadlineMs, signal } = options;
   if (chain.length === 0 || new Set(chain).size !== chain.length) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot write "${blockFileName(options.blockFile)}" to workers [${chain.join(", ")}]: wanted one or more, each once`,
+      `Cannot write "${blockFileName(options.blockFile)}" to workers [${chain.join(", ")}]: expected one or more distinct workers`,
     );
   }
   await connection.ready(Math.min(deadlineMs, 1000), signal);
@@ -62,7 +64,7 @@ class StreamWriter implements BlockFileWriter {
   readonly #operation: string;
   readonly #waiting = new Map<
     number,
-    { resolve(answer: Answer): void; reject(error: Error): void }
+    { resolve(answer: Acknowledgement): void; reject(error: Error): void }
   >();
   #workers: readonly WorkerId[];
   #length: number;
@@ -142,7 +144,7 @@ class StreamWriter implements BlockFileWriter {
     if (this.#closed) return;
     this.#closed = true;
     try {
-      // After a failure the worker drops what was never flushed by itself, when it sees that the stream is over.
+      // After a failure the worker discards unflushed data when the stream ends.
       if (this.#failure === undefined) {
         await this.#call((id) => {
           this.#stream.send({ kind: "close", id, keep: options.keep });
@@ -155,10 +157,10 @@ class StreamWriter implements BlockFileWriter {
   }
 
   async abort(): Promise<void> {
-    this.stop(new WeirError("Cancelled", `${this.#operation}: the writer let go`));
+    this.stop(new WeirError("Cancelled", `${this.#operation}: the write was aborted`));
   }
 
-  /** Ends the stream with an error that sticks. */
+  /** Ends the stream. Pending and later calls fail with `error`. */
   stop(error: Error): void {
     if (this.#failure !== undefined) return;
     this.#failure = error;
@@ -178,7 +180,7 @@ class StreamWriter implements BlockFileWriter {
 
   async #call(send: (id: number) => void): Promise<void> {
     const id = this.#calls++;
-    const { holders, trouble } = await new Promise<Answer>((resolve, reject) => {
+    const { holders, trouble } = await new Promise<Acknowledgement>((resolve, reject) => {
       this.#waiting.set(id, { resolve, reject });
       this.#stream.expecting = true;
       try {
@@ -192,7 +194,7 @@ class StreamWriter implements BlockFileWriter {
       this.stop(
         new WeirError(
           "Unavailable",
-          `${this.#operation} on worker ${missing}: ${trouble ?? "it is away"}`,
+          `${this.#operation} on worker ${missing}: ${trouble ?? "it is unreachable"}`,
         ),
       );
       this.#workers = holders;
@@ -214,7 +216,7 @@ class StreamWriter implements BlockFileWriter {
     }
   }
 
-  #answer(id: number, answer: Answer): void {
+  #answer(id: number, answer: Acknowledgement): void {
     const call = this.#waiting.get(id);
     this.#waiting.delete(id);
     this.#expectIfDue();

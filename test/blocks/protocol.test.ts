@@ -295,7 +295,7 @@ describe("block streams over NATS", () => {
       release = resolve;
     });
     const isHung = (error: unknown) =>
-      hasCode(error, "Unavailable") && error.message.includes("disk or store does not answer");
+      hasCode(error, "Unavailable") && error.message.includes("disk or UFS does not respond");
     await assert.rejects(collect(client.read(w1, readOf(10), { signal: never })), isHung);
     const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 100, signal: never });
     const written = writer.write(Buffer.alloc(10)).then(() => writer.flush({ sync: false }));

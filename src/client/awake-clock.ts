@@ -1,16 +1,13 @@
-/** Time in which this process could do something: for how long a thing is tried before it is given up. */
+/** A clock for retry deadlines that counts only the time this process was running. */
 import type { Clock } from "../lib/clock.ts";
 
 const tickMs = 500;
 
-/**
- * A clock that stands still with the process, as under SIGSTOP or on a machine that sleeps. Who goes on after that has as long
- * as before to get over what broke meanwhile: its connections did.
- */
+/** Pauses during SIGSTOP or system sleep, so that a resumed process has time to reconnect. */
 export class AwakeClock implements Clock {
   readonly #clock: Clock;
   #tickedMs: number;
-  #stoodMs = 0;
+  #pausedMs = 0;
   #stopTicking: () => void = () => undefined;
 
   constructor(clock: Clock) {
@@ -21,8 +18,8 @@ export class AwakeClock implements Clock {
 
   monotonicMs(): number {
     const nowMs = this.#clock.monotonicMs();
-    // Others may run before the tick that is late.
-    return nowMs - this.#stoodMs - this.#lateMs(nowMs);
+    // After a pause, callers may run before the overdue tick.
+    return nowMs - this.#pausedMs - this.#lateMs(nowMs);
   }
 
   wallMs(): number {
@@ -39,13 +36,13 @@ export class AwakeClock implements Clock {
 
   #lateMs(nowMs: number): number {
     const lateMs = nowMs - this.#tickedMs - tickMs;
-    // A busy process is a little late all the time.
+    // Ignore the small delays of a busy event loop.
     return lateMs > tickMs ? lateMs : 0;
   }
 
   #tick(): void {
     const nowMs = this.#clock.monotonicMs();
-    this.#stoodMs += this.#lateMs(nowMs);
+    this.#pausedMs += this.#lateMs(nowMs);
     this.#tickedMs = nowMs;
     this.#stopTicking = this.#clock.after(tickMs, () => this.#tick());
   }

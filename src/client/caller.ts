@@ -1,4 +1,4 @@
-/** In whose name a client asks, and what it can tell by itself of what he may do. */
+/** The caller's identity, for requests and client-side permission checks. */
 import type { SecurityConfig } from "../lib/config/config.ts";
 import { isMember } from "../rpc/posix/access.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
@@ -12,8 +12,8 @@ export function processCaller(): Caller {
 }
 
 /**
- * The caller as the masters decide for him; undefined: the superuser; "unknown" where the masters go by what is not known
- * here. It is only to say yes by: who is refused by it asks the masters, who may take him for the superuser.
+ * Returns the identity that the masters will use: undefined for the superuser, "unknown" if it
+ * depends on server-side mapping. Use it only to allow access; only the masters may deny it.
  */
 export function callerToMasters(
   caller: Caller | undefined,

@@ -1,6 +1,6 @@
 /**
- * A client of a cluster, in terms of paths, for the CLI, the SDK and tests. Files are its own; what is rarer has a part
- * by its name. Paths are absolute latin1 strings, one character per byte.
+ * The path-level client used by the CLI, the SDK and tests. File operations are methods;
+ * administration is grouped in fields. Paths are absolute latin1 strings, one character per byte.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, SessionId } from "../lib/ids.ts";
@@ -35,11 +35,15 @@ import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 
 export interface WriteFileOptions {
+  /** When a new file reaches the UFS. Default: the path policy, then `client.writeType`. */
   readonly writeType?: WriteType | undefined;
+  /** Replicas of unpersisted data. Default: the path policy, then `client.writeReplicas`. */
   readonly writeReplicas?: number | undefined;
+  /** Permission bits of a new file. Default: 0o644. */
   readonly mode?: number | undefined;
-  /** Refuse with `AlreadyExists` to replace an existing file. */
+  /** Fail with `AlreadyExists` if the file exists. Default: false. */
   readonly exclusive?: boolean | undefined;
+  /** Append to an existing file instead of replacing it. Default: false. */
   readonly append?: boolean | undefined;
 }
 
@@ -71,12 +75,12 @@ export class WeirClient {
     this.lineages = new Lineages(paths);
   }
 
-  /** A client of the cluster of `config`. It connects as it is used: that a cluster is not there shows at the first call. */
+  /** Creates a client. It connects lazily, so an unreachable cluster fails the first call. */
   static async connect(options: ClientOptions): Promise<WeirClient> {
     return new WeirClient(await openConnection(options));
   }
 
-  /** The same client in the name of another caller (undefined: the superuser); closing one closes all. */
+  /** Returns a view that acts as `caller` (undefined: the superuser). Closing one closes all. */
   as(caller: Caller | undefined): WeirClient {
     return new WeirClient(inNameOf(caller, this.#connection));
   }
@@ -91,7 +95,7 @@ export class WeirClient {
     return this.#connection.session.resume(ticket, keptDrafts);
   }
 
-  /** Ends the session of a client that is gone, with its locks and leases; without effect if there is none of that name. */
+  /** Ends a dead client's session, if it exists, releasing its locks and leases. */
   async endSession(params: {
     readonly session: SessionId;
     readonly clientName: string;
@@ -101,17 +105,16 @@ export class WeirClient {
     await masters.call(masterApi.closeSession, params, options);
   }
 
-  /** Publishes what open files have written, ends the session and all connections. */
+  /** Commits pending writes, then closes the session and all connections. */
   close(): Promise<void> {
     return this.#connection.close();
   }
 
-  /** Of a symbolic link itself, unless it is to be followed. @throws WeirError `NotFound`, `NotDirectory` */
+  /** Like lstat(2), or stat(2) with `follow`. @throws WeirError `NotFound`, `NotDirectory` */
   stat(path: string, { follow = false }: FollowOptions = {}): Promise<FileStatus> {
     return this.#paths.stat(path, { follow });
   }
 
-  /** Whether anything has this path. */
   async exists(path: string): Promise<boolean> {
     try {
       await this.stat(path);
@@ -122,7 +125,7 @@ export class WeirClient {
     }
   }
 
-  /** The names in a directory, in byte order, page by page. @throws WeirError `NotFound`, `NotDirectory` */
+  /** Yields a directory's entries in byte order. @throws WeirError `NotFound`, `NotDirectory` */
   async *list(
     path: string,
     { namesOnly = false }: ListOptions = {},
@@ -134,7 +137,7 @@ export class WeirClient {
     yield* this.inodes.list(status.inode, undefined, namesOnly);
   }
 
-  /** A path and everything below it, directories before what is in them. Links below are not followed. */
+  /** Walks a tree in pre-order, without following symbolic links inside it. */
   walk(
     path: string,
     options: FollowOptions & ListOptions = {},
@@ -142,7 +145,7 @@ export class WeirClient {
     return this.#paths.walk(path, options);
   }
 
-  /** Makes a directory; with `parents` also those above it (with mode 0755), and an existing one is fine. */
+  /** Creates a directory. `parents` acts like `mkdir -p`; parents get mode 0755. */
   async mkdir(
     path: string,
     options: { parents?: boolean; mode?: number | undefined } = {},
@@ -161,7 +164,7 @@ export class WeirClient {
       }
     }
     if (status.kind === "directory") return status;
-    throw new WeirError("AlreadyExists", `Cannot make "${path}": a ${status.kind} has this name`);
+    throw new WeirError("AlreadyExists", `Cannot create "${path}": a ${status.kind} has this name`);
   }
 
   async #directory(above: FileStatus, name: string, mode: number): Promise<FileStatus> {
@@ -178,27 +181,27 @@ export class WeirClient {
     }
   }
 
-  /** Removes a file, link or empty directory; with `recursive` a directory with all below it. */
+  /** Removes a file, link or empty directory, or a whole tree with `recursive`. */
   async remove(path: string, options: { recursive?: boolean } = {}): Promise<void> {
     const { parent, name } = await this.#paths.place(path);
     const status = await this.inodes.lookup(parent, name);
-    needDirectoryAt(path, status);
+    requireDirectoryAt(path, status);
     if (status.kind !== "directory") await this.inodes.unlink(parent, name);
     else if (options.recursive !== true) await this.inodes.rmdir(parent, name);
     else await removeTree(this.inodes, status.inode, { parent, name });
   }
 
-  /** rename(2): an existing target is replaced, unless `noReplace`; with `exchange` the two change places. */
+  /** Like rename(2): replaces the target unless `noReplace`, or swaps the two with `exchange`. */
   async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
     const [source, target] = await Promise.all([this.#paths.place(from), this.#paths.place(to)]);
     if (from.endsWith("/") || to.endsWith("/")) {
       const moved = await this.inodes.lookup(source.parent, source.name);
-      for (const path of [from, to]) needDirectoryAt(path, moved);
+      for (const path of [from, to]) requireDirectoryAt(path, moved);
     }
     await this.inodes.rename(source, target, options);
   }
 
-  /** Makes a fifo, a socket or a device (`rdev`: major · 2^32 + minor); devices are the superuser's to make. */
+  /** Creates a FIFO, socket or device (`rdev`: major · 2^32 + minor; superuser only). */
   async makeNode(
     path: string,
     options: { kind: FileKind; mode?: number | undefined; rdev?: number | undefined },
@@ -221,12 +224,12 @@ export class WeirClient {
     return this.inodes.link(inode, parent, name);
   }
 
-  /** Sets permission bits, owner and times, of what a link leads to. */
+  /** Sets permission bits, owner and times. Follows symbolic links. */
   async setAttributes(path: string, changes: AttributeChanges): Promise<FileStatus> {
     return this.inodes.setAttributes((await this.#paths.stat(path)).inode, changes);
   }
 
-  /** The value of an extended attribute. @throws WeirError `NoData` where there is none */
+  /** Returns an extended attribute. @throws WeirError `NoData` if it is not set */
   async getXattr(path: string, name: string): Promise<Uint8Array> {
     return this.inodes.getXattr((await this.#paths.stat(path)).inode, name);
   }
@@ -248,18 +251,18 @@ export class WeirClient {
     return this.inodes.removeXattr((await this.#paths.stat(path)).inode, name);
   }
 
-  /** The access control lists of a path: a plain one is what the mode says, most directories have no default one. */
+  /** Returns the ACLs of a path. Without an ACL, `access` reflects the mode. */
   async getAcls(path: string): Promise<AccessLists & { readonly status: FileStatus }> {
     const status = await this.#paths.stat(path);
     return { status, ...(await readAcls(this.inodes, status)) };
   }
 
-  /** Sets the lists that are given; an empty one takes it away. */
+  /** Sets the given ACLs. An empty list removes that ACL. */
   async setAcls(path: string, lists: Partial<AccessLists>): Promise<FileStatus> {
     return writeAcls(this.inodes, await this.#paths.stat(path), lists);
   }
 
-  /** Opens an existing file: to read, to read and write, to write at its end. */
+  /** Opens an existing file to read ("r"), read and write ("r+") or append ("a"). */
   async open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
     const { inode } = await this.#paths.stat(path);
     const isAppending = mode === "a";
@@ -267,12 +270,12 @@ export class WeirClient {
       read: true,
       write: mode !== "r",
       append: isAppending,
-      // What is there already need not be readable; who tries is refused then.
+      // Appending needs no read permission; that is checked on the first read.
       access: isAppending ? permission.write : undefined,
     });
   }
 
-  /** The bytes of a file, or of [offset, offset + length) of it, in chunks of up to 1 MiB. */
+  /** Yields a file, or the byte range given, in chunks of up to 1 MiB. */
   async *readFile(
     path: string,
     range: { offset?: number; length?: number } = {},
@@ -280,7 +283,7 @@ export class WeirClient {
     yield* bytesOf(await this.open(path), range);
   }
 
-  /** Writes a file whole, replacing what is there. Answers its status when it is as durable as the write type says. */
+  /** Creates or replaces a file. Resolves once it is as durable as the write type requires. */
   async writeFile(
     path: string,
     source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array,
@@ -291,22 +294,30 @@ export class WeirClient {
       throw new WeirError("IsDirectory", `Cannot write "${path}": the path is that of a directory`);
     }
     const { parent, name } = await this.#paths.place(path);
-    const making = { mode, exclusive, writeType, writeReplicas, append, ...this.#paths.owner };
-    const handle = await this.inodes.create(parent, name, making).catch(async (error: unknown) => {
-      if (exclusive || !hasCode(error, "AlreadyExists")) throw error;
-      // A link has the name: what it leads to is written.
-      const target = await this.#paths.placeOfTarget(path);
-      if (target.parent === parent && target.name === name) throw error;
-      return this.inodes.create(target.parent, target.name, making);
-    });
+    const createOptions = {
+      mode,
+      exclusive,
+      writeType,
+      writeReplicas,
+      append,
+      ...this.#paths.owner,
+    };
+    const handle = await this.inodes
+      .create(parent, name, createOptions)
+      .catch(async (error: unknown) => {
+        if (exclusive || !hasCode(error, "AlreadyExists")) throw error;
+        // The name may be a symbolic link: write to its target.
+        const target = await this.#paths.placeOfTarget(path);
+        if (target.parent === parent && target.name === name) throw error;
+        return this.inodes.create(target.parent, target.name, createOptions);
+      });
     await writeAll(handle, source, { append });
     return handle.status;
   }
 
   /**
-   * Brings a path in line with its store, and with `recursive` all below a directory. With `known` "enough", directories
-   * whose names are known stay as they are: the tree is loaded.
-   * @throws WeirError `NotFound`, `Cancelled`; what goes wrong in single directories is counted
+   * Syncs the metadata of a path, or with `recursive` a tree, from the UFS.
+   * @throws WeirError `NotFound`, `Cancelled`; a recursive sync only counts failed directories
    */
   sync(path: string, options: TreeSyncOptions = {}): Promise<TreeSyncProgress> {
     const { masters, config } = this.#paths;
@@ -315,9 +326,9 @@ export class WeirClient {
   }
 }
 
-/** Refuses what is no directory at a path that ends in a slash, as POSIX has it. */
-function needDirectoryAt(path: string, { kind }: FileStatus): void {
+/** Enforces the POSIX rule that a path with a trailing slash names a directory. */
+function requireDirectoryAt(path: string, { kind }: FileStatus): void {
   if (kind === "directory" || !path.endsWith("/")) return;
-  const wanted = 'wanted a directory, since the path ends in "/"';
+  const wanted = 'expected a directory, since the path ends in "/"';
   throw new WeirError("NotDirectory", `Cannot use "${path}": it is a ${kind}, ${wanted}`);
 }

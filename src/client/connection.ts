@@ -1,7 +1,4 @@
-/**
- * What connects a client with its cluster: the masters, the session, the change feed that keeps caches true, and the
- * blocks' own way.
- */
+/** Sets up a client's master connection, session, change feed and block transport. */
 import { createBlockClient } from "../blocks/client.ts";
 import { connectBlocks } from "../blocks/connection.ts";
 import { systemClock } from "../lib/clock.ts";
@@ -20,13 +17,13 @@ import { Session, type SessionTicket } from "./session.ts";
 export interface ClientOptions {
   readonly config: Config;
   readonly logger: Logger;
-  /** Shown beside the session. */
+  /** Client name shown with the session. */
   readonly name: string;
-  /** Who asks; default: the user of this process. */
+  /** Identity for permission checks. Default: the user of this process. */
   readonly caller?: Caller | undefined;
-  /** Hears of each session before anything is done under it. */
+  /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
-  /** Hears how far it is while a read waits for a lost file: three times in each `client.operationTimeoutMs`. */
+  /** Reports progress while a read awaits recovery, three times per `client.operationTimeoutMs`. */
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
@@ -35,13 +32,13 @@ export interface Connection {
   readonly masters: MasterConnection;
   readonly session: Session;
   readonly inodes: InodeClient;
-  /** In whose name all is asked for; undefined: the superuser's. */
+  /** Identity for all requests; undefined for the superuser. */
   readonly caller: Caller | undefined;
-  /** Publishes what open files have written, ends the session and all connections. */
+  /** Commits pending writes, then closes the session and all connections. */
   readonly close: () => Promise<void>;
 }
 
-/** Connects as it is used: that a cluster is not there shows at the first call. */
+/** Connects lazily, so an unreachable cluster fails the first call. */
 export async function openConnection(options: ClientOptions): Promise<Connection> {
   const { config, logger, name, caller = processCaller() } = options;
   const clock = systemClock;
@@ -73,7 +70,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     config,
     caller,
     onRecoveryWait: (wait) => {
-      logger.info(wait, "a read waits until its file is made again");
+      logger.info(wait, "read is waiting for lineage recovery");
       options.onRecoveryWait?.(wait);
     },
   });
@@ -90,14 +87,14 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   return { config, masters, session, inodes, caller, close };
 }
 
-/** The same connection in the name of another caller; closing one closes all. */
+/** Returns a view of the connection that acts as `caller`. Closing one closes all. */
 export function inNameOf(caller: Caller | undefined, connection: Connection): Connection {
   const masters = connection.masters.as(caller);
   const session = connection.session.through(masters);
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };
 }
 
-/** The cache hears of a change first: open files ask it. */
+/** Notifies the cache first, because open files consult it. */
 function toBoth(cache: MetadataCache, inodes: InodeClient): ChangeListener {
   return {
     onChange: (change) => {

@@ -1,7 +1,7 @@
 /**
- * The file system as programs see it, in terms of inodes and handles: what FUSE, the gateways and the path level stand
- * on. Names are latin1 strings, one character per byte. Every operation ends by its deadline and rejects with a
- * WeirError; `errnoOf` maps its code.
+ * The inode-level file system interface used by FUSE, the gateways and the path-level client. Names
+ * are latin1 strings, one character per byte. Every operation has a deadline and fails with a
+ * WeirError, which `errnoOf` maps to an errno.
  */
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
@@ -13,19 +13,19 @@ import type {
   WriteType,
 } from "../rpc/protocol/namespace.ts";
 
-/** Who and what a new inode belongs to; permission bits 0 … 0o7777. */
+/** Owner, group and permission bits (0 to 0o7777) of a new inode. */
 export interface Ownership {
   readonly mode: number;
   readonly uid: number;
   readonly gid: number;
-  /** Bits that are taken from `mode`, unless the directory has a default access control list. */
+  /** Bits cleared from `mode`, unless the directory has a default ACL. */
   readonly umask?: number | undefined;
 }
 
 export interface DirectoryEntry {
   readonly name: string;
   readonly status: FileStatus;
-  /** The name may be gone since it was listed, or its inode changed: nothing is to be kept of it. */
+  /** The entry may have changed since it was listed and must not be cached. */
   readonly isDated?: boolean | undefined;
 }
 
@@ -35,20 +35,20 @@ export interface AttributeChanges {
   readonly gid?: number | undefined;
   readonly atime?: Timestamp | undefined;
   readonly mtime?: Timestamp | undefined;
-  /** Both times become now, by the masters' clock: for whoever may write the file. Others can only be set by its owner. */
+  /** Sets both times to the masters' clock. Needs write access; explicit times need ownership. */
   readonly touch?: boolean | undefined;
 }
 
 export interface RenameOptions {
-  /** Fail with `AlreadyExists` when the target is there. */
+  /** Fail with `AlreadyExists` if the target exists. Default: false. */
   readonly noReplace?: boolean | undefined;
-  /** The two names change places; both must be there. */
+  /** Swap source and target atomically; both must exist. Default: false. */
   readonly exchange?: boolean | undefined;
 }
 
-/** What another process needs to continue a handle under the same session. Plain JSON. */
+/** The state that another process needs to resume a handle in the same session. Plain JSON. */
 export interface HandleState {
-  /** It has unpublished writes, or has failed. In another process every call on it fails. */
+  /** The handle has uncommitted writes or has failed. Once resumed, every call on it fails. */
   readonly isDirty: boolean;
   readonly wrote: boolean;
   readonly draft?: FileStatus["draft"];
@@ -64,15 +64,17 @@ export interface OpenOptions {
   readonly truncate?: boolean | undefined;
   /** Continues a draft that this client's session already has: see `FileHandle.draft`. */
   readonly draft?: FileStatus["draft"];
-  /** It was found by a name, which may be another file's by now: if it has none any more it is `NotFound`, and is not cut. */
+  /**
+   * Opened by name: if the inode has been unlinked since, fail with `NotFound` before truncating.
+   */
   readonly named?: boolean | undefined;
-  /** What the caller must be permitted, a sum of `permission`; by default to read and to write as asked for above. */
+  /** Required `permission` bits. Default: derived from `read`, `write` and `truncate`. */
   readonly access?: number | undefined;
-  /** Copies of data that is not persisted; by default what the configuration says. */
+  /** Number of replicas of unpersisted data. Default: the path policy or the configuration. */
   readonly writeReplicas?: number | undefined;
   /**
-   * Who reads gets no more than the size that was last shown of the file, as the kernel does it for programs: once others have made
-   * it shorter he goes on with what they made.
+   * Switch to the new version when another client shrinks the file. FUSE needs this because the
+   * kernel limits reads to the last reported size.
    */
   readonly followsCuts?: boolean | undefined;
 }
@@ -83,16 +85,16 @@ export interface CreateOptions extends Ownership {
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;
-  /** As of `OpenOptions`. */
+  /** See `OpenOptions.followsCuts`. */
   readonly followsCuts?: boolean | undefined;
 }
 
-/** Has the bytes of one version of a file, all of them and no others. */
+/** A file on this machine that contains exactly one version of a Weir file. */
 export interface LocalFile {
   readonly version: number;
-  /** Open for reading until `release`; who has it open by then can go on. */
+  /** Open for reading until `release`. Duplicates opened before then stay valid. */
   readonly descriptor: number;
-  /** Its worker may evict it from then on. */
+  /** Allows the worker to evict the file. */
   release(): void;
 }
 
@@ -109,55 +111,67 @@ export interface FileBytes {
   readonly length: number;
 }
 
-/** Answers whether it has got all of the bytes. The descriptor may be closed as soon as it returns. */
+/** Consumes a byte range and returns whether it got all of it. Must not keep the descriptor. */
 export type BytesTaker = (bytes: FileBytes) => boolean;
 
-/** Memory with bytes that are being written: their owner does without it for as long as somebody keeps them where they are. */
+/** Lets a writer borrow the caller's buffer instead of copying it. */
 export interface Loan {
-  /** Answers what is to be called, once, when they are not needed any more. */
+  /** Borrows the buffer. Call the returned function exactly once to return it. */
   take(): () => void;
 }
 
 /**
- * An open file. Reads see what this client wrote, flushed or not; what other clients commit shows after the end of the
- * bytes that were known. An error of a write sticks: every later flush and sync reports it.
+ * An open file. Offsets, lengths and sizes are in bytes. Reads see this client's writes, flushed or
+ * not; other clients' commits become visible when reading past the known end of the file. Write
+ * errors are sticky: every later flush and sync reports them. Reads and writes fail with
+ * `InvalidArgument` if the handle is closed or was not opened for that access.
  */
 export interface FileHandle {
-  /** Absent if the handle has no state worth continuing. */
+  /** State for resuming the handle in another process, if there is any. */
   readonly state?: HandleState | undefined;
-  /** As of the version that the handle reads, with the size that this client made it. */
+  /** Attributes of the version being read, including this client's uncommitted writes. */
   readonly status: FileStatus;
-  /** That of `status`, for who is to see nothing else of it: what is shown of times must stay true. */
+  /** Same as `status.size`, but does not expose timestamps that the next commit must preserve. */
   readonly size: number;
   /** Set while write-back of a created or emptied file waits for this handle. */
   readonly draft?: FileStatus["draft"];
-  /** Bytes [offset, offset + length), fewer at the end of the file; the caller owns the array. */
+  /**
+   * Returns bytes [offset, offset + length), fewer at end of file. The caller owns the array.
+   * @throws WeirError `Lost`; `Corrupt` if all replicas are corrupt; `Stale` if the version being
+   *   read was replaced and its blocks are gone
+   */
   read(offset: number, length: number): Promise<Uint8Array>;
-  /** Fills `target` from `offset` and answers how many bytes there were: fewer only at the end of the file. */
+  /** Like `read`, but fills `target` and returns the byte count, short only at end of file. */
   readInto(target: Uint8Array, offset: number): Promise<number>;
   /**
-   * A read without a wait and without a copy: where all of the bytes lie together in the memory of this machine, in a file that is
-   * open, `take` is shown where. False: they are to be read by `readInto`, which also tells what is wrong. Never throws.
+   * Synchronous zero-copy read: if the range is contiguous in an open file of a local memory tier,
+   * passes its location to `take`. Returns false if the caller must use `readInto`. Never throws.
    */
   readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**
-   * Takes all of `data`: it is copied, unless its memory is taken on loan. It goes to the end of the file, wherever others have
-   * moved that, where `offset` is undefined, and in append mode always.
+   * Buffers all of `data` for writing, copying it unless `loan` is given. Appends at the current
+   * end of the file if `offset` is undefined or the handle is in append mode.
+   * @throws WeirError `NoSpace`, `QuotaExceeded`; `LeaseConflict` if another client keeps the write
+   *   lease until the timeout
    */
   write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void>;
+  /** Sets the file size, padding with zeros. @throws WeirError as `write` */
   truncate(size: number): Promise<void>;
-  /** Makes the file at least so long: one that is longer by now, whoever made it so, stays as it is. */
+  /** Grows the file to at least `size`; never shrinks it. @throws WeirError as `write` */
   extend(size: number): Promise<void>;
-  /** All of the file as it is open, as a file of this machine; undefined where there is none, or it is being written. */
+  /** Returns a local file with the whole content; undefined if none exists or during writes. */
   localFile(): Promise<LocalFile | undefined>;
   /**
-   * For who is about to read: takes the block lease for the first bytes where a worker of this machine has them, so that the first
-   * read asks nobody. It loads nothing, waits for some milliseconds at most, and never rejects.
+   * Leases the first block from a co-located worker to speed up the first read. Loads nothing,
+   * waits at most a few milliseconds and never rejects.
    */
   prepareRead(): Promise<void>;
-  /** The bytes [from, to) read as zeros from now on, and take no room; the size stays. */
+  /** Punches a hole at [from, to) without changing the size. @throws WeirError as `write` */
   punch(from: number, to: number): Promise<void>;
-  /** lseek(2) with SEEK_DATA and SEEK_HOLE; undefined: ENXIO. What a store has is data, whatever was a hole before. */
+  /**
+   * Returns the next data or hole offset like lseek(2), or undefined for ENXIO. Content in the UFS
+   * counts as data, even if it was written as a hole.
+   */
   seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined>;
   /**
    * Publishes earlier writes to other clients and ends the write lease. An overwrite replaces the
@@ -170,7 +184,7 @@ export interface FileHandle {
    * disk tier or in the UFS. A MUST_CACHE file may stay in memory. Keeps the write lease.
    */
   sync(): Promise<void>;
-  /** Flushes, and forgets the handle also when that fails. */
+  /** Flushes, and releases the handle even on failure. @throws WeirError as `write` */
   close(): Promise<void>;
   /**
    * Closes without completing an overwrite: the name gets the content of the UFS back. The bytes
@@ -179,29 +193,29 @@ export interface FileHandle {
   abandon(options?: { readonly discard?: boolean }): Promise<void>;
 }
 
-/** Bytes that open files were read, from storage of this machine and from others; the kernel's own reads are not in it. */
+/** Bytes read by short-circuit and over the network. Excludes reads served by the kernel. */
 export interface ReadBytes {
   readonly local: number;
   readonly remote: number;
 }
 
 export interface FileSystem {
-  /** Of all callers together. */
+  /** Totals for all callers. */
   readonly readBytes: ReadBytes;
-  /** The same file system in the name of another caller; undefined: the superuser. */
+  /** Returns a view that acts as `caller` (undefined: the superuser). */
   as(caller: Caller | undefined): FileSystem;
   /** @throws WeirError `NotFound`, `NotDirectory` */
   lookup(parent: InodeId, name: string): Promise<FileStatus>;
-  /** The inode at the end of a way from the root. @throws WeirError as `lookup` */
+  /** Resolves path components from the root. @throws WeirError as `lookup` */
   walk(names: readonly string[]): Promise<FileStatus>;
   getStatus(inode: InodeId): Promise<FileStatus>;
   /**
-   * The names of a directory in byte order, without `.` and `..`; those behind `after`, if that is
-   * given. An entry with `attributesPending` is always dated.
+   * Yields a directory's entries in byte order, without `.` and `..`, starting after `after`. An
+   * entry with `attributesPending` always has `isDated` set.
    */
   list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry>;
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle>;
-  /** Makes an inode without content: a fifo, a socket, a device (`rdev`: major · 2^32 + minor), an empty file. */
+  /** Creates a FIFO, socket, device (`rdev`: major · 2^32 + minor) or empty file. */
   makeNode(
     parent: InodeId,
     name: string,
@@ -216,18 +230,20 @@ export interface FileSystem {
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus>;
   unlink(parent: InodeId, name: string): Promise<void>;
   rmdir(parent: InodeId, name: string): Promise<void>;
-  /** rename(2): an existing target is replaced; with `exchange` the two change places. */
+  /** Like rename(2): replaces an existing target, or swaps the two with `exchange`. */
   rename(
     source: { parent: InodeId; name: string },
     target: { parent: InodeId; name: string },
     options?: RenameOptions,
   ): Promise<void>;
   setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus>;
-  /** The value of an extended attribute; the name has its namespace. @throws WeirError `NoData` where there is none */
+  /** Returns an extended attribute by its full name. @throws WeirError `NoData` if not set */
   getXattr(inode: InodeId, name: string): Promise<Uint8Array>;
   /** Names of all extended attributes, in byte order. */
   listXattrs(inode: InodeId): Promise<readonly string[]>;
-  /** @throws WeirError `AlreadyExists`, `NoData` as `how` asks; `NotSupported` for a namespace that there is not */
+  /**
+   * @throws WeirError `AlreadyExists` or `NoData`, per `how`; `NotSupported` for a bad namespace
+   */
   setXattr(
     inode: InodeId,
     name: string,
@@ -238,9 +254,9 @@ export interface FileSystem {
   truncate(inode: InodeId, size: number): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
   /**
-   * flock(2) and fcntl(2), for the programs of all clients. Answers the file as it is under the lock: what is open here follows
-   * it. `follow` does what else must be done before the lock is had: where it fails, its owner has what he had before.
-   * @throws WeirError `Locked` where others have it, and with `waits` `Deadlock`, or `Cancelled` by the signal; what `follow` does
+   * Acquires a cluster-wide flock(2) or fcntl(2) lock. Returns the status under the lock and moves
+   * open handles to that version. If the `follow` callback fails, the previous locks are restored.
+   * @throws WeirError `Locked`; with `waits`, `Deadlock` or `Cancelled`; errors of `follow`
    */
   lock(
     inode: InodeId,
@@ -251,15 +267,15 @@ export interface FileSystem {
       readonly follow?: ((status: FileStatus) => Promise<void>) | undefined;
     },
   ): Promise<FileStatus>;
-  /** Publishes what was written, and lets others have the range. Costs nothing where its owner has no lock on the file. */
+  /** Commits pending writes and unlocks the range. A no-op if the owner has no lock on the file. */
   unlock(inode: InodeId, range: LockRange): Promise<void>;
-  /** Who is in the way of a lock; his `process` is 0 where it runs elsewhere. */
+  /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined>;
-  /** A symbolic link was read, for its access time: its target came with the status. Files and directories tell themselves. */
+  /** Records a symbolic link read for atime. File and directory reads are recorded implicitly. */
   wasRead(status: FileStatus): void;
-  /** Whether nobody but this client made a version of the file behind `from`, up to `to`. */
+  /** Returns whether this client created all versions in (from, to]. */
   isOwn(inode: InodeId, from: number, to: number): boolean;
-  /** The room that there is; with an inode, what the quotas leave that hold for it. */
+  /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }
 

@@ -1,4 +1,6 @@
-/** The file system over a cluster, in terms of inodes, for one caller: its parts together, and how they end. */
+/**
+ * Implements `FileSystem` on a cluster for one caller, by delegating to the client's components.
+ */
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
@@ -36,7 +38,7 @@ export class InodeClient implements FileSystem {
   readonly #files: OpenFiles;
   readonly #locks: FileLocks;
 
-  /** `shared`: of another one, whose files and caches it has. */
+  /** Pass `shared` to share open files and caches with another instance. */
   constructor(options: InodeClientOptions, shared: SharedParts = makeSharedParts(options)) {
     this.#options = options;
     this.#shared = shared;
@@ -57,7 +59,7 @@ export class InodeClient implements FileSystem {
     });
   }
 
-  /** The same client in the name of another caller; closing one closes all. */
+  /** Returns a view that acts as `caller`. Closing one closes all. */
   as(caller: Caller | undefined): InodeClient {
     const masters = this.#options.masters.as(caller);
     const session = this.#options.session.through(masters);
@@ -132,7 +134,7 @@ export class InodeClient implements FileSystem {
     return this.#commands.rmdir(parent, name);
   }
 
-  /** Removes a name and everything below it. @throws WeirError `NotEmpty` where that is to be done name by name */
+  /** Removes a tree. @throws WeirError `NotEmpty` if the caller must remove it entry by entry */
   deleteTree(parent: InodeId, name: string): Promise<void> {
     return this.#commands.deleteTree(parent, name);
   }
@@ -201,12 +203,12 @@ export class InodeClient implements FileSystem {
     return this.#metadata.read(masterApi.statFs, { inode, writeType });
   }
 
-  /** Drops cached copies of a persisted file; answers how many block files were asked to go. */
+  /** Evicts a persisted file. Returns the number of block files to be freed. */
   async free(inode: InodeId): Promise<number> {
     return (await this.#metadata.read(masterApi.free, { inode })).blockFiles;
   }
 
-  /** Resolves when the under storage holds a version of a file, by default the present one, or a later one. @throws as `untilPersisted` */
+  /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
   waitPersisted(inode: InodeId, version?: number): Promise<void> {
     const { clock, config } = this.#options;
     const { operationTimeoutMs: attemptTimeoutMs } = config.client;
@@ -214,7 +216,7 @@ export class InodeClient implements FileSystem {
     return untilPersisted(inode, { clock, version, attemptTimeoutMs, progress });
   }
 
-  /** What the masters say of an inode, with what this client has written to it and not published yet. */
+  /** Returns `status` adjusted for this client's uncommitted writes. */
   overlaid(status: FileStatus): FileStatus {
     return this.#metadata.overlaid(status);
   }
@@ -237,11 +239,11 @@ export class InodeClient implements FileSystem {
     this.#files.missed();
   }
 
-  /** Publishes what is written, and lets local files go. */
+  /** Commits pending writes and closes short-circuit files. */
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     await this.#files.close();
-    // Not worth a session of its own.
+    // Access times alone do not justify opening a session.
     if (this.#options.session.current !== undefined) await atimes.tell();
     atimes.close();
     awakeClock.close();

@@ -1,4 +1,4 @@
-/** Paths of the namespace: absolute, latin1 in the heap (one character per byte), UTF-8 outside. Pure. */
+/** Pure path helpers. Paths are latin1 (one character per byte) internally and UTF-8 outside. */
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 
@@ -11,14 +11,14 @@ export interface PathPlace {
 const longestName = 255;
 
 /**
- * The names of an absolute path; none for "/". Repeated slashes count once.
- * @throws WeirError `InvalidArgument` for a path that is not absolute or has "." or ".." in it; `NameTooLong`
+ * Splits an absolute path into components, ignoring repeated slashes.
+ * @throws WeirError `InvalidArgument` if it is relative or contains "." or ".."; `NameTooLong`
  */
 export function splitPath(path: string): string[] {
   if (!path.startsWith("/")) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use "${path}" as a path: wanted a leading slash`,
+      `Cannot use "${path}" as a path: expected a leading slash`,
     );
   }
   const names = path.split("/").filter((name) => name !== "");
@@ -26,25 +26,25 @@ export function splitPath(path: string): string[] {
     if (name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use "${path}" as a path: "${name}" is no name`,
+        `Cannot use "${path}" as a path: "${name}" is not a valid name`,
       );
     }
     if (name.length > longestName) {
       throw new WeirError(
         "NameTooLong",
-        `Cannot use "${path}" as a path: a name has ${String(name.length)} bytes, wanted at most ${String(longestName)}`,
+        `Cannot use "${path}" as a path: a name has ${String(name.length)} bytes, expected at most ${String(longestName)}`,
       );
     }
   }
   return names;
 }
 
-/** Text as people write it → the string of its UTF-8 bytes. */
+/** Encodes text as UTF-8 and returns the bytes as a latin1 string. */
 export function fromText(text: string): string {
   return Buffer.from(text, "utf8").toString("latin1");
 }
 
-/** The string of bytes → text for people; bytes that are no UTF-8 become U+FFFD. */
+/** Reverses `fromText`. Invalid UTF-8 becomes U+FFFD. */
 export function toText(name: string): string {
   return Buffer.from(name, "latin1").toString("utf8");
 }

@@ -1,4 +1,4 @@
-/** Where paths lead, and the ways to ask the masters about them: all that is done by path stands on it. */
+/** Path resolution and master calls shared by all path-level operations. */
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import { rootInodeId } from "../lib/ids.ts";
@@ -13,11 +13,11 @@ import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session.ts";
 
-/** As many as the masters follow. */
+/** The same symbolic link limit as on the masters. */
 const maxLinks = 40;
 
 export interface FollowOptions {
-  /** Whether a symbolic link that the path ends in is followed. */
+  /** Whether to follow a symbolic link in the last component. */
   readonly follow?: boolean | undefined;
 }
 
@@ -25,9 +25,9 @@ export class Paths {
   readonly config: Config;
   readonly masters: MasterConnection;
   readonly inodes: InodeClient;
-  /** Executes a command; `operation` opens the message of its failure. */
+  /** Executes a command. `operation` is the prefix of error messages. */
   readonly execute: Session["execute"];
-  /** Who new inodes belong to: who asks, and for the superuser the user of this process. */
+  /** Owner of new inodes: the caller or, without one, the user of this process. */
   readonly owner: { readonly uid: number; readonly gid: number };
 
   constructor({ config, masters, inodes, session, caller }: Connection) {
@@ -39,15 +39,15 @@ export class Paths {
     this.owner = { uid, gid };
   }
 
-  /** Asks the leader. */
+  /** Sends a read to the leader. */
   read<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
     const deadlineMs = this.config.client.operationTimeoutMs;
     return this.masters.call(method, request, { deadlineMs, idempotent: true });
   }
 
   /**
-   * What a path leads to; without `follow` a symbolic link at its end itself. Those on the way are followed in any case.
-   * @throws WeirError `NotFound`, `NotDirectory`; `InvalidArgument` where links lead in a circle
+   * Resolves a path. `follow` affects only a symbolic link in the last component.
+   * @throws WeirError `NotFound`, `NotDirectory`; `InvalidArgument` for a symbolic link loop
    */
   async stat(path: string, { follow = true }: FollowOptions = {}): Promise<FileStatus> {
     const request = { path, consistency: "linearizable", follow } as const;
@@ -70,15 +70,12 @@ export class Paths {
     const above = `/${names.join("/")}`;
     const { inode, kind } = await this.stat(above);
     if (kind !== "directory") {
-      throw new WeirError("NotDirectory", `Cannot use "${path}": "${above}" is no directory`);
+      throw new WeirError("NotDirectory", `Cannot use "${path}": "${above}" is not a directory`);
     }
     return { parent: inode, name };
   }
 
-  /**
-   * The place of a file that is to be written: where links lead, though there may be nothing yet.
-   * @throws WeirError as `stat`
-   */
+  /** Like `place`, but follows symbolic links, even dangling ones. @throws WeirError as `stat` */
   async placeOfTarget(path: string): Promise<PathPlace> {
     for (let at = path, links = 0; links <= maxLinks; links++) {
       const cut = at.lastIndexOf("/");
@@ -89,7 +86,7 @@ export class Paths {
         throw error;
       });
       if (kind !== "symlink" || target === undefined) return { parent, name };
-      // The masters know whom one may follow: in a directory that all may write to, not everybody.
+      // Let the masters check the link: following is restricted in world-writable directories.
       await this.stat(at).catch(ifMissing);
       at = target.startsWith("/") ? target : above + target;
     }
@@ -100,8 +97,8 @@ export class Paths {
   }
 
   /**
-   * A path and everything below it, directories before what is in them. What it costs does not grow with the depth. Links below
-   * are not followed, and with `follow` one that the path ends in.
+   * Walks a tree in pre-order, at a cost per entry that is independent of depth. Symbolic links
+   * inside the tree are never followed.
    */
   async *walk(
     path: string,

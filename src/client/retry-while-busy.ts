@@ -1,7 +1,4 @@
-/**
- * Waiting for what somebody else has for a while: a write lease, which its holder gives up, or the part of a file that was
- * cut off and is still being taken away.
- */
+/** Retries operations blocked by another session's write lease or by an unfinished truncation. */
 import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode } from "../lib/errors.ts";
 
@@ -9,8 +6,8 @@ const firstPauseMs = 10;
 const longestPauseMs = 200;
 
 /**
- * What `attempt` answers, tried again while another session holds the lease (`LeaseConflict`), or what it needs is busy.
- * @throws WeirError that refusal when it is still so at the deadline; whatever else `attempt` throws, at once
+ * Returns the result of `attempt`, retrying with backoff on `LeaseConflict` and `Busy`.
+ * @throws WeirError the last such error at the deadline; any other error immediately
  */
 export async function untilFree<T>(
   { clock, operationTimeoutMs }: { readonly clock: Clock; readonly operationTimeoutMs: number },

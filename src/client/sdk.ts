@@ -1,17 +1,14 @@
 /**
- * The public programming interface of Weir.
+ * The public programming interface of Weir. Start with `connect`.
  *
- * ```ts
- * import { connect } from "weir";
+ * Paths are absolute and encoded as UTF-8. A UFS (under file system) is storage mounted into Weir,
+ * such as an S3 bucket. Each request times out after `client.operationTimeoutMs`; calls that wait
+ * for jobs, write-back or free space can take longer.
  *
- * const weir = await connect({ configFile: "weir.yaml" });
- * await weir.writeFile("/data/hello.txt", "hello");
- * for await (const chunk of weir.readFile("/data/hello.txt")) process.stdout.write(chunk);
- * await weir.close();
- * ```
- *
- * Paths are absolute and UTF-8. All calls end by their deadline (`client.operationTimeoutMs`) and reject with a
- * `WeirError`, whose `code` is of a closed list and whose `outcome` says whether the call may have taken effect.
+ * Calls reject with a `WeirError`, whose `outcome` says whether the call may have taken effect.
+ * Besides the codes listed for it, any call can fail with `Unavailable` or `DeadlineExceeded`; a
+ * call with a path with `NotFound`, `NotDirectory`, `PermissionDenied`, `NameTooLong` or
+ * `InvalidArgument`; and a modification with `ReadOnly` or `SessionExpired`.
  */
 import { readFile } from "node:fs/promises";
 import { type Config, loadConfig } from "../lib/config/config.ts";
@@ -55,23 +52,26 @@ export type {
 export type { Problem, RecoveryWait };
 
 export interface ConnectOptions {
-  /** Path of weir.yaml; WEIR_* variables of the environment override it. */
+  /** Path of the configuration file. Default: searched for as described at `connect`. */
   readonly configFile?: string | undefined;
-  /** Keys of the configuration as paths, e.g. `{ "client.writeType": "CACHE_THROUGH" }`; they override all else. */
+  /** Overrides by dotted key, e.g. `{ "client.writeType": "CACHE_THROUGH" }`. */
   readonly settings?: Readonly<Record<string, unknown>> | undefined;
-  /** Shown beside this client's session; default "sdk". */
+  /** Client name shown with the session. Default: "sdk". */
   readonly name?: string | undefined;
-  /** Who asks; default: the user of this process. Masters believe it, as far as they are configured to. */
+  /** Identity for permission checks, subject to `security.*`. Default: this process's user. */
   readonly user?: User | undefined;
-  /** Hears how far it is while a read waits for a lost file: three times in each `client.operationTimeoutMs`. */
+  /**
+   * Progress callback, called while a read waits for lineage recovery of a lost file, three times
+   * per `client.operationTimeoutMs`.
+   */
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
-/** Who asks, by number. */
+/** A POSIX identity: numeric user id and primary group id. */
 export interface User {
   readonly uid: number;
   readonly gid: number;
-  /** Further groups. */
+  /** Supplementary group ids. Default: none. */
   readonly groups?: readonly number[] | undefined;
 }
 
@@ -79,39 +79,55 @@ function callerOf({ uid, gid, groups = [] }: User): Caller {
   return { uid, gid, groups };
 }
 
-/** A program that makes files of files. */
+/** A program that computes output files from input files. It runs on a worker. */
 export interface JobOptions {
-  /**
-   * Program and arguments, without a shell; `{in}`, `{out}`, `{in:N}`, `{out:N}` stand for paths. With `shell` the first is a text for
-   * `/bin/sh -c`, which has the paths as `"$WEIR_IN_0"`, `"$WEIR_OUT_0"` and so on.
-   */
+  /** Program and arguments. `{in}`, `{out}`, `{in:N}` and `{out:N}` are replaced by paths. */
   readonly argv: readonly string[];
+  /**
+   * Run `argv[0]` with `/bin/sh -c`; paths are in `$WEIR_IN_0`, `$WEIR_OUT_0`, etc. Default: false.
+   */
   readonly shell?: boolean | undefined;
+  /** Environment variables to set for the program. Default: none. */
   readonly environment?: Readonly<Record<string, string>> | undefined;
-  /** Default: one hour. */
+  /** Time limit of one attempt, in milliseconds. Default: one hour. */
   readonly timeoutMs?: number | undefined;
-  /** Standard output becomes output 0. */
+  /** Write the program's standard output to output 0. Default: false. */
   readonly captureStdout?: boolean | undefined;
-  /** Where the program starts, below the directory that each attempt has for itself; made if it is not there. */
+  /** Working directory, created if missing. Relative to the default, the attempt's directory. */
   readonly directory?: string | undefined;
   /**
-   * `fuse.mountPoint` of the workers: the job finds its files, and no others, where a mount would have them, and `directory` is below
-   * that. Default: they lie in a scratch directory.
+   * The workers' `fuse.mountPoint`. If set, the job sees its own files (and no others) under this
+   * path, and `directory` is relative to it. Default: the files are in a scratch directory.
    */
   readonly mountPoint?: string | undefined;
-  /** To find the job by: `lineages({ labels })`. */
+  /** Labels for finding the job with `lineages({ labels })`. Default: none. */
   readonly labels?: Readonly<Record<string, string>> | undefined;
-  /** False: each run makes other bytes. The outputs go to their store at once, and are never made a second time. Default: true. */
+  /** If false, outputs are persisted immediately and never recomputed. Default: true. */
   readonly deterministic?: boolean | undefined;
-  /** Failures in a row after which the job is given up, 1 to 100; default: `master.jobAttempts`. */
+  /** Consecutive failed attempts before the job fails, 1 to 100. Default: `master.jobAttempts`. */
   readonly attempts?: number | undefined;
-  /** Processor time that it gets at most, in thousandths of one processor: 1500 is one and a half. */
+  /** CPU limit in thousandths of a core: 1500 is 1.5 cores. Default: no limit of its own. */
   readonly cpuMillis?: number | undefined;
-  /** Memory that all its processes take together. */
+  /** Memory limit for all of the job's processes, in bytes. Default: no limit of its own. */
   readonly memoryBytes?: number | undefined;
 }
 
-/** Opens a client. That no cluster is there shows at the first call. @throws WeirError `ConfigInvalid` */
+/**
+ * Creates a client. It connects lazily, so an unreachable cluster fails the first call instead.
+ *
+ * The configuration is found as by the CLI: `configFile`, `$WEIR_CONFIG`, the file of a `weir
+ * start` running in the working directory, `./weir.yaml`, then `./.weir/weir.yaml` (which is
+ * preferred if `./weir.yaml` lists no masters). `WEIR_*` variables override the file, and
+ * `settings` override both.
+ * @throws WeirError `ConfigInvalid` if no configuration is found or it is invalid
+ * @example
+ * ```ts
+ * import { connect } from "weir";
+ * const weir = await connect();
+ * await weir.writeFile("/hello.txt", "hello");
+ * await weir.close();
+ * ```
+ */
 export async function connect(options: ConnectOptions = {}): Promise<Weir> {
   const { configFile, settings, name, user } = options;
   const file =
@@ -130,7 +146,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Weir> {
   );
 }
 
-/** A client of a Weir cluster. */
+/** A client of a Weir cluster. Create it with `connect`, and `close` it when done. */
 export class Weir {
   readonly #client: WeirClient;
 
@@ -138,39 +154,50 @@ export class Weir {
     this.#client = client;
   }
 
-  /** The same client for another user, for programs that serve several; closing one closes all. */
+  /** Returns a client that acts as `user` on the same connection. Closing either closes both. */
   as(user: User): Weir {
     return new Weir(this.#client.as(callerOf(user)));
   }
 
-  /** Permission bits, 0 … 0o7777; for the owner. @throws WeirError `NotPermitted` */
+  /**
+   * Sets the permission bits (0 to 0o7777). Follows symbolic links.
+   * @throws WeirError `NotPermitted` unless the caller is the owner or the superuser
+   */
   async chmod(path: string, mode: number): Promise<void> {
     await this.#client.setAttributes(fromText(path), { mode });
   }
 
-  /** Owner and group; absent: as it is. @throws WeirError `NotPermitted` */
+  /**
+   * Sets the owner and group; an omitted id is unchanged. Follows symbolic links.
+   * @throws WeirError `NotPermitted` under the rules of chown(2)
+   */
   async chown(path: string, owner: { uid?: number; gid?: number }): Promise<void> {
     await this.#client.setAttributes(fromText(path), owner);
   }
 
-  /** Sets both times to now; for whoever may write the file. @throws WeirError `PermissionDenied` */
+  /** Sets the atime and mtime of an existing file to now. Requires write permission. */
   async touch(path: string): Promise<void> {
     await this.#client.setAttributes(fromText(path), { touch: true });
   }
 
-  /** @throws WeirError `NotFound`, `NotDirectory` */
+  /** Returns the attributes of `path`. Like lstat(2), does not follow a final symbolic link. */
   stat(path: string): Promise<FileStatus> {
     return this.#client.stat(fromText(path));
   }
 
+  /** Returns whether `path` exists. A dangling symbolic link counts as existing. */
   exists(path: string): Promise<boolean> {
     return this.#client.exists(fromText(path));
   }
 
   /**
-   * The names in a directory in byte order. Bytes that are no UTF-8 show as U+FFFD. In a bucket,
-   * mode, owner and mtime cost a request for each object at first; `namesOnly` skips that and marks
-   * the statuses concerned with `attributesPending`.
+   * Yields the entries of a directory in byte order. Invalid UTF-8 in names becomes U+FFFD.
+   * @param options.namesOnly Skip the request per object that first loads mode, owner and mtime
+   *   from a bucket. Affected statuses have `attributesPending`. Default: false.
+   * @example
+   * ```ts
+   * for await (const { name, status } of weir.list("/data")) console.log(name, status.size);
+   * ```
    */
   async *list(
     path: string,
@@ -181,31 +208,51 @@ export class Weir {
     }
   }
 
-  /** Makes a directory; with `parents` also those above it, and an existing one is fine. */
+  /**
+   * Creates a directory.
+   * @param options.parents Create missing parents and accept an existing directory. Default: false.
+   * @param options.mode Permission bits. Default, and always for parents: 0o755.
+   * @throws WeirError `AlreadyExists`, `QuotaExceeded`
+   */
   async mkdir(path: string, options: { parents?: boolean; mode?: number } = {}): Promise<void> {
     await this.#client.mkdir(fromText(path), options);
   }
 
+  /**
+   * Removes a file, symbolic link or empty directory, or with `recursive` (default false) a whole
+   * tree. @throws WeirError `NotEmpty`
+   */
   remove(path: string, options: { recursive?: boolean } = {}): Promise<void> {
     return this.#client.remove(fromText(path), options);
   }
 
-  /** As rename(2), within one mount; an existing target is replaced, unless `noReplace` or `exchange` is asked for. */
+  /**
+   * Renames within one mount, like rename(2). By default an existing target is replaced.
+   * @throws WeirError `AlreadyExists` with `noReplace`; `NotEmpty`, `IsDirectory`, `CrossMount`
+   */
   rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
     return this.#client.rename(fromText(from), fromText(to), options);
   }
 
-  /** The value of an extended attribute, such as `user.comment`. @throws WeirError `NoData` where there is none */
+  /**
+   * Returns the value of an extended attribute, such as `user.comment`.
+   * @throws WeirError `NoData` if it is not set
+   */
   getXattr(path: string, name: string): Promise<Uint8Array> {
     return this.#client.getXattr(fromText(path), fromText(name));
   }
 
-  /** Names of all extended attributes, in byte order. */
+  /** Returns the names of all extended attributes, in byte order. */
   async listXattrs(path: string): Promise<string[]> {
     return (await this.#client.listXattrs(fromText(path))).map(toText);
   }
 
-  /** As setxattr(2): `create` refuses an attribute that is there, `replace` one that is not. Text is set as UTF-8. */
+  /**
+   * Sets an extended attribute, like setxattr(2). A string value is encoded as UTF-8.
+   * @param how "set" (the default) creates or replaces the attribute.
+   * @throws WeirError `AlreadyExists` with "create"; `NoData` with "replace"; `NotSupported` for an
+   *   unknown namespace
+   */
   async setXattr(
     path: string,
     name: string,
@@ -216,22 +263,35 @@ export class Weir {
     await this.#client.setXattr(fromText(path), fromText(name), bytes, how);
   }
 
+  /** Removes an extended attribute. @throws WeirError `NoData` if it is not set */
   async removeXattr(path: string, name: string): Promise<void> {
     await this.#client.removeXattr(fromText(path), fromText(name));
   }
 
-  /** The access control lists of a path: what the mode says where there is no more. See acl(5). */
+  /** Returns the ACLs of `path` (see acl(5)). Without an ACL, `access` reflects the mode. */
   async getAcls(path: string): Promise<AccessLists> {
     const { access, defaults } = await this.#client.getAcls(fromText(path));
     return { access, defaults };
   }
 
-  /** Sets the lists that are given. An empty one takes the list away: then the mode alone decides. */
+  /**
+   * Sets the given ACLs. An empty list removes that ACL; an omitted one is unchanged.
+   * @throws WeirError `NotPermitted` unless the caller is the owner or the superuser
+   */
   async setAcls(path: string, lists: Partial<AccessLists>): Promise<void> {
     await this.#client.setAcls(fromText(path), lists);
   }
 
-  /** The bytes of a file, or of [offset, offset + length) of it, in chunks of up to 1 MiB. */
+  /**
+   * Yields a file's content in chunks of up to 1 MiB, which the caller may keep. Waits for lineage
+   * recovery if the file is lost.
+   * @param range In bytes. Default: from offset 0 to the end of the file.
+   * @throws WeirError `IsDirectory`, and the errors of `FileHandle.read`
+   * @example
+   * ```ts
+   * for await (const chunk of weir.readFile("/hello.txt")) process.stdout.write(chunk);
+   * ```
+   */
   readFile(
     path: string,
     range: { offset?: number; length?: number } = {},
@@ -239,7 +299,16 @@ export class Weir {
     return this.#client.readFile(fromText(path), range);
   }
 
-  /** Writes a file whole, replacing what is there; text is written as UTF-8. Resolves when the write type is fulfilled. */
+  /**
+   * Creates or replaces a file in an existing directory. A string is encoded as UTF-8. Returns the
+   * file's status once the data is as durable as the write type requires.
+   * @throws WeirError `AlreadyExists` with `exclusive`; `IsDirectory`, `NoSpace`, `QuotaExceeded`,
+   *   `LeaseConflict`
+   * @example
+   * ```ts
+   * await weir.writeFile("/a.csv", createReadStream("a.csv"), { writeType: "CACHE_THROUGH" });
+   * ```
+   */
   writeFile(
     path: string,
     source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array | string,
@@ -249,31 +318,56 @@ export class Weir {
     return this.#client.writeFile(fromText(path), bytes, options);
   }
 
-  /** Opens an existing file: to read (`r`), to read and write (`r+`), to append (`a`). Close the handle. */
+  /**
+   * Opens an existing file and returns a handle, which the caller must close.
+   * @param mode "r" to read (the default), "r+" to read and write, "a" to append.
+   * @throws WeirError `IsDirectory`; `Lost` if the content cannot be recovered
+   * @example
+   * ```ts
+   * const file = await weir.open("/hello.txt");
+   * const head = await file.read(0, 4).finally(() => file.close());
+   * ```
+   */
   open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
     return this.#client.open(fromText(path), mode);
   }
 
-  /** Mounts `file:///dir`, `s3://bucket/prefix` or another store. Credentials in `options` are never shown again. */
+  /**
+   * Mounts the UFS `uri`, such as `file:///dir`, at `path`, whose parent must exist.
+   * @throws WeirError `AlreadyExists`, `NotPermitted`; `InvalidArgument` for a bad URI or option
+   * @example
+   * ```ts
+   * await weir.mount("/datasets", "s3://bucket/prefix", { readOnly: true });
+   * ```
+   */
   async mount(path: string, uri: string, options: MountOptions = {}): Promise<void> {
     await this.#client.mounts.add(fromText(path), uri, options);
   }
 
-  /** Mounts several stores under one path, in order of priority, one of which takes what is written. */
+  /** Mounts several UFSs as layers of one directory. @throws WeirError as `mount` */
   mountUnion(path: string, options: UnionOptions): Promise<void> {
     return this.#client.mounts.addUnion(fromText(path), options);
   }
 
-  /** Changes a mount while it is in use; what `changes` does not name stays. */
+  /**
+   * Reconfigures a mount while it is in use. Settings omitted from `changes` are unchanged.
+   * @throws WeirError `NotFound` if `path` is not a mount point; `NotPermitted`
+   */
   updateMount(path: string, changes: MountChanges): Promise<void> {
     return this.#client.mounts.update(fromText(path), changes);
   }
 
-  /** `force`: also when something below is in no store; that is lost. Resolves with the number of changes given up. */
+  /**
+   * Removes a mount; the UFS keeps its files. Returns the number of discarded write-back
+   * operations.
+   * @param options.force Unmount despite unpersisted changes, which are lost. Default: false.
+   * @throws WeirError `Busy` for nested mounts, or such changes without `force`; `NotPermitted`
+   */
   unmount(path: string, options: { readonly force?: boolean } = {}): Promise<number> {
     return this.#client.mounts.remove(fromText(path), options);
   }
 
+  /** Returns all mounts, without their credentials. */
   mounts(): Promise<readonly MountInfo[]> {
     return this.#client.mounts.all();
   }
@@ -286,21 +380,39 @@ export class Weir {
     return this.#client.problems();
   }
 
+  /** Returns all registered workers with their state and tier usage. */
   workers(): Promise<readonly WorkerInfo[]> {
     return this.#client.replicas.workers();
   }
 
-  /** Queues the write to the under storage of a file, or all below a directory; with `wait` until it is there. */
+  /**
+   * Queues write-back of a file or tree. Returns the number of files, already persisted or not.
+   * @param options.wait Resolve only when the files are in the UFS. Default: false.
+   * @throws WeirError `Busy` if a file is being overwritten
+   */
   persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
     return this.#client.replicas.persist(fromText(path), options);
   }
 
-  /** Drops cached copies of what is persisted. */
+  /**
+   * Evicts the persisted files at or under `path`. Returns the number of block files to be freed.
+   */
   free(path: string): Promise<number> {
     return this.#client.replicas.free(fromText(path));
   }
 
-  /** Records how `outputs` are made of `inputs`, so that they can be made again when they are lost. Answers its id. */
+  /**
+   * Records that `job` computes the paths `outputs` from the current versions of `inputs`, so that
+   * lost outputs can be recomputed. Creates the outputs as empty files and returns the lineage id.
+   * @throws WeirError `AlreadyExists` if an output exists; `InvalidArgument` for an invalid job;
+   *   `NotPermitted` unless the caller is the superuser
+   * @example
+   * ```ts
+   * const job = { argv: ["sort", "{in}"], captureStdout: true };
+   * const id = await weir.recordLineage({ inputs: ["/words"], outputs: ["/sorted"], job });
+   * await weir.runLineage(id);
+   * ```
+   */
   recordLineage(lineage: {
     inputs: readonly string[];
     outputs: readonly string[];
@@ -320,12 +432,16 @@ export class Weir {
     });
   }
 
-  /** Runs a recorded job; resolves when its outputs are there. @throws WeirError `JobFailed` */
+  /**
+   * Runs the job with this lineage id, after any jobs it needs. Waits up to 24 hours for the
+   * outputs and returns the updated record.
+   * @throws WeirError `NotFound`, `JobFailed`
+   */
   runLineage(lineage: number): Promise<LineageInfo> {
     return this.#client.lineages.run(lineage as LineageInfo["id"]);
   }
 
-  /** All recorded jobs by their ids, or those that have all of these labels. */
+  /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */
   lineages({
     labels,
   }: {
@@ -334,28 +450,29 @@ export class Weir {
     return this.#client.lineages.all(labels);
   }
 
-  /** A recorded job with its attempts. @throws WeirError `NotFound` */
+  /** Returns the job with this lineage id and its attempts. @throws WeirError `NotFound` */
   lineage(lineage: number): Promise<LineageInfo> {
     return this.#client.lineages.get(lineage as LineageInfo["id"]);
   }
 
-  /**
-   * The recorded jobs that a file depends on, and those that depend on it: each behind those that make its inputs, which are its
-   * `parents`.
-   */
+  /** Returns the jobs upstream and downstream of a file, each after its `parents`. */
   lineageGraph(path: string): Promise<readonly LineageNode[]> {
     return this.#client.lineages.graph(fromText(path));
   }
 
-  /** The jobs that would run now to have a file again, each behind its `parents`, for which it waits; none for a whole one. */
+  /**
+   * Returns the jobs that `recover` would run, each after its `parents`; none for an intact file.
+   */
   recoveryPlan(path: string): Promise<readonly LineageNode[]> {
     return this.#client.lineages.plan(fromText(path));
   }
 
   /**
-   * Forgets a recorded job; what it has made stays. With `cascade` that is written to its store first, and jobs that wait for what
-   * it never made are forgotten too. Answers the ids of all that were forgotten.
-   * @throws WeirError `NotEmpty` without `cascade`, where something could not be made without the job
+   * Deletes a lineage record but keeps its outputs. Returns the ids of all deleted records.
+   * @param options.cascade Persist the outputs first, and also delete jobs that depend on outputs
+   *   that were deleted or never produced. Default: false.
+   * @throws WeirError `NotFound`; `NotEmpty` without `cascade` if a file still needs the job;
+   *   `NotPermitted`, `Busy`
    */
   deleteLineage(
     lineage: number,
@@ -365,24 +482,32 @@ export class Weir {
   }
 
   /**
-   * Has what a recorded job made, and what was made of that, made anew of the inputs as they are now: when it is read, or run.
-   * Answers the ids of all jobs that this is about.
+   * Marks a job's outputs and everything downstream for recomputation from the current inputs, at
+   * the next read or run. Returns the ids of the affected jobs.
+   * @throws WeirError `NotFound`; `InvalidArgument` if a traced job must be recorded again;
+   *   `NotPermitted`, `Busy`
    */
   invalidateLineage(lineage: number): Promise<readonly number[]> {
     return this.#client.lineages.invalidate(lineage as LineageInfo["id"]);
   }
 
-  /** Writes a file, or all below a directory, to its store, made again where it is lost; answers the number of files. */
+  /**
+   * Persists a file or tree, recomputing lost files first. Returns the number of files.
+   * @throws WeirError `Lost`, `JobFailed`
+   */
   checkpoint(path: string): Promise<number> {
     return this.#client.lineages.checkpoint(fromText(path));
   }
 
-  /** Rebuilds a lost file; answers how many jobs were run: 0 when it was whole. */
+  /**
+   * Recomputes a lost file, waiting up to 24 hours. Returns the number of jobs run: 0 if intact.
+   * @throws WeirError `Lost` if lineage cannot restore the file; `JobFailed`
+   */
   recover(path: string): Promise<number> {
     return this.#client.lineages.recover(fromText(path));
   }
 
-  /** Publishes what open files have written, and ends the session. */
+  /** Commits pending writes and ends the session. Close handles first to see their errors. */
   close(): Promise<void> {
     return this.#client.close();
   }

@@ -1,12 +1,12 @@
 /**
- * The client's session with the masters: what makes its commands exactly-once. It is opened at the first command, kept
- * alive, and opened anew after it expired.
+ * The client's session with the masters, which gives commands exactly-once semantics. It is opened
+ * at the first command, kept alive, and replaced when it expires.
  *
  * Invariants
- * 1. A command is sent again only under the session and sequence of its first sending, unless it is certain that it
- *    was not applied.
- * 2. `acknowledgedBelow` is the lowest sequence whose answer is still awaited.
- * 3. What was acquired under a session (leases) is void when `current` is another one.
+ * 1. A retry uses the original session and sequence number, unless the command was certainly not
+ *    applied.
+ * 2. `acknowledgedBelow` is the lowest sequence number that still awaits a response.
+ * 3. Leases acquired under a session are void once `current` changes.
  */
 import type { Clock } from "../lib/clock.ts";
 import { hasCode, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
@@ -19,8 +19,8 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { PostOpAttributes } from "../rpc/protocol/namespace.ts";
 import type { AnswerTime } from "./metadata/cache.ts";
 
-/** Sequences that may be open at once; masters keep results of a window of 4,096. */
-const widestWindow = 2048;
+/** Maximum span of outstanding sequence numbers. The masters keep 4,096 results. */
+const maxOutstanding = 2048;
 
 /** Sequences reserved for each process that runs a session. */
 const sequencesPerProcess = 2 ** 38;
@@ -36,15 +36,15 @@ interface OpenSession {
   readonly id: SessionId;
   readonly timeoutMs: number;
   nextSequence: number;
-  /** Sequences without an answer, in ascending order. */
+  /** Sequence numbers that await a response, in ascending order. */
   readonly outstanding: Set<number>;
   lastHeardMs: number;
   stopKeeping: () => void;
 }
 
 /**
- * Results of a request, the position that its first command took, and what they reflect: `askedMs` is when it was first
- * sent, for a request that is repeated is answered with what it did then.
+ * The results of a request and the log position of its first command. `askedMs` is the time of the
+ * first send, because a retry returns the original results.
  */
 export interface Mutated extends AnswerTime {
   readonly position: Position;
@@ -65,15 +65,15 @@ interface SessionOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly clientName: string;
-  /** Hears of each session before anything is done under it. */
+  /** Called for each new session before it is used. */
   readonly onOpened?: ((ticket: SessionTicket) => void) | undefined;
-  /** Gets what the masters tell of the state behind commands, before their results are known to anybody. */
+  /** Receives post-op attributes before the command's results are returned. */
   readonly onPostOpAttributes?: PostOpAttributesListener;
   /** Deadline of one request, retries included. */
   readonly operationTimeoutMs: number;
 }
 
-/** What all that speak under one session share. */
+/** State shared by all callers of one session. */
 interface SharedSession {
   open: OpenSession | undefined;
   opening: Promise<OpenSession> | undefined;
@@ -92,7 +92,7 @@ export class Session {
   readonly #timeoutMs: number;
   readonly #shared: SharedSession;
 
-  /** `shared`: of another one, whose session it has. */
+  /** Pass `shared` to use the session of another instance. */
   constructor(options: SessionOptions, shared?: SharedSession) {
     this.#options = options;
     this.#masters = options.masters;
@@ -109,7 +109,7 @@ export class Session {
     };
   }
 
-  /** The same session, for commands that are sent through `masters`: in the name of another caller. */
+  /** Returns a view of this session that uses another caller's connection. */
   through(masters: MasterConnection): Session {
     return new Session({ ...this.#options, masters }, this.#shared);
   }
@@ -126,8 +126,8 @@ export class Session {
 
   /**
    * Continues the session of a process that has exited, unless it has expired. Call it before any
-   * command. Skipping ahead in the sequence fences that process's requests that are still in flight.
-   * `keptDrafts`: the unfinished files that this process will go on writing.
+   * command. Skipping ahead in the sequence fences that process's requests that are still in
+   * flight. `keptDrafts`: the unfinished files that this process will go on writing.
    */
   async resume(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
     const { session, firstSequence } = ticket;
@@ -143,15 +143,15 @@ export class Session {
     }
   }
 
-  /** `listener` hears of a session that is over before anything is done under the next one. */
+  /** Calls `listener` when a session expires, before the next session is used. */
   whenExpired(listener: (session: SessionId) => void): void {
     this.#shared.onExpired.push(listener);
   }
 
   /**
-   * Executes commands, in order, exactly once; with `atomic` all or none. `session` refuses to run under another
-   * session than that one.
-   * @throws WeirError `SessionExpired`; `Unavailable` or `DeadlineExceeded` with its `outcome` when no leader answered
+   * Executes commands in order, exactly once; with `atomic`, all or none. If `session` is given,
+   * they run only under that session.
+   * @throws WeirError `SessionExpired`; `Unavailable` or `DeadlineExceeded` if no leader responded
    */
   async mutate(
     commands: readonly ClientCommand[],
@@ -180,7 +180,7 @@ export class Session {
     }
   }
 
-  /** Executes one command and answers its result; `operation` opens the message of its failure. */
+  /** Executes one command and returns its result. `operation` is the prefix of error messages. */
   async execute(
     command: ClientCommand,
     operation: string,
@@ -190,12 +190,12 @@ export class Session {
     return { ...unwrap(results[0]!, operation), index, askedMs };
   }
 
-  /** Opens the session if there is none, for what must know its id before. */
+  /** Returns the session id, opening a session if necessary. */
   async ensure(): Promise<SessionId> {
     return (await this.#usable()).id;
   }
 
-  /** Ends the session; leases that are left with it are released by the masters. */
+  /** Ends the session. The masters release its remaining leases. */
   async close(): Promise<void> {
     this.#shared.closed = true;
     const open = this.#shared.open;
@@ -214,8 +214,9 @@ export class Session {
   }
 
   /**
-   * Sends under one sequence until there is an answer. The first call goes without `idempotent`, so that a failure tells
-   * whether anything may have been applied: `SessionExpired` after such a failure must not be followed by a new try.
+   * Sends a request, retrying with the same sequence number. The first call omits `idempotent` to
+   * learn whether a failed request may have been applied. If so, a later `SessionExpired` must not
+   * be retried under a new session.
    */
   async #send(
     open: OpenSession,
@@ -242,7 +243,7 @@ export class Session {
           request,
           { deadlineMs, idempotent: mayBeApplied },
         );
-        // So does the state itself refuse what comes under a session that is over.
+        // The state machine reports an expired session as a command result.
         const [first] = results;
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
         open.lastHeardMs = this.#clock.monotonicMs();
@@ -266,7 +267,7 @@ export class Session {
     }
   }
 
-  /** The open session, with room in its window, known to live when it was not heard of for long. */
+  /** Returns a live session with a free sequence number, waiting if necessary. */
   async #usable(): Promise<OpenSession> {
     for (;;) {
       if (this.#shared.closed) {
@@ -274,11 +275,11 @@ export class Session {
       }
       const open = this.#shared.open ?? (await this.#start());
       const [lowest] = open.outstanding;
-      if (lowest !== undefined && open.nextSequence - lowest >= widestWindow) {
+      if (lowest !== undefined && open.nextSequence - lowest >= maxOutstanding) {
         await new Promise<void>((resolve) => this.#shared.waiters.push(resolve));
       } else if (this.#clock.monotonicMs() - open.lastHeardMs > open.timeoutMs / 2) {
-        // After a long pause the session may be gone; found out by a command, its outcome would be in doubt.
-        await this.#keep(open);
+        // After a long pause, check for expiry first, or the command's outcome could be unknown.
+        await this.#keepAlive(open);
       } else if (open === this.#shared.open) {
         return open;
       }
@@ -296,7 +297,7 @@ export class Session {
     const { session, timeoutMs } = await this.#masters.call(
       masterApi.openSession,
       { clientName: this.#clientName },
-      // A session that nobody knows of expires by itself.
+      // Retrying is safe: an orphaned session expires.
       { deadlineMs: this.#timeoutMs, idempotent: true },
     );
     return this.#begin({ session, timeoutMs, firstSequence: 1 });
@@ -312,24 +313,24 @@ export class Session {
       lastHeardMs: this.#clock.monotonicMs(),
       stopKeeping: () => undefined,
     };
-    const keepLater = () => {
+    const scheduleKeepAlive = () => {
       open.stopKeeping = this.#clock.after(timeoutMs / 3, () => {
-        this.#keep(open)
+        this.#keepAlive(open)
           .catch((error: unknown) => {
-            this.#logger.warn({ error: String(error) }, "session could not be kept");
+            this.#logger.warn({ error: String(error) }, "session keep-alive failed");
           })
           .finally(() => {
-            if (this.#shared.open === open) keepLater();
+            if (this.#shared.open === open) scheduleKeepAlive();
           });
       });
     };
     this.#options.onOpened?.(ticket);
     this.#shared.open = open;
-    keepLater();
+    scheduleKeepAlive();
     return open;
   }
 
-  async #keep(open: OpenSession): Promise<void> {
+  async #keepAlive(open: OpenSession): Promise<void> {
     try {
       await this.#masters.call(
         masterApi.keepSession,
@@ -355,6 +356,6 @@ export class Session {
 function expired(session: SessionId): WeirError {
   return new WeirError(
     "SessionExpired",
-    `Cannot go on: session ${String(session)}, under which the file was opened, has expired`,
+    `Cannot continue: session ${String(session)}, under which the file was opened, has expired`,
   );
 }

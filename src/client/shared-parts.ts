@@ -1,4 +1,4 @@
-/** What a file system over a cluster is made of, and what of it all callers of one client have in common. */
+/** The dependencies of `InodeClient`, and the state shared by all callers of one client. */
 import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemRandom } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
@@ -24,7 +24,7 @@ import { SyncedVersions } from "./write/synced-versions.ts";
 import { Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 
-/** A worker that the masters have not heard of for so long is read from last. */
+/** Reads try a worker last if its latest heartbeat is older than this. */
 const silentMs = 3000;
 
 export interface InodeClientOptions {
@@ -35,7 +35,7 @@ export interface InodeClientOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly config: Config;
-  /** In whose name it asks; absent: the superuser's. */
+  /** Identity for requests; undefined for the superuser. */
   readonly caller?: Caller | undefined;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
@@ -44,9 +44,9 @@ export interface SharedParts {
   readonly workers: Workers;
   readonly layouts: Layouts;
   readonly local: LocalStorage;
-  /** What is open, being opened or truncated. */
+  /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
-  /** Work that nobody waits for but the end of the client. */
+  /** Background tasks, awaited when the client closes. */
   readonly background: Set<Promise<void>>;
   /** Write ids of failed writers whose lease may still be ours. */
   readonly spent: Set<WriteId>;
@@ -58,9 +58,9 @@ export interface SharedParts {
   readonly ownVersions: OwnVersions;
   readonly atimes: Atimes;
   readonly lockOwners: LockOwners;
-  /** Locks that are being given back behind their owners. */
+  /** Lock releases being retried in the background, by inode and owner. */
   readonly unlocking: Map<string, Promise<void>>;
-  /** For how long reads are tried. */
+  /** The clock for read deadlines. */
   readonly awakeClock: AwakeClock;
   /** The change feed is connected. */
   isTold: boolean;

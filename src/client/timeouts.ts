@@ -1,9 +1,9 @@
-/** How long a client waits for one worker, or for a disk that it shares, before it turns to another one. */
+/** The timeout after which a client fails over from one worker or shared disk to another. */
 
-/** A worker from which something is due sends signs of life twice a second. */
+/** A healthy worker sends keep-alives twice a second, far more often than this. */
 const longestMs = 10_000;
 
-/** Time is left for others to do what a silent one does not. */
+/** Returns the timeout of one attempt, leaving time to try other workers. */
 export function attemptTimeoutMs(operationTimeoutMs: number): number {
   return Math.min(longestMs, operationTimeoutMs / 3);
 }

@@ -1,4 +1,4 @@
-/** The workers of the cluster as the masters last named them, with a control connection to each. */
+/** Caches the masters' list of workers, with a control connection to each. */
 import type { Clock } from "../lib/clock.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -8,7 +8,7 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 
-/** Age after which the list is fetched anew: beside its use, and from `staleMs` on before it. */
+/** After this age the list is refreshed in the background; after `staleMs`, before use. */
 const freshMs = 2000;
 const staleMs = 10_000;
 /** How long a worker that failed is chosen last. */
@@ -46,7 +46,7 @@ export class Workers {
     return this.liveNow();
   }
 
-  /** The live workers of the list at hand, those that failed lately last. */
+  /** Returns the live workers from the cache, with recently failed ones last. */
   liveNow(): WorkerInfo[] {
     const live = [...this.#known.values()].filter((worker) => worker.state === "live");
     return live.sort(
@@ -68,7 +68,7 @@ export class Workers {
     return (this.#distrustedUntilMs.get(id) ?? 0) > this.#clock.monotonicMs();
   }
 
-  /** Asks anew which workers there are, and each of these for a sign of life: those that give none are distrusted. */
+  /** Refreshes the list, probes the given workers and distrusts those that do not respond. */
   async examine(ids: readonly WorkerId[]): Promise<void> {
     await this.refresh().catch(() => undefined);
     await Promise.all(
@@ -84,7 +84,9 @@ export class Workers {
     );
   }
 
-  /** Asks a worker whether it has just refused a write for lack of space; false without an answer. */
+  /**
+   * Asks a worker whether it has just refused a write for lack of space; false without an answer.
+   */
   async isFull(id: WorkerId): Promise<boolean> {
     const worker = this.#known.get(id);
     if (worker === undefined) return false;

@@ -1,8 +1,8 @@
 /**
- * Records a job for files that are there already. That it makes them again is tried, not believed: it runs on a worker, and its
- * outputs take the places of the files only if they have the same bytes.
+ * Records lineage for existing files. The job is verified by running it on a worker, and its
+ * outputs replace the files only if the content is identical.
  *
- * Invariant: each file has its name and its bytes all the time. Until then the outputs lie beside them, by hidden names.
+ * Invariant: each file keeps its name and content throughout. Trial outputs have hidden names.
  */
 import { createHash, randomUUID } from "node:crypto";
 import { dirname, join } from "node:path";
@@ -11,9 +11,10 @@ import type { FileStatus, Job, LineageInfo } from "../../rpc/protocol/namespace.
 import type { WeirClient } from "../client.ts";
 
 /**
- * Where it fails nothing stays recorded, as far as the masters can be reached and no output has taken its place yet.
- * @throws WeirError `JobFailed` when the job fails, or makes other bytes; `Stale` when a file is written meanwhile; `NotSupported` for one
- * that has more than bytes, mode and owner; the reason of `signal`; as `record` and `run` of lineages
+ * Verifies and records the job. On failure deletes the record, unless the masters are unreachable
+ * or an output has already replaced its file.
+ * @throws WeirError `JobFailed` if the job fails or its output differs; `Stale` on a concurrent
+ *   write; `NotSupported` for hard links, xattrs or ACLs; the signal's reason; errors of `Lineages`
  */
 export async function adopt(
   client: WeirClient,
@@ -22,10 +23,11 @@ export async function adopt(
 ): Promise<LineageInfo> {
   const madeAt = lineage.outputs.map((path) => join(dirname(path), `.weir-trial-${randomUUID()}`));
   const before = await Promise.all(lineage.outputs.map((path) => client.stat(path)));
-  for (const [place, { nlink, hasAcl, hasXattrs }] of before.entries()) {
+  for (const [index, { nlink, hasAcl, hasXattrs }] of before.entries()) {
     if (nlink === 1 && hasAcl !== true && hasXattrs !== true) continue;
-    const why = "it has further names, attributes or an access control list, which it would lose";
-    throw new WeirError("NotSupported", `${recording(lineage.outputs[place]!)}: ${why}`);
+    const reason =
+      "it has hard links, extended attributes or an access control list, which it would lose";
+    throw new WeirError("NotSupported", `${recording(lineage.outputs[index]!)}: ${reason}`);
   }
   const id = await client.lineages.record({ ...lineage, madeAt });
   try {
@@ -37,13 +39,13 @@ export async function adopt(
         `${recording(path)}: a second run made other bytes, so it depends on more than the bytes of its inputs, such as the time, chance, or what the file had in it before`,
       );
     }
-    for (const [place, path] of lineage.outputs.entries()) {
-      const { mode, uid, gid } = before[place]!;
-      await client.setAttributes(madeAt[place]!, { mode, uid, gid });
-      if (!(await isUnchanged(client, path, before[place]!))) {
-        throw new WeirError("Stale", `${recording(path)}: somebody has written it meanwhile`);
+    for (const [index, path] of lineage.outputs.entries()) {
+      const { mode, uid, gid } = before[index]!;
+      await client.setAttributes(madeAt[index]!, { mode, uid, gid });
+      if (!(await isUnchanged(client, path, before[index]!))) {
+        throw new WeirError("Stale", `${recording(path)}: it was modified concurrently`);
       }
-      await client.rename(madeAt[place]!, path);
+      await client.rename(madeAt[index]!, path);
     }
     return done;
   } catch (error) {
@@ -53,7 +55,7 @@ export async function adopt(
   }
 }
 
-/** Whether a path still leads to that version of that file, by the masters' word. */
+/** Asks the masters whether `path` still has the same inode and version. */
 export async function isUnchanged(
   client: WeirClient,
   path: string,

@@ -1,4 +1,4 @@
-/** What a cluster looks like from outside: each master asked by itself, workers as the leader knows them. */
+/** Collects cluster status: each master's own state, and the leader's list of workers. */
 import { processCaller } from "../caller.ts";
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -13,7 +13,7 @@ import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 export interface MasterView {
   readonly name: string;
   readonly address: string;
-  /** `unreachable`: it did not answer; `error` says how. */
+  /** `unreachable`: the status request failed with `error`. */
   readonly role: "leader" | "follower" | "candidate" | "learner" | "unreachable";
   readonly term: number | undefined;
   readonly appliedIndex: number | undefined;
@@ -26,7 +26,7 @@ export interface MasterView {
 export interface ClusterView {
   readonly clusterName: string;
   readonly clusterId: string | undefined;
-  /** Name of the leader, if one answers as such. */
+  /** Name of the leader, if one responded. */
   readonly leader: string | undefined;
   readonly inodes: number | undefined;
   readonly masters: readonly MasterView[];
@@ -34,11 +34,11 @@ export interface ClusterView {
   readonly workers: readonly WorkerInfo[];
   /** Empty while there is no leader. */
   readonly mounts: readonly MountInfo[];
-  /** Files with fewer copies than were asked for, as far as the leader knows. */
+  /** Number of files that the leader knows to have too few replicas. */
   readonly underReplicatedPaths: number | undefined;
 }
 
-/** Asks every master; never rejects for a cluster that is down. `deadlineMs` bounds each of the two rounds. */
+/** Queries every master, then the leader, each within `deadlineMs`. Tolerates a down cluster. */
 export async function viewCluster(config: Config, deadlineMs = 1000): Promise<ClusterView> {
   const connection = connectMasters(config);
   try {
@@ -53,7 +53,7 @@ export function connectMasters(config: Config): MasterConnection {
   return connectionTo(config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })));
 }
 
-/** In the name of the user of this process. */
+/** Connects as the user of this process. */
 function connectionTo(masters: readonly { host: string; port: number }[]): MasterConnection {
   return new MasterConnection({ masters, logger: silentLogger, clock: systemClock }).as(
     processCaller(),
@@ -61,15 +61,15 @@ function connectionTo(masters: readonly { host: string; port: number }[]): Maste
 }
 
 /**
- * A connection on which the leader can be called, also where this configuration does not name it: members that were added
- * since are known to the masters. The caller closes it.
+ * Connects to the configured masters and to the leader, even if it is missing from the
+ * configuration. The caller closes the connection.
  */
 export async function connectLeader(config: Config, deadlineMs = 1000): Promise<MasterConnection> {
   const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
-  const answers = await Promise.all(masters.map((master) => statusOf(master, deadlineMs)));
+  const responses = await Promise.all(masters.map((master) => statusOf(master, deadlineMs)));
   const known = new Set(masters.map(({ host, port }) => `${host}:${String(port)}`));
-  const newest = answers
-    .filter((answer) => answer?.leaderAddress !== undefined)
+  const newest = responses
+    .filter((response) => response?.leaderAddress !== undefined)
     .sort((a, b) => b!.term - a!.term)[0]?.leaderAddress;
   if (newest !== undefined && !known.has(newest)) {
     const colon = newest.lastIndexOf(":");
@@ -78,7 +78,7 @@ export async function connectLeader(config: Config, deadlineMs = 1000): Promise<
   return connectionTo(masters);
 }
 
-/** What one master says of itself; undefined when it does not answer. */
+/** Returns one master's status, or undefined if it does not respond. */
 export async function statusOf(
   address: { host: string; port: number },
   deadlineMs = 1000,
@@ -93,31 +93,31 @@ export async function statusOf(
   }
 }
 
-/** As `viewCluster`, on a connection that stays open: for those who look again and again. */
+/** Like `viewCluster`, but reuses a connection, for polling. */
 export async function viewThrough(
   connection: MasterConnection,
   config: Config,
   deadlineMs: number,
 ): Promise<ClusterView> {
-  const answers = await Promise.all(
+  const responses = await Promise.all(
     connection.each.map((client) =>
       client
         .call(masterApi.status, { exact: false }, { deadlineMs })
-        .catch((thrown: unknown) => toWeirError(thrown, "Cannot ask a master")),
+        .catch((thrown: unknown) => toWeirError(thrown, "Cannot query a master")),
     ),
   );
-  const masters = answers.map((answer, index): MasterView => {
+  const masters = responses.map((response, index): MasterView => {
     const { name, host, rpcPort } = config.masters[index]!;
-    const failed = answer instanceof Error;
+    const failed = response instanceof Error;
     return {
       name,
       address: `${host}:${String(rpcPort)}`,
-      role: failed ? "unreachable" : answer.role,
-      term: failed ? undefined : answer.term,
-      appliedIndex: failed ? undefined : answer.appliedIndex,
-      stateHash: failed ? undefined : answer.stateHash,
-      hashIndex: failed ? undefined : answer.hashIndex,
-      error: failed ? answer.code : undefined,
+      role: failed ? "unreachable" : response.role,
+      term: failed ? undefined : response.term,
+      appliedIndex: failed ? undefined : response.appliedIndex,
+      stateHash: failed ? undefined : response.stateHash,
+      hashIndex: failed ? undefined : response.hashIndex,
+      error: failed ? response.code : undefined,
     };
   });
   // A deposed leader that has not noticed yet has the lower term.
@@ -125,19 +125,19 @@ export async function viewThrough(
     .map((master, index) => ({ master, index }))
     .filter(({ master }) => master.role === "leader")
     .sort((a, b) => b.master.term! - a.master.term!)[0];
-  const answered = answers.find((answer) => !(answer instanceof Error));
+  const answered = responses.find((response) => !(response instanceof Error));
   const asked = leading && connection.each[leading.index];
   const [workers = [], mounts = [], underReplicatedPaths] = await Promise.all([
     asked?.call(masterApi.workers, { consistency: "stale" }, { deadlineMs }).then(
-      (answer) => answer.workers,
+      (response) => response.workers,
       () => undefined,
     ),
     asked?.call(masterApi.mounts, {}, { deadlineMs }).then(
-      (answer) => answer.mounts,
+      (response) => response.mounts,
       () => undefined,
     ),
     asked?.call(masterApi.underReplicatedPaths, { limit: 0 }, { deadlineMs }).then(
-      (answer) => answer.count,
+      (response) => response.count,
       () => undefined,
     ),
   ]);

@@ -1,4 +1,4 @@
-/** Data policies: what is moved or copied from one store to another, by age and name, when somebody asks or by itself. */
+/** Data policies move or copy files between UFSs by age and name, on demand or on a schedule. */
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
@@ -14,12 +14,12 @@ export class DataPolicies {
     this.#treeOps = treeOps;
   }
 
-  /** In the order of their making, each with its last runs. */
+  /** Returns all policies in creation order, with their recent runs. */
   async all(): Promise<readonly DataPolicyInfo[]> {
     return (await this.#paths.read(masterApi.dataPolicies, {})).policies;
   }
 
-  /** Makes a data policy for what is below a directory, or changes the one of that name. */
+  /** Creates or updates the named policy for a directory tree. */
   async set(
     name: string,
     path: string,
@@ -35,7 +35,7 @@ export class DataPolicies {
     await this.#paths.execute({ kind: "deleteDataPolicy", name }, operation);
   }
 
-  /** Starts a run, or a trial, that only says what would be done. Answers the operation as it has begun. */
+  /** Starts a run (a dry run with `isTrial`) and returns its initial state. */
   async run(
     name: string,
     options: { readonly isTrial: boolean; readonly bytesPerSecond?: number | undefined },

@@ -1,4 +1,4 @@
-/** Recorded jobs: how files are made of others, and how they are made again. */
+/** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { hasLabels } from "../../rpc/protocol/job-labels.ts";
@@ -14,7 +14,7 @@ import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
 import type { Paths } from "../paths.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 
-/** Longest wait for the jobs of a recovery or a lineage that a caller asked for. */
+/** Timeout for an explicitly requested run or recovery. */
 const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
 
@@ -26,13 +26,13 @@ export class Lineages {
   }
 
   /**
-   * Records how outputs are made of inputs, as these are now; makes the outputs as empty files. Inputs that are on their way to a
-   * store are waited for.
+   * Records a job on the current input versions and creates its outputs as empty files. Waits for
+   * pending write-back of the inputs.
    */
   async record(lineage: {
     inputs: readonly string[];
     outputs: readonly string[];
-    /** Where the outputs are made, if not at the paths by which the job knows them. */
+    /** Paths at which to create the outputs, if different from the paths that the job sees. */
     madeAt?: readonly string[];
     job: Job;
   }): Promise<LineageId> {
@@ -49,11 +49,11 @@ export class Lineages {
       operation,
     );
     if (id === undefined)
-      throw new WeirError("ProtocolError", `${operation}: the answer has no id`);
+      throw new WeirError("ProtocolError", `${operation}: the response has no id`);
     return id as LineageId;
   }
 
-  /** A file as an input, in its store if it is on the way there. */
+  /** Resolves an input, waiting for its pending write-back unless it has lineage. */
   async #inputAt(path: string): Promise<LineageInput> {
     let status = await this.#paths.stat(path);
     if (status.persistence === "pending" && status.lineageId === undefined) {
@@ -63,7 +63,7 @@ export class Lineages {
     return { path, inode: status.inode, version: status.version };
   }
 
-  /** Runs the job, and what it needs first; answers when the outputs are there. @throws WeirError `JobFailed` */
+  /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
   async run(lineage: LineageId, signal?: AbortSignal): Promise<LineageInfo> {
     const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
     return (await this.#paths.masters.call(masterApi.runLineage, { lineage }, options)).lineage;
@@ -73,7 +73,7 @@ export class Lineages {
     return (await this.#paths.read(masterApi.lineageOf, { lineage })).lineage;
   }
 
-  /** By id, page by page; with `labels` those that have all of them. */
+  /** Yields the lineages that have all of `labels`, ordered by id. */
   async *all(labels: Readonly<Record<string, string>> = {}): AsyncGenerator<LineageInfo> {
     let after: LineageId | undefined;
     for (;;) {
@@ -84,27 +84,27 @@ export class Lineages {
     }
   }
 
-  /** The jobs that a file depends on, and those that depend on it: each behind those that make its inputs. */
+  /** Returns the jobs upstream and downstream of a file, in topological order. */
   async graph(path: string): Promise<readonly LineageNode[]> {
     const { inode } = await this.#paths.stat(path);
     return (await this.#paths.read(masterApi.lineageGraph, { inode, lineage: undefined })).nodes;
   }
 
-  /** The jobs that would run now to have a file again, each behind those that it waits for. */
+  /** Returns the jobs needed to recover a file now, in topological order. */
   async plan(path: string): Promise<readonly LineageNode[]> {
     const { inode } = await this.#paths.stat(path);
     return (await this.#paths.read(masterApi.recoveryPlan, { inode })).steps;
   }
 
-  /** How long it would take, at most, to have outputs again that are in no store, and how long it may take. */
+  /** Returns the worst-case recovery time of unpersisted outputs and its configured limit. */
   async bound(): Promise<RecoveryBound> {
     return (await this.#paths.read(masterApi.recoveryBound, {})).bound;
   }
 
   /**
-   * Forgets a recorded job; what it has made stays. With `cascade` that is persisted first, and jobs that wait for what it never
-   * made, or that read what was deleted of it, are forgotten with it. Answers all that were forgotten.
-   * @throws WeirError `NotEmpty` without `cascade`, where something could not be made without it
+   * Deletes a lineage but keeps its outputs, and returns the deleted ids. `cascade` persists the
+   * outputs first and also deletes jobs that depend on deleted or never produced outputs.
+   * @throws WeirError `NotEmpty` without `cascade` if a file still needs the job
    */
   async delete(
     lineage: LineageId,
@@ -118,7 +118,7 @@ export class Lineages {
     return all;
   }
 
-  /** Sees to it that a lineage may go, and answers which must go before it, and itself. */
+  /** Persists a lineage's outputs and returns the lineages to delete, ending with this one. */
   async #release(lineage: LineageId): Promise<readonly LineageId[]> {
     const { outputs } = await this.get(lineage);
     if (outputs.every(({ hash }) => hash === undefined)) {
@@ -128,7 +128,7 @@ export class Lineages {
     for (const { inode } of outputs) {
       const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
       if (status?.lineageId !== lineage) continue;
-      if (status.nlink > 0) await this.#store(status);
+      if (status.nlink > 0) await this.#persist(status);
       else deleted.add(inode);
     }
     const all = new Set<LineageId>();
@@ -138,7 +138,7 @@ export class Lineages {
     return [...all, lineage];
   }
 
-  /** The lineages that have one of these outputs of a lineage as an input. */
+  /** Returns the lineages that read any of these outputs. */
   async #readersOf(lineage: LineageId, files: ReadonlySet<InodeId>): Promise<LineageId[]> {
     const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
     const readers: LineageId[] = [];
@@ -150,7 +150,7 @@ export class Lineages {
     return readers;
   }
 
-  /** A lineage and all that read what it makes, directly or through others, in an order in which they can run. */
+  /** Returns a lineage and its transitive dependents, in topological order. */
   async #withDependents(lineage: LineageId): Promise<LineageId[]> {
     const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
     const found = new Set([lineage]);
@@ -161,15 +161,15 @@ export class Lineages {
   }
 
   /**
-   * Has all that a lineage made, and what was made of that, made anew of the inputs as they are now: when it is read, or run. Answers
-   * the lineages that this is about.
+   * Marks a lineage and its dependents for recomputation from the current inputs at the next read
+   * or run. Returns their ids.
    */
   async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
     const all = await this.#withDependents(lineage);
-    // One that is refused would leave those before it invalidated, and those behind it as they are.
+    // Check all lineages first, so that a rejection does not leave only some invalidated.
     const placeholders = new Map<LineageId, string[] | undefined>();
     for (const each of all) {
-      await this.#untilStored(each);
+      await this.#untilPersisted(each);
       placeholders.set(each, await placeholdersOf(this.#paths, await this.get(each)));
     }
     for (const each of all) {
@@ -187,8 +187,8 @@ export class Lineages {
     return all;
   }
 
-  /** Waits for outputs that are on their way to their stores. */
-  async #untilStored(lineage: LineageId): Promise<void> {
+  /** Waits for pending write-back of the outputs. */
+  async #untilPersisted(lineage: LineageId): Promise<void> {
     const { outputs } = await this.get(lineage);
     for (const { inode } of outputs) {
       const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
@@ -196,25 +196,25 @@ export class Lineages {
     }
   }
 
-  /** Has a file, or all files below a directory, in their store, made again where they are lost; answers their number. */
+  /** Persists a file or tree, recomputing lost files first. Returns the number of files. */
   async checkpoint(path: string): Promise<number> {
     let files = 0;
     for await (const { status } of this.#paths.walk(path)) {
       if (status.kind !== "file") continue;
-      await this.#store(status);
+      await this.#persist(status);
       files++;
     }
     return files;
   }
 
-  async #store({ inode, persistence }: FileStatus): Promise<void> {
+  async #persist({ inode, persistence }: FileStatus): Promise<void> {
     if (persistence === "persisted") return;
     await this.#recover(inode);
     await this.#paths.execute({ kind: "persist", inode }, `Cannot persist inode ${String(inode)}`);
     await this.#paths.inodes.waitPersisted(inode);
   }
 
-  /** Rebuilds a lost file; answers the number of jobs that were run: 0 when it was whole. */
+  /** Recomputes a lost file. Returns the number of jobs run: 0 if it was intact. */
   async recover(path: string): Promise<number> {
     return this.#recover((await this.#paths.stat(path)).inode);
   }
@@ -225,7 +225,7 @@ export class Lineages {
   }
 }
 
-/** What a job says to find its files at a mount point; nothing without one. */
+/** Returns the job fields that place its files under a mount point, if one is given. */
 export function atMountPoint(point: string | undefined): Pick<Job, "mount"> {
   return point === undefined ? {} : { mount: { point, directories: undefined } };
 }

@@ -1,20 +1,20 @@
-/** What can be said of a mount, as people say it, and as commands have it. */
+/** User-facing mount options and their conversion to master commands. */
 import type { Command } from "../../rpc/protocol/commands.ts";
 
 export interface MountOptions {
-  /** Every change below is refused. */
+  /** Reject all modifications under the mount. Default: false. */
   readonly readOnly?: boolean;
-  /** Of the store. Credentials among them are never shown again. */
+  /** UFS-specific options. Credentials among them cannot be read back. Default: none. */
   readonly options?: Readonly<Record<string, string>>;
-  /** False: only who mounts it and the superuser may enter. */
+  /** If false, only `owner` and the superuser can access the mount. Default: true. */
   readonly shared?: boolean;
-  /** Who that is. */
+  /** Owner of a mount that is not shared. Default: the caller. */
   readonly owner?: { readonly uid: number; readonly gid: number };
-  /** Another mount may have the same store, or a part of it, though neither sees what changes through the other. */
+  /** Allow overlap with another mount's UFS; neither sees the other's changes. Default: false. */
   readonly overlap?: boolean;
 }
 
-/** One of several stores under one path. */
+/** One UFS of a union mount. `readOnly` and `options` are as in `MountOptions`. */
 export interface Layer {
   readonly name: string;
   readonly uri: string;
@@ -23,44 +23,46 @@ export interface Layer {
 }
 
 export interface UnionOptions extends MountOptions {
-  /** In order of priority: of a name that several have, the first one is shown. */
+  /** In priority order: if several layers contain a name, the first one wins. */
   readonly layers: readonly Layer[];
-  /** Name of the layer that takes what is written; not needed by a read-only mount. */
+  /** Name of the layer that receives writes. Not needed for a read-only mount. */
   readonly writeLayer?: string | undefined;
 }
 
+/** Changes to a mount's `MountOptions`. Omitted settings are unchanged. */
 export interface MountChanges {
   readonly readOnly?: boolean | undefined;
   readonly shared?: boolean | undefined;
   readonly overlap?: boolean | undefined;
-  /** Options of the store that get a value, and those that are taken away. */
+  /** UFS options to set; `unset` names those to remove. */
   readonly set?: Readonly<Record<string, string>>;
   readonly unset?: readonly string[];
-  /** Of a union: all layers in the order that they are to have; of a known name what is not given stays. */
+  /** For a union: all layers in their new order. Existing layers keep omitted settings. */
   readonly layers?: readonly LayerChange[] | undefined;
 }
 
+/** Adds or changes the layer `name`. The other fields are as in `MountChanges`. */
 export interface LayerChange {
   readonly name: string;
-  /** Of a layer that is new. */
+  /** Required for a new layer. */
   readonly uri?: string | undefined;
   readonly readOnly?: boolean | undefined;
   readonly set?: Readonly<Record<string, string>>;
   readonly unset?: readonly string[];
 }
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-type Fields = Omit<Of<"mount">, "kind" | "parent" | "name">;
+type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 
-export function mountFields(uri: string, of: MountOptions): Fields {
-  const { readOnly = false, options = {} } = of;
-  return { uri, readOnly, options, ...rightsOf(of) };
+export function mountFields(uri: string, mountOptions: MountOptions): Fields {
+  const { readOnly = false, options = {} } = mountOptions;
+  return { uri, readOnly, options, ...rightsOf(mountOptions) };
 }
 
-export function unionFields({ layers, writeLayer, ...of }: UnionOptions): Fields {
+export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOptions): Fields {
   return {
-    ...mountFields("", of),
+    ...mountFields("", mountOptions),
     layers: layers.map(({ name, uri, readOnly = false, options = {} }) => ({
       ...{ name, uri, readOnly, options },
     })),
@@ -68,7 +70,7 @@ export function unionFields({ layers, writeLayer, ...of }: UnionOptions): Fields
   };
 }
 
-/** What is as it always was need not be said, also to masters that do not know it yet. */
+/** Returns the access settings that differ from the defaults. */
 function rightsOf({ shared, owner, overlap }: MountOptions): Partial<Fields> {
   return {
     ...(shared === false ? { shared, ...(owner === undefined ? {} : { owner }) } : {}),
@@ -76,7 +78,9 @@ function rightsOf({ shared, owner, overlap }: MountOptions): Partial<Fields> {
   };
 }
 
-export function changeFields(changes: MountChanges): Omit<Of<"updateMount">, "kind" | "mount"> {
+export function changeFields(
+  changes: MountChanges,
+): Omit<CommandOf<"updateMount">, "kind" | "mount"> {
   const { readOnly, shared, overlap, set = {}, unset = [], layers } = changes;
   const fields = { readOnly, shared, overlap, set, unset };
   if (layers === undefined) return fields;

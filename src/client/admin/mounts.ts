@@ -1,4 +1,4 @@
-/** The stores that a cluster has in its namespace: mounts them, changes them while they are in use, takes them away. */
+/** Adds, reconfigures and removes UFS mounts. */
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -13,8 +13,8 @@ import {
 } from "./mount-options.ts";
 import type { Paths } from "../paths.ts";
 
-/** Changes on their way to a store that one command gives up. */
-const givenUpAtOnce = 1000;
+/** Maximum number of write-back operations discarded by one command. */
+const discardBatchSize = 1000;
 
 export class Mounts {
   readonly #paths: Paths;
@@ -27,7 +27,7 @@ export class Mounts {
     return (await this.#paths.read(masterApi.mounts, {})).mounts;
   }
 
-  /** Mounts a store at a path whose parent exists. Credentials in `options` are never shown again. */
+  /** Mounts a UFS at a path whose parent exists. Credentials in `options` cannot be read back. */
   async add(
     path: string,
     uri: string,
@@ -42,7 +42,7 @@ export class Mounts {
     return { id: id as MountId | undefined, status: status ?? (await this.#paths.stat(path)) };
   }
 
-  /** Mounts several stores under one path. */
+  /** Mounts several UFSs as layers of one directory. */
   async addUnion(path: string, options: UnionOptions): Promise<void> {
     const { parent, name } = await this.#paths.place(path);
     const fields = unionFields({ owner: this.#paths.owner, ...options });
@@ -52,7 +52,7 @@ export class Mounts {
     );
   }
 
-  /** Changes a mount while it is in use; what `changes` does not name stays. */
+  /** Reconfigures a mount while it is in use. Omitted settings are unchanged. */
   async update(path: string, changes: MountChanges): Promise<void> {
     const operation = `Cannot update the mount at "${path}"`;
     const mount = await this.#at(path, operation);
@@ -60,8 +60,8 @@ export class Mounts {
   }
 
   /**
-   * Takes a mount away; its store keeps its files. `force`: also when changes have not reached it, or content is in no store:
-   * those are lost. Resolves with the number of changes that were given up.
+   * Removes a mount; the UFS keeps its files. `force` discards unpersisted changes. Returns the
+   * number of discarded write-back operations.
    */
   async remove(path: string, options: { readonly force?: boolean } = {}): Promise<number> {
     const operation = `Cannot unmount "${path}"`;
@@ -71,22 +71,22 @@ export class Mounts {
       return 0;
     }
     const mount = await this.#at(path, operation);
-    let givenUp = 0;
+    let discarded = 0;
     for (let isMounted = true; isMounted; ) {
       const after = { mountId: mount, op: 0 as WritebackOpId };
-      const request = { after, onlyFailed: false, limit: givenUpAtOnce };
+      const request = { after, onlyFailed: false, limit: discardBatchSize };
       const { writeback } = await this.#paths.read(masterApi.writeback, request);
       const force = writeback.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
       const { id } = await this.#paths.execute({ kind: "unmount", ...place, force }, operation);
-      givenUp += force.length;
+      discarded += force.length;
       isMounted = id !== undefined && id > 0;
     }
-    return givenUp;
+    return discarded;
   }
 
   async #at(path: string, operation: string): Promise<MountId> {
     const mount = (await this.all()).find((each) => each.path === path);
     if (mount !== undefined) return mount.id;
-    throw new WeirError("NotFound", `${operation}: it is no mount point`);
+    throw new WeirError("NotFound", `${operation}: it is not a mount point`);
   }
 }

@@ -1,4 +1,4 @@
-/** Usage of directories and policies on paths, for whoever works with paths. Paths are latin1 strings. */
+/** Directory usage and path policies. Paths are latin1 strings. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
@@ -12,10 +12,10 @@ import {
 } from "../../rpc/protocol/path-policy.ts";
 import type { Paths } from "../paths.ts";
 
-/** A policy that somebody set, and where. */
+/** An explicitly set policy and its path. */
 export interface SetPolicy {
   readonly inode: InodeId;
-  /** Empty: what has the policy is being removed. */
+  /** Empty if the inode is being removed. */
   readonly path: string;
   readonly policy: PathPolicy;
 }
@@ -26,10 +26,10 @@ export interface TtlClock {
   readonly toleranceMs: number;
 }
 
-/** How old what is known of a directory may get, in milliseconds (-1: as old as it likes), and how old it is. */
+/** A directory's metadata sync interval (-1: never resync) and the age of its metadata. */
 export interface SyncIntervalInfo {
   readonly intervalMs: number;
-  /** The path that it is set on, or whose mount has it; undefined: the configuration says so. */
+  /** The path or mount that sets the interval; undefined if it comes from the configuration. */
   readonly setOn: string | undefined;
   readonly ageMs: number | undefined;
 }
@@ -43,7 +43,7 @@ export class PathPolicies {
     this.#paths = paths;
   }
 
-  /** What lies below a directory, as it is kept up to date: nothing is walked. Of a file, the file. */
+  /** Returns the usage of a file or tree from maintained counters, without walking it. */
   async usage(path: string): Promise<InodeUsage> {
     const { inode } = await this.#paths.stat(path);
     const [found] = await this.usageOf([inode]);
@@ -51,17 +51,14 @@ export class PathPolicies {
     throw new WeirError("NotFound", `Cannot count "${path}": it was removed meanwhile`);
   }
 
-  /** As `usage`, of up to 1,000 inodes; those that are gone are left out. */
+  /** Like `usage`, for up to 1,000 inodes. Omits deleted ones. */
   async usageOf(inodes: readonly InodeId[]): Promise<readonly InodeUsage[]> {
     const request = { inodes, consistency: "linearizable" } as const;
     const { usages } = await this.#paths.read(masterApi.usageOf, request);
     return usages.map((each) => ({ ...each, usage: wholeUsage(each.usage) }));
   }
 
-  /**
-   * What is said for the path itself, and what holds there with where it is said; of a file with content also how many
-   * workers have it.
-   */
+  /** Returns a path's own and effective policies and, for a non-empty file, its replica count. */
   async get(
     path: string,
   ): Promise<{ own: PathPolicy; effective: EffectivePolicy; replicas?: FileReplicas | undefined }> {
@@ -70,18 +67,18 @@ export class PathPolicies {
     return await this.#paths.read(masterApi.policyOf, request);
   }
 
-  /** Files that have fewer copies than they are to have: how many, and up to 1,000 of them. For the superuser. */
+  /** Counts under-replicated files and lists up to 1,000 of them. Superuser only. */
   async short(): Promise<Infer<typeof masterApi.underReplicatedPaths.response>> {
     return await this.#paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
   }
 
-  /** Sets the given keys; the others stay as they are. @throws WeirError `NotDirectory`: only those are listed in a store */
+  /** Sets only the given keys. @throws WeirError `NotDirectory` for a sync interval on a file */
   async set(path: string, policy: Partial<PathPolicy>): Promise<void> {
     const { inode, kind } = await this.#paths.stat(path);
     if (policy.syncIntervalMs !== undefined && kind !== "directory") {
       throw new WeirError(
         "NotDirectory",
-        `Cannot set the sync interval of "${path}": it is a ${kind}, wanted a directory`,
+        `Cannot set the sync interval of "${path}": it is a ${kind}, expected a directory`,
       );
     }
     await this.#paths.execute(
@@ -90,7 +87,7 @@ export class PathPolicies {
     );
   }
 
-  /** Takes keys away; without any, all. */
+  /** Clears the given keys, or all keys if none are given. */
   async clear(path: string, keys: readonly PolicyKey[] = []): Promise<void> {
     const { inode } = await this.#paths.stat(path);
     await this.#paths.execute(
@@ -99,7 +96,7 @@ export class PathPolicies {
     );
   }
 
-  /** All paths that have a policy of their own, in the order of their inodes, page by page. */
+  /** Yields all explicitly set policies, in inode order. */
   async *all(): AsyncGenerator<SetPolicy> {
     let after: InodeId | undefined;
     for (;;) {
@@ -113,18 +110,18 @@ export class PathPolicies {
     }
   }
 
-  /** How far the clock that times to live go by has moved from the cluster's own, and whether it is trusted. */
+  /** Returns the TTL clock's drift from cluster time and whether it is trusted. */
   async clock(): Promise<TtlClock> {
     return await this.#paths.read(masterApi.ttlClock, {});
   }
 
-  /** Takes the present time as the right one: what is over by it is deleted. */
+  /** Accepts the current time as correct, so that files expired by it are deleted. */
   async acceptClock(): Promise<void> {
     const command = { kind: "setTtlClock", accept: true } as const;
     await this.#paths.execute(command, "Cannot accept the clock");
   }
 
-  /** Says how old what is known of a directory and all below may get; undefined leaves it to those above. */
+  /** Sets the metadata sync interval of a tree. Undefined restores the inherited interval. */
   async setSyncInterval(path: string, intervalMs: number | undefined): Promise<void> {
     if (intervalMs === undefined) await this.clear(path, ["syncIntervalMs"]);
     else await this.set(path, { syncIntervalMs: intervalMs });

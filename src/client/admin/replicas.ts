@@ -1,4 +1,4 @@
-/** Where the bytes of files are: in the tiers of workers, and in their store. */
+/** Inspects and controls where file data is stored: in worker tiers and in the UFS. */
 import { systemClock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -16,7 +16,7 @@ export interface FileLocations {
   readonly status: FileStatus;
   readonly blockSizeBytes: number;
   readonly segments: readonly Segment[];
-  /** The store's object that holds the same bytes. */
+  /** The UFS object with the same content. */
   readonly ufs: UfsObject | undefined;
   readonly workers: readonly WorkerInfo[];
 }
@@ -31,8 +31,7 @@ export class Replicas {
   }
 
   /**
-   * Queues the write of a file, or of all files below a directory, to the under storage; with `wait` answers when it is
-   * there. Answers the number of files.
+   * Queues write-back of a file or tree, and with `wait` awaits it. Returns the number of files.
    * @throws WeirError `Busy` for a file that is being overwritten, after handling the others
    */
   async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
@@ -64,7 +63,9 @@ export class Replicas {
     return files;
   }
 
-  /** Drops the cached copies of a persisted file, or of all such below a directory; answers how many block files go. */
+  /**
+   * Evicts the persisted files at or under `path`. Returns the number of block files to be freed.
+   */
   async free(path: string): Promise<number> {
     let blockFiles = 0;
     for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
@@ -94,12 +95,12 @@ export class Replicas {
     return (await this.#paths.read(masterApi.workers, { consistency: "linearizable" })).workers;
   }
 
-  /** What a worker keeps that no store has. */
+  /** Reports the unpersisted data that a worker holds. */
   async dutiesOf(worker: WorkerId): Promise<Duties> {
     return await this.#paths.read(masterApi.dutiesOf, { worker });
   }
 
-  /** Has others keep what a worker keeps, and writes nothing new there; `end`: no more. For the superuser. */
+  /** Moves dirty replicas off a worker and stops writes to it; `end` cancels. Superuser only. */
   async drain(
     worker: WorkerId,
     { end = false, bytesPerSecond }: { end?: boolean; bytesPerSecond?: number | undefined } = {},
@@ -108,7 +109,7 @@ export class Replicas {
     await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, operation);
   }
 
-  /** Waits no more for a lost worker: what it alone kept is lost. For the superuser. */
+  /** Stops waiting for a lost worker. Data that only it held is lost. Superuser only. */
   async forget(worker: WorkerId): Promise<void> {
     const operation = `Cannot forget worker ${worker}`;
     await this.#paths.execute({ kind: "forgetWorker", worker }, operation);

@@ -1,11 +1,11 @@
-/** Finds what a traced job must see in the directories that it lists, when it runs on new inputs. */
+/** Finds the directory entries that a traced job must see when it reruns on new inputs. */
 import { dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
 import { fromText, toText } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 
-/** They are stored in the job's record. */
+/** Placeholders are limited because they are stored in the job's record. */
 const maxPlaceholders = 5000;
 
 /**
@@ -18,10 +18,10 @@ export async function placeholdersOf(
 ): Promise<string[] | undefined> {
   if (mount?.trace === undefined) return undefined;
   const { listed, made } = mount.trace;
-  const refusal = (why: string) =>
+  const refusal = (reason: string) =>
     new WeirError(
       "InvalidArgument",
-      `Cannot invalidate lineage ${String(id)}: ${why}; record it again with weir run --trace`,
+      `Cannot invalidate lineage ${String(id)}: ${reason}; record it again with weir run --trace`,
     );
   const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
   const unseen = new Set(inputs.map(({ path }) => toText(path)));

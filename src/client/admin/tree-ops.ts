@@ -1,4 +1,4 @@
-/** Changes of whole trees, which the masters make in the background whatever becomes of who asked for them. */
+/** Recursive operations, which the masters run in the background even if the client exits. */
 import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
@@ -13,21 +13,21 @@ export class TreeOps {
     this.#paths = paths;
   }
 
-  /** Changes a path and all below it. Answers the operation as it has begun. */
+  /** Starts a recursive change and returns its initial state. */
   async start(path: string, change: TreeChange): Promise<TreeOpInfo> {
-    // Whoever owns a link is not to be given what it leads to: as chown(1) has it, that is then of the link itself.
+    // As in chown(1), do not follow a symbolic link: its owner could gain any target.
     const isOwned = change.uid !== undefined || change.gid !== undefined;
     const { inode } = await this.#paths.stat(path, { follow: !isOwned });
     const { id } = await this.#paths.execute(
       { kind: "startTreeOp", inode, change },
-      `Cannot change "${path}" and what is below`,
+      `Cannot change "${path}" recursively`,
     );
     return await this.get(id as TreeOpId);
   }
 
   /**
-   * Loads, replicates, frees or persists a file, or all below a directory. Answers the operation as it has begun.
-   * @throws WeirError `InvalidArgument` for what is no pattern
+   * Starts to load, replicate, free or persist a file or tree. Returns the initial state.
+   * @throws WeirError `InvalidArgument` for an invalid glob pattern
    */
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
@@ -37,7 +37,7 @@ export class TreeOps {
     return await this.get(id as TreeOpId);
   }
 
-  /** Operations that are in flight or ended lately, in the order of their start. */
+  /** Returns running and recently finished operations, in start order. */
   async all(): Promise<readonly TreeOpInfo[]> {
     return (await this.#paths.read(masterApi.treeOps, {})).treeOps;
   }
@@ -52,7 +52,7 @@ export class TreeOps {
     );
   }
 
-  /** What it has not done yet stays as it is. */
+  /** Stops an operation without undoing its completed work. */
   async cancel(id: TreeOpId): Promise<void> {
     const operation = `Cannot cancel operation ${String(id)}`;
     await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);

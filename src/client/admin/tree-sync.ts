@@ -1,11 +1,11 @@
 /**
- * Walks a tree and has each directory brought in line with its store. The walk is here and not at a master: a call is
- * about one directory and can be sent again, so a change of the leader costs nothing that was done.
+ * Syncs a tree's metadata from the UFS. The client drives the walk with one idempotent call per
+ * directory, so a leader change loses no progress.
  *
  * Invariants
- * 1. Depth first, some directories at a time: what is in memory grows with the depth of the tree, not with its size.
- * 2. All directories are asked for as of one cluster time: what was brought in line since then is not listed again.
- * 3. What goes wrong in one directory is counted, and keeps no other from its turn.
+ * 1. The walk is depth-first with bounded concurrency: memory grows with depth, not tree size.
+ * 2. All requests use the same cluster time; directories synced since then are not listed again.
+ * 3. A failure in one directory is counted and does not stop the others.
  */
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
@@ -15,25 +15,25 @@ import type { Method } from "../../rpc/transport/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 
 /** Directories in flight at once. */
-const width = 8;
-/** Subdirectories that are asked for at once. */
+const concurrency = 8;
+/** Subdirectories fetched per request. */
 const pageLength = 256;
-/** After so long a call about a large directory says how far it is. */
-const answerMs = 1000;
-/** Failures that are told in full. */
-const toldFailures = 20;
+/** Interval between progress responses for a large directory. */
+const progressIntervalMs = 1000;
+/** Maximum number of failures reported in detail. */
+const maxReportedFailures = 20;
 
 export interface TreeSyncProgress {
   readonly directories: number;
-  /** Names that the stores have in them. */
+  /** Number of entries listed in the UFS. */
   readonly names: number;
   readonly added: number;
   readonly changed: number;
   readonly removed: number;
-  /** Names that a store does not have and that stay: not persisted, or changed since. */
+  /** Entries missing from the UFS but retained because they are unpersisted or changed since. */
   readonly kept: number;
   readonly failed: number;
-  /** The first of the failures. */
+  /** Details of the first few failures. */
   readonly failures: readonly { readonly path: string; readonly message: string }[];
 }
 
@@ -50,7 +50,7 @@ interface Place {
   readonly path: string;
 }
 
-/** A directory whose subdirectories are gone through. */
+/** A directory whose subdirectories are being visited. */
 interface Frame {
   readonly place: Place;
   readonly waiting: Place[];
@@ -77,7 +77,7 @@ export class TreeSync {
     failed: 0,
   };
   readonly #failures: { path: string; message: string }[] = [];
-  /** Of directories in flight: what was counted of them so far. */
+  /** Entry counts so far of the directories being synced. */
   readonly #partial = new Map<InodeId, number>();
   #since: number | undefined;
   #inFlight = 0;
@@ -94,7 +94,7 @@ export class TreeSync {
     this.#since = options.known === "enough" ? -1 : undefined;
   }
 
-  /** @param names of the path, from the root */
+  /** @param names Path components, from the root. */
   async run(names: readonly string[]): Promise<TreeSyncProgress> {
     const place = await this.#find(names);
     if (place !== undefined) {
@@ -104,13 +104,13 @@ export class TreeSync {
         throw new WeirError("Unavailable", `Cannot sync "${place.path}": ${only.message}`);
       }
       if (this.#options.recursive === true) {
-        await Promise.all(Array.from({ length: width }, () => this.#lane()));
+        await Promise.all(Array.from({ length: concurrency }, () => this.#lane()));
       }
     }
     return this.#progress();
   }
 
-  /** The directory of a path, whose parts are brought in line on the way; undefined for anything else. */
+  /** Resolves a path, syncing components as needed. Returns undefined for a non-directory. */
   async #find(names: readonly string[]): Promise<Place | undefined> {
     let at: Place = { inode: rootInodeId, path: "/" };
     for (const [i, name] of names.entries()) {
@@ -135,7 +135,7 @@ export class TreeSync {
     this.#count(counts);
   }
 
-  /** As the masters know it: what is cached here may be the very reason to ask. */
+  /** Bypasses the client cache, which may be stale. */
   async #lookup(parent: InodeId, name: string): Promise<FileStatus> {
     const request = { parent, name, consistency: "linearizable" } as const;
     return (await this.#call(masterApi.lookup, request)).status;
@@ -153,7 +153,7 @@ export class TreeSync {
     }
   }
 
-  /** The next directory; undefined when none is left and none can come. */
+  /** Returns the next directory, or undefined when the walk is complete. */
   async #next(): Promise<Place | undefined> {
     for (;;) {
       this.#signal.throwIfAborted();
@@ -197,17 +197,17 @@ export class TreeSync {
     try {
       let since = this.#since;
       for (;;) {
-        const request = { directory: inode, since, waitMs: answerMs };
-        const answer = await this.#call(masterApi.syncDirectory, request);
-        this.#since ??= answer.since;
-        since = answer.since;
-        if (answer.done) {
+        const request = { directory: inode, since, waitMs: progressIntervalMs };
+        const response = await this.#call(masterApi.syncDirectory, request);
+        this.#since ??= response.since;
+        since = response.since;
+        if (response.done) {
           this.#partial.delete(inode);
-          this.#count(answer);
+          this.#count(response);
           break;
         }
-        this.#partial.set(inode, answer.names);
-        this.#tell();
+        this.#partial.set(inode, response.names);
+        this.#reportProgress();
       }
       this.#counts.directories++;
       this.#frames.push({
@@ -221,7 +221,7 @@ export class TreeSync {
       this.#partial.delete(inode);
       this.#fail(path, thrown);
     }
-    this.#tell();
+    this.#reportProgress();
   }
 
   #count(counts: Partial<Counts>): void {
@@ -232,10 +232,10 @@ export class TreeSync {
 
   #fail(path: string, thrown: unknown): void {
     if (this.#signal.aborted) throw thrown;
-    // It went while the walk came to it.
+    // The directory was removed during the walk.
     if (hasCode(thrown, "NotFound")) return;
     this.#counts.failed++;
-    if (this.#failures.length < toldFailures) {
+    if (this.#failures.length < maxReportedFailures) {
       const { message } = toWeirError(thrown, `Cannot sync "${path}"`);
       this.#failures.push({ path, message });
     }
@@ -247,7 +247,7 @@ export class TreeSync {
     return { ...this.#counts, names, failures: this.#failures };
   }
 
-  #tell(): void {
+  #reportProgress(): void {
     this.#options.onProgress?.(this.#progress());
   }
 

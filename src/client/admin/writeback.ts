@@ -1,4 +1,4 @@
-/** Side effects on stores: what the namespace has changed already, and the stores have yet to follow. */
+/** Manages write-back operations: namespace changes not yet applied to the UFS. */
 import { sleep } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
@@ -14,13 +14,13 @@ export class Writeback {
     this.#paths = paths;
   }
 
-  /** How many are queued or in flight, for one path or for all. */
+  /** Counts queued and running operations, for one path or the whole cluster. */
   async count(path?: string): Promise<number> {
     const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
     return (await this.#paths.read(masterApi.pendingWritebackOps, { inode })).count;
   }
 
-  /** The same, one by one; with `onlyFailed` those that were given up. */
+  /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
   async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
     let after: { mountId: MountId; op: WritebackOpId } | undefined;
     do {
@@ -66,7 +66,7 @@ export class Writeback {
     return false;
   }
 
-  /** Has those tried again that were given up. */
+  /** Requeues failed operations. */
   async retry(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
       const operation = `Cannot retry operation ${String(op)}`;
@@ -75,8 +75,8 @@ export class Writeback {
   }
 
   /**
-   * Forgets those that were given up: the store keeps what it has. A rename to a name that
-   * the UFS refuses goes to `weir-renamed-N` instead; other renames can only be retried.
+   * Discards failed operations, leaving the UFS as it is. A rename to a name that the UFS rejects
+   * goes to `weir-renamed-N` instead; other renames can only be retried.
    */
   async discard(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {

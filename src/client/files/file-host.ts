@@ -1,4 +1,4 @@
-/** What open files use of the client that they belong to: where they read, where they write, and whom they tell. */
+/** Builds the dependencies of open files: read sources, write targets and callbacks. */
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
@@ -29,11 +29,11 @@ export function makeFileHost(
   const { operationTimeoutMs, writeType } = config.client;
   const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
   const { recoveryWaitMs } = config.master;
-  /** fsync of a file that no disk tier took. Returns the version that the UFS holds. */
+  /** Persists a file for fsync when no disk tier has space. Returns the persisted version. */
   const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
     const status = await metadata.freshStatus(inode);
     if (isMemoryOnly(status)) throw diskError;
-    // A file without a name does not outlive a power loss anyway.
+    // An unlinked file does not survive a power loss anyway.
     if (status.nlink === 0) return status.version;
     const operation = `Cannot sync inode ${String(inode)}`;
     try {
@@ -41,8 +41,8 @@ export function makeFileHost(
       await callbacks.waitPersisted(inode, status.version);
     } catch (cause) {
       if (hasCode(cause, "NotFound")) return status.version;
-      const why = `neither a disk tier nor the UFS took it (${toWeirError(cause, operation).message})`;
-      throw new WeirError("Unavailable", `${operation}: ${why}`, { cause, outcome: "unknown" });
+      const reason = `neither a disk tier nor the UFS took it (${toWeirError(cause, operation).message})`;
+      throw new WeirError("Unavailable", `${operation}: ${reason}`, { cause, outcome: "unknown" });
     }
     return status.version;
   };
@@ -54,7 +54,7 @@ export function makeFileHost(
     writes: writeTargets(parts),
     defaultWriteType: writeType,
     freshStatus: (inode) => metadata.freshStatus(inode),
-    // In the name of all: who may write a file need not be able to ask where it lies.
+    // Use the client's own identity: a caller with only write access cannot fetch layouts.
     syncKept: (inode) =>
       syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
         (error: unknown) => syncToUfs(inode, error),
@@ -122,7 +122,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       void work.finally(() => background.delete(work));
     },
     onFailure: (inode, error) => {
-      logger.warn({ inode, error: error.message }, "what was written is lost");
+      logger.warn({ inode, error: error.message }, "uncommitted writes were lost");
       files.get(inode)?.failed(error);
     },
   };

@@ -1,13 +1,12 @@
 /**
- * Locks on files that hold for all clients: the masters keep them, under this client's session. Programs coordinate by them what
- * they write, so who gets a lock sees all that was written before it was free, in files that he has open too.
+ * Cluster-wide file locks, stored by the masters under this client's session. A new lock owner sees
+ * all writes made before the lock was released, even through handles that are already open.
  *
  * Invariants
- * 1. Before others may have a lock, what this client wrote to the file is published.
- * 2. Once there is a lock, all handles of the file read the version that there was then, or a later one.
- * 3. What could not be given back is given back later, as long as the session lives; until then its owner gets nothing new.
- * 4. With its session a lock is lost, and others may have it: who had the file open then gets errors, and cannot go on as if he
- *    still had it.
+ * 1. This client commits its writes to a file before releasing a lock on it.
+ * 2. After a lock is granted, all handles read the version at that time or a later one.
+ * 3. A failed release is retried while the session lives; until then its owner gets no new lock.
+ * 4. Locks are lost with their session. Handles open at that time fail from then on.
  */
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -27,18 +26,18 @@ import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { AnswerTime } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 
-/** How long who waits relies on being told, and how long when nobody tells. */
-const toldMs = 30_000;
-const untoldMs = 1000;
+/** Polling intervals of a lock wait, with and without the change feed. */
+const pollWithFeedMs = 30_000;
+const pollWithoutFeedMs = 1000;
 const retryMs = 1000;
 const pollMs = 100;
 
 export interface LockOptions {
-  /** Wait until it is free; else `Locked` says that it is not. */
+  /** Wait for the lock instead of failing with `Locked`. */
   readonly waits?: boolean;
-  /** Ends the waiting, with `Cancelled`. */
+  /** Aborts the wait with `Cancelled`. */
   readonly signal?: AbortSignal | undefined;
-  /** What else must follow before the lock is had. Where that fails, its owner has in the range what he had before. */
+  /** Runs after the lock is granted. If it fails, the owner's previous locks are restored. */
   readonly follow?: ((status: FileStatus) => Promise<void>) | undefined;
 }
 
@@ -53,7 +52,10 @@ export class FileLocks {
     this.#metadata = metadata;
   }
 
-  /** Answers the file as it is under the lock. @throws WeirError `Locked`, `Deadlock`, `TooManyLocks`, `Cancelled` */
+  /**
+   * Returns the status under the lock.
+   * @throws WeirError `Locked`, `Deadlock`, `TooManyLocks`, `Cancelled`
+   */
   async lock(
     inode: InodeId,
     wanted: LockWanted,
@@ -61,14 +63,14 @@ export class FileLocks {
   ): Promise<FileStatus> {
     const { lockOwners } = this.#shared;
     const { session } = this.#options;
-    await this.#givenBack(inode, wanted);
-    // In the place of an exclusive lock a shared one lets others read.
+    await this.#awaitRollback(inode, wanted);
+    // This may downgrade an exclusive lock and admit readers.
     if (!wanted.isExclusive) await this.#publish(inode);
     for (;;) {
       const id = await session.ensure();
       const lock = { session: id, ...wanted };
-      const status = await this.#asked(inode, lock, { waits, signal });
-      // With a session that is over by now the lock is, too.
+      const status = await this.#request(inode, lock, { waits, signal });
+      // If the session has expired, so has the lock.
       if (status === undefined || session.current !== id) continue;
       const before = lockOwners.heldIn(inode, lock);
       lockOwners.hold(inode, lock);
@@ -78,7 +80,7 @@ export class FileLocks {
       } catch (error) {
         lockOwners.drop(inode, lock);
         for (const each of before) lockOwners.hold(inode, each);
-        this.#giveBack(inode, lock);
+        this.#rollBack(inode, lock);
         throw error;
       }
     }
@@ -101,17 +103,17 @@ export class FileLocks {
     }
   }
 
-  /** Takes a range from its owner. Of one that has no locks on the file nobody is asked. */
+  /** Unlocks a range. Sends no request if the owner has no locks on the file. */
   async unlock(inode: InodeId, range: LockRange): Promise<void> {
     const { lockOwners } = this.#shared;
     const { session } = this.#options;
     const id = lockOwners.sessionOf(inode, range);
     if (id === undefined) return;
-    // What is given back may name locks that are to go now.
-    await this.#givenBack(inode, range).catch(() => undefined);
+    // A pending rollback could re-acquire the locks being released.
+    await this.#awaitRollback(inode, range).catch(() => undefined);
     await this.#publish(inode);
     const before = lockOwners.heldIn(inode, { session: id, ...range });
-    // Before it is done: a lock that comes meanwhile is known again.
+    // Update before sending, so that a concurrently acquired lock stays recorded.
     if (isWhole(range)) lockOwners.remove(inode, range);
     else lockOwners.drop(inode, range);
     const { family, owner, from, to } = range;
@@ -120,14 +122,14 @@ export class FileLocks {
       await session.execute(command, `Cannot unlock inode ${String(inode)}`, { session: id });
     } catch (error) {
       if (hasCode(error, "SessionExpired")) return;
-      // Refused: the masters have them yet, and so has their owner.
+      // The unlock was rejected, so the owner still holds these locks.
       if (hasCode(error, "TooManyLocks")) for (const each of before) lockOwners.hold(inode, each);
-      else this.#giveBack(inode, { session: id, ...range });
+      else this.#rollBack(inode, { session: id, ...range });
       throw error;
     }
   }
 
-  /** The lock of another owner that is in the way; `process` is 0 where that runs with another client. */
+  /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   async test(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
     const session = await this.#options.session.ensure();
     const lock = { session, ...wanted };
@@ -138,8 +140,8 @@ export class FileLocks {
       : { ...obstacle, process: 0 };
   }
 
-  /** Asks for a lock and waits for it if need be; undefined when it is to be asked for anew. */
-  async #asked(
+  /** Requests a lock, waiting if needed. Returns undefined if the request must be repeated. */
+  async #request(
     inode: InodeId,
     lock: FileLock,
     { waits, signal }: { readonly waits: boolean; readonly signal: AbortSignal | undefined },
@@ -149,31 +151,31 @@ export class FileLocks {
     const whole = { ...lock, from: 0, to: endless };
     const isKnown = lockOwners.sessionOf(inode, lock) === id;
     const hasAny = lockOwners.heldIn(inode, whole).length > 0;
-    // flock(2): what is to be of the other kind is let go first, whatever comes of it.
-    const letGo = () => {
+    // flock(2) drops the old lock before converting it, even if the conversion fails.
+    const dropFlock = () => {
       if (lock.family === "flock") lockOwners.drop(inode, lock);
     };
     lockOwners.add(inode, lock, id);
     try {
       const command = { kind: "lock", inode, ...lock, waits } as const;
       const done = await this.#options.session.execute(command, locking(inode), { session: id });
-      // Whoever closed the file meanwhile has forgotten the owner.
+      // A concurrent close may have removed the owner.
       lockOwners.add(inode, lock, id);
       const { id: wait, status } = done;
       if (wait === undefined) return this.#seen(status!, done);
-      letGo();
-      return await this.#awaited(inode, lock, wait as Position, signal);
+      dropFlock();
+      return await this.#awaitGrant(inode, lock, wait as Position, signal);
     } catch (error) {
       if (hasCode(error, "SessionExpired") && !hasAny) return undefined;
-      if (hasCode(error, "Locked")) letGo();
+      if (hasCode(error, "Locked")) dropFlock();
       const isInDoubt = error instanceof WeirError && error.outcome === "unknown";
-      if (isInDoubt) this.#giveBack(inode, isKnown ? lock : whole);
+      if (isInDoubt) this.#rollBack(inode, isKnown ? lock : whole);
       throw error;
     }
   }
 
-  /** Waits until the lock is there; undefined when neither the lock nor the wait for it is there any more. */
-  async #awaited(
+  /** Waits for the grant. Returns undefined if the masters have neither the lock nor the wait. */
+  async #awaitGrant(
     inode: InodeId,
     lock: FileLock,
     wait: Position,
@@ -186,15 +188,15 @@ export class FileLocks {
       const woken = new Promise<void>((resolve) => {
         wake = resolve;
       });
-      // From before the masters are asked: nothing is missed between the two.
+      // Watch before querying, to avoid a lost wake-up.
       const unwatch = this.#shared.lockOwners.watch(wait, wake);
-      const stop = clock.after(this.#shared.isTold ? toldMs : untoldMs, wake);
+      const stop = clock.after(this.#shared.isTold ? pollWithFeedMs : pollWithoutFeedMs, wake);
       signal?.addEventListener("abort", wake, { once: true });
       try {
         const { askedMs } = cache.mark();
         const request = { inode, lock, wait };
         const looking = this.#metadata.read(masterApi.testLock, request).catch((error: unknown) => {
-          // Masters that are away come back, and know who waits.
+          // The wait survives a master outage.
           if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
           return undefined;
         });
@@ -217,21 +219,21 @@ export class FileLocks {
     }
   }
 
-  /** Ends a wait. Where the lock came first it stays: then all is as if nobody had interrupted. */
+  /** Cancels a wait. If the lock was granted first, succeeds as if not interrupted. */
   async #interrupted(inode: InodeId, lock: FileLock, wait: Position): Promise<FileStatus> {
     const { session } = this.#options;
     const command = { kind: "endLockWait", inode, wait } as const;
     try {
       const { id } = await session.execute(command, locking(inode), { session: lock.session });
       if (id === 1) {
-        // Or its owner has closed the file meanwhile, by another thread: then there is neither.
+        // Verify the grant: another thread may have closed the file and released the lock.
         const request = { inode, lock, wait };
         const { status, isHeld } = await this.#metadata.read(masterApi.testLock, request);
         if (isHeld) return this.#followed(status);
       }
     } catch (error) {
       if (!hasCode(error, "SessionExpired")) {
-        this.#giveBack(inode, lock, wait);
+        this.#rollBack(inode, lock, wait);
         throw error;
       }
     }
@@ -249,7 +251,7 @@ export class FileLocks {
   }
 
   async #publish(inode: InodeId): Promise<void> {
-    // What cannot be published is lost, and its writers are told at their next call.
+    // A failed commit is reported to the writers on their next call.
     await this.#shared.files
       .get(inode)
       ?.writer?.publish()
@@ -257,10 +259,10 @@ export class FileLocks {
   }
 
   /**
-   * Leaves an owner in a range what he holds there as far as this client knows, and ends his wait: as soon as the masters answer,
-   * if the session lives so long. Nobody else will do it.
+   * Resets an owner's locks on the masters to this client's record of the range, and cancels its
+   * wait. Retries in the background while the session lives.
    */
-  #giveBack(inode: InodeId, range: OwnRange, wait?: Position): void {
+  #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
     const { session } = this.#options;
     const { unlocking, lockOwners } = this.#shared;
     const key = ownerKey(inode, range);
@@ -271,7 +273,7 @@ export class FileLocks {
         const held = lockOwners.heldIn(inode, range);
         const commands = [
           ...(wait === undefined ? [] : [{ kind: "endLockWait", inode, wait } as const]),
-          // In this order nobody gets in between.
+          // Lock before unlocking, so that no other owner can get in between.
           ...held.map((lock) => ({ kind: "lock", inode, ...lock, waits: false }) as const),
           ...gapsIn(range, held).map((gap) => ({ kind: "unlock", inode, ...gap }) as const),
         ];
@@ -290,14 +292,14 @@ export class FileLocks {
     unlocking.set(key, done);
   }
 
-  /** Waits until nothing is given back any more that the owner could then lose anew. */
-  async #givenBack(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
+  /** Waits for the owner's pending rollbacks, which could otherwise release a new lock. */
+  async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
     const { unlocking } = this.#shared;
     const { clock, config } = this.#options;
     const endMs = clock.monotonicMs() + config.client.operationTimeoutMs;
     while (unlocking.has(ownerKey(inode, owner))) {
       if (clock.monotonicMs() >= endMs) {
-        const text = `${locking(inode)}: a lock that its owner had is still being given back`;
+        const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
         throw new WeirError("DeadlineExceeded", text);
       }
       await sleep(pollMs);

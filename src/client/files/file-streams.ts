@@ -5,7 +5,7 @@ import type { FileHandle } from "../file-system.ts";
 
 const chunkBytes = 1024 * 1024;
 
-/** The bytes [offset, offset + length) of an open file in chunks of up to 1 MiB; closes it at the end. */
+/** Yields a byte range in chunks of up to 1 MiB, then closes the handle. */
 export async function* bytesOf(
   handle: FileHandle,
   range: { readonly offset?: number; readonly length?: number },
@@ -25,8 +25,8 @@ export async function* bytesOf(
 }
 
 /**
- * Writes all of a source into an open file and closes it, also when that fails. A failure is of unknown outcome: the file was
- * made or emptied before. A file that the UFS holds gets that content back.
+ * Writes `source` and closes the handle, even on failure. Errors have an unknown outcome because
+ * the file was already created or truncated. A failed overwrite reverts to the UFS content.
  */
 export async function writeAll(
   handle: FileHandle,

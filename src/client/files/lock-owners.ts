@@ -1,10 +1,10 @@
 /**
- * Which programs of this client may have locks, so that the end of one that has none costs nothing, and who of them waits.
+ * Tracks this client's lock owners and waiters, so that closing an unlocked file needs no request.
  *
  * Invariants
- * 1. An owner is known from before the masters are asked for a lock until they are told that all of his are over, or their
- *    session is: then he has none.
- * 2. What a program was told that it has is in `held` until it wants to have it no more.
+ * 1. An owner is registered from before its first lock request until it unlocks the whole file or
+ *    its session ends.
+ * 2. A lock reported as granted stays in `held` until its owner releases it.
  */
 import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
 import {
@@ -24,9 +24,9 @@ interface Locks {
 }
 
 export class LockOwners {
-  /** Inode → owner → his locks there, and the session that they are of. */
+  /** Inode → owner → locks and their session. */
   readonly #owners = new Map<InodeId, Map<string, Locks>>();
-  /** Waits for locks, and whom to tell of their end. */
+  /** Wake-up callbacks of pending lock waits. */
   readonly #waits = new Map<Position, () => void>();
 
   add(inode: InodeId, owner: Owner, session: SessionId): void {
@@ -38,19 +38,19 @@ export class LockOwners {
     return this.#owners.get(inode)?.get(nameOf(owner))?.session;
   }
 
-  /** What an owner has in a range, cut to that. */
+  /** Returns an owner's locks, clipped to the range. */
   heldIn(inode: InodeId, range: OwnRange): FileLock[] {
     return partsWithin(range, this.#locksOf(inode, range, range.session).held);
   }
 
-  /** The owner has the lock, in the place of what he had there. */
+  /** Records a lock, replacing the owner's previous locks in its range. */
   hold(inode: InodeId, lock: FileLock): void {
     const { session } = lock;
     const { held } = this.#locksOf(inode, lock, session);
     this.#put(inode, lock, { session, held: withLock(lock, held) });
   }
 
-  /** The owner has nothing in the range any more, and is known all the same. */
+  /** Removes the owner's locks in the range but keeps the owner registered. */
   drop(inode: InodeId, range: LockRange): void {
     const session = this.sessionOf(inode, range);
     if (session === undefined) return;
@@ -59,37 +59,36 @@ export class LockOwners {
   }
 
   remove(inode: InodeId, owner: Owner): void {
-    const there = this.#owners.get(inode);
-    there?.delete(nameOf(owner));
-    if (there?.size === 0) this.#owners.delete(inode);
+    const owners = this.#owners.get(inode);
+    owners?.delete(nameOf(owner));
+    if (owners?.size === 0) this.#owners.delete(inode);
   }
 
-  /** A session is over: forgets its owners, and answers the inodes on which one had a lock. Who only asked has lost nothing. */
+  /** Removes the owners of an ended session and returns the inodes on which they held locks. */
   ended(session: SessionId): InodeId[] {
     const inodes: InodeId[] = [];
-    for (const [inode, there] of this.#owners) {
-      const lost = [...there].filter(([, of]) => of.session === session);
+    for (const [inode, owners] of this.#owners) {
+      const lost = [...owners].filter(([, locks]) => locks.session === session);
       if (lost.some(([, { held }]) => held.length > 0)) inodes.push(inode);
-      for (const [owner] of lost) there.delete(owner);
-      if (there.size === 0) this.#owners.delete(inode);
+      for (const [owner] of lost) owners.delete(owner);
+      if (owners.size === 0) this.#owners.delete(inode);
     }
     this.wakeAll();
     return inodes;
   }
 
-  /** `wake` is called when the wait may be over; the returned function calls it off. */
+  /** Calls `wake` when the wait may have ended. Returns a function that unsubscribes. */
   watch(wait: Position, wake: () => void): () => void {
     this.#waits.set(wait, wake);
     return () => this.#waits.delete(wait);
   }
 
-  /** Waits that are over, of whatever client. */
+  /** Wakes the given waits, ignoring those of other clients. */
   wake(waits: readonly Position[]): void {
     if (this.#waits.size === 0) return;
     for (const wait of waits) this.#waits.get(wait)?.();
   }
 
-  /** Any wait may be over. */
   wakeAll(): void {
     for (const wake of [...this.#waits.values()]) wake();
   }
@@ -100,9 +99,9 @@ export class LockOwners {
   }
 
   #put(inode: InodeId, owner: Owner, locks: Locks): void {
-    const there = this.#owners.get(inode);
-    if (there === undefined) this.#owners.set(inode, new Map([[nameOf(owner), locks]]));
-    else there.set(nameOf(owner), locks);
+    const owners = this.#owners.get(inode);
+    if (owners === undefined) this.#owners.set(inode, new Map([[nameOf(owner), locks]]));
+    else owners.set(nameOf(owner), locks);
   }
 }
 

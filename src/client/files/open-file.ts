@@ -1,11 +1,11 @@
 /**
- * Open files of one client: the state that all handles of an inode share, and the handle itself.
+ * File handles, and the state shared by all of a client's handles of one inode.
  *
  * Invariants
  * 1. All writes of this client to one inode go through one `InodeWriter`.
- * 2. Handles of this client follow its own commits at once, those of others at the end of the bytes that they know, and all
- *    before this client writes: bytes that are not committed lie over the version that they will be committed to. Some also
- *    follow those that make the file shorter (`followsCuts`).
+ * 2. Handles see this client's commits immediately. They see other clients' commits at end of file
+ *    and before this client writes, so uncommitted data overlays the version it will be committed
+ *    to. With `followsCuts` they also see commits that shrink the file.
  */
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -26,23 +26,23 @@ import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
 import { layoutWindowBytes } from "../read/layouts.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
-/** What handles need of the client that opened them. */
+/** The client services that handles use. */
 export interface FileHost {
   readonly reads: ReadSources;
   readonly writes: WriteTargets;
   readonly defaultWriteType: WriteType;
-  /** The masters' word on the inode, now. */
+  /** Fetches the status from the masters, bypassing the cache. */
   freshStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
-  /** Waits until the under storage holds a version, or a later one. */
+  /** Waits until the UFS has this version or a later one. */
   waitPersisted(inode: InodeId, version: number): Promise<void>;
-  /** Has all of the file on disk that was written before and is kept; answers which version that was. */
+  /** Syncs the file's committed dirty data to disk and returns the synced version. */
   syncKept(inode: InodeId): Promise<number>;
-  /** Drops cached copies of what is persisted. */
+  /** Evicts the cached replicas of a persisted file. */
   free(inode: InodeId): Promise<void>;
   isSessionResumed(): boolean;
   onClosed(file: SharedFile): void;
-  /** Bytes of the file were read, as of this status. */
+  /** Records a read, for atime. */
   onRead(status: FileStatus): void;
 }
 
@@ -50,18 +50,18 @@ export interface FileHost {
 export class SharedFile {
   readonly inode: InodeId;
   readonly handles = new Set<OpenFile>();
-  /** Calls that wait with this object in hand: it must not be replaced by another one meanwhile. */
+  /** Number of running calls that use this object. It must not be replaced while pinned. */
   pins = 0;
   writer: InodeWriter | undefined;
-  /** Its last name is gone; the masters keep it until we release it. */
+  /** The last link is gone. The masters retain the inode until this client releases it. */
   unlinked = false;
-  /** An earlier process of this session had it open, and may have had versions held. */
+  /** An earlier process of this session had the file open and may have retained versions. */
   mayBeHeld = false;
-  /** Versions that the masters hold for us. */
+  /** Versions that the masters retain for this client. */
   readonly held = new Set<number>();
-  /** The latest version made here, if its store may not have it; else 0. */
+  /** The latest version written here if it may be unpersisted; otherwise 0. */
   unstoredVersion = 0;
-  /** The latest version of which anybody here was told the size: he will read up to that. */
+  /** The newest status reported to a caller, who may read up to its size. */
   #shown: FileStatus | undefined;
 
   constructor(inode: InodeId) {
@@ -72,7 +72,7 @@ export class SharedFile {
     return this.#shown;
   }
 
-  /** A status as it is shown: with what this client knows better than the masters, since it has written and not committed it. */
+  /** Returns `status` adjusted for this client's uncommitted writes. */
   overlay(status: FileStatus): FileStatus {
     if (this.#shown === undefined || this.#shown.version < status.version) this.#shown = status;
     const { writer } = this;
@@ -81,7 +81,7 @@ export class SharedFile {
     return { ...status, size, holes, mtime, ctime: laterOf(status.ctime, ctime) };
   }
 
-  /** Versions that its handles read and can go on reading when they are others' past; `latest`: the one that the masters have. */
+  /** Returns the versions that handles are reading. `latest` is the masters' current version. */
   versionsRead(latest: number): ReadonlySet<number> {
     const versions = new Set<number>();
     for (const handle of this.handles) {
@@ -96,7 +96,7 @@ export class SharedFile {
     this.follow(status);
   }
 
-  /** All handles go on with this version, unless they have a later one. */
+  /** Moves all handles to this version, unless they have a later one. */
   follow(status: FileStatus): void {
     for (const handle of this.handles) handle.follow(status);
   }
@@ -106,7 +106,7 @@ export class SharedFile {
     this.writer = undefined;
   }
 
-  /** Whoever has the file open must not go on with it. */
+  /** Fails all open handles and the writer. */
   lose(error: WeirError): void {
     for (const handle of this.handles) handle.lose(error);
     this.writer?.lose(error);
@@ -122,12 +122,12 @@ export class OpenFile implements FileHandle {
   #failure: WeirError | undefined;
   #closed = false;
   #wrote = false;
-  /** The latest version of which this handle waited until its store had it, in vain or not. */
+  /** The latest version whose write-back this handle has awaited, successfully or not. */
   #awaitedVersion = 0;
-  /** A longer version that does not go on where this handle's ends. */
+  /** A longer version found to be a rewrite of this handle's version, not an append. */
   #foreignVersion = 0;
-  /** The version whose reading the host knows of. */
-  #toldRead = 0;
+  /** The last version reported through `onRead`. */
+  #reportedVersion = 0;
 
   constructor(host: FileHost, file: SharedFile, status: FileStatus, options: OpenOptions) {
     this.#host = host;
@@ -143,16 +143,16 @@ export class OpenFile implements FileHandle {
     const joins = options.write && options.resumed === undefined;
     if (joins && holders !== undefined && holders.size > 0) holders.add(options);
     if (options.resumed !== undefined) this.#resume(options.resumed);
-    // Of a small file the layout comes with the open.
+    // Opening already fetched the whole layout of a small file.
     if (options.read && status.size > layoutWindowBytes) {
       this.#reader.locateAll().catch((error: unknown) => {
         const { logger } = host.writes;
-        logger.debug({ inode: file.inode, error: String(error) }, "file not located ahead");
+        logger.debug({ inode: file.inode, error: String(error) }, "layout prefetch failed");
       });
     }
   }
 
-  /** The version that it reads, if it reads at all. One that does not know where all of its own is moves on to the `latest`. */
+  /** Returns the version being read, if any. A handle without its full layout moves to `latest`. */
   versionRead(latest: number): number | undefined {
     if (!this.#options.read) return undefined;
     const { status, isLocated } = this.#reader;
@@ -203,7 +203,7 @@ export class OpenFile implements FileHandle {
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
-    // Never more than there is: callers may ask for far more.
+    // Limit the allocation: callers may request far more than the file holds.
     const known = Math.max(this.status.size - offset, 0);
     const target = Buffer.allocUnsafeSlow(Math.min(length, Math.max(known, 4096)));
     return target.subarray(0, await this.readInto(target, offset));
@@ -212,8 +212,8 @@ export class OpenFile implements FileHandle {
   async readInto(target: Uint8Array, offset: number): Promise<number> {
     this.#check(this.#options.read, "read");
     const { status } = this.#reader;
-    if (status.version !== this.#toldRead) {
-      this.#toldRead = status.version;
+    if (status.version !== this.#reportedVersion) {
+      this.#reportedVersion = status.version;
       this.#host.onRead(status);
     }
     const { writer } = this.#file;
@@ -221,15 +221,17 @@ export class OpenFile implements FileHandle {
     if (this.#options.followsCuts === true) this.#followCut();
     if (target.length > 0) await this.#followAtEnd(offset);
     const got = await this.#reader.readInto(target, offset);
-    return got > 0 && got < target.length ? this.#readOn(target, offset, got) : got;
+    return got > 0 && got < target.length ? this.#readAppended(target, offset, got) : got;
   }
 
   readInPlace(range: ReadRange, take: BytesTaker): boolean {
     const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
     if (!mayRead || this.#file.writer?.dirty === true) return false;
     if (this.#options.followsCuts === true) this.#followCut();
-    // The first read of a version is told to the host.
-    return this.#reader.status.version === this.#toldRead && this.#reader.readInPlace(range, take);
+    // The first read of a version must use `readInto`, which updates atime.
+    return (
+      this.#reader.status.version === this.#reportedVersion && this.#reader.readInPlace(range, take)
+    );
   }
 
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
@@ -251,7 +253,7 @@ export class OpenFile implements FileHandle {
   }
 
   async extend(size: number): Promise<void> {
-    this.#check(this.#options.write, "made longer");
+    this.#check(this.#options.write, "extended");
     await this.#writer().extend(size);
   }
 
@@ -321,7 +323,7 @@ export class OpenFile implements FileHandle {
     try {
       return await this.#host.freshStatus(this.#file.inode);
     } catch (error) {
-      // Without a name it is seen by those alone who have it open.
+      // A deleted file is visible only through its open handles.
       if (hasCode(error, "NotFound")) return this.#reader.status;
       throw error;
     }
@@ -353,7 +355,7 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  /** This client made a new version, or may make the next one. */
+  /** Moves to a version that this client committed or is about to write on. */
   follow(status: FileStatus): void {
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
   }
@@ -363,17 +365,17 @@ export class OpenFile implements FileHandle {
     return this.#reader.relocate(now);
   }
 
-  /** What was written through this handle is lost: says so from now on. */
+  /** Fails the handle permanently if it took part in the lost write. */
   stick(error: WeirError): void {
     if (this.#wrote || this.draft === "overwrite") this.lose(error);
   }
 
-  /** All that is done with it fails from now on. */
+  /** Makes all later operations fail with `error`. */
   lose(error: WeirError): void {
     this.#failure ??= error;
   }
 
-  /** Bytes of a version that are cut to the size of another one are of neither. */
+  /** Moves to a newer, shorter version, to avoid mixing old content with the new size. */
   #followCut(): void {
     const { shown } = this.#file;
     const { version, size } = this.#reader.status;
@@ -381,7 +383,7 @@ export class OpenFile implements FileHandle {
     this.#reader.adopt(shown);
   }
 
-  /** At the end of what is known others may have appended. */
+  /** At end of file, checks whether other clients have appended. */
   async #followAtEnd(offset: number): Promise<void> {
     if (offset < this.#reader.status.size) return;
     const fresh = await this.#host.freshStatus(this.#file.inode);
@@ -389,11 +391,11 @@ export class OpenFile implements FileHandle {
   }
 
   /**
-   * Gives what others have appended to the last `got` bytes that are known, which are in `target`: the kernel asks for whole pages,
-   * also when a program has read all but the end of one. Where these bytes are others by now, the file was written anew, and the
-   * handle stays with its version.
+   * Extends a short read of `got` bytes with data appended by other clients; the kernel rereads the
+   * whole last page. If those bytes differ in the new version, the file was rewritten and the
+   * handle keeps its version.
    */
-  async #readOn(target: Uint8Array, offset: number, got: number): Promise<number> {
+  async #readAppended(target: Uint8Array, offset: number, got: number): Promise<number> {
     const { shown } = this.#file;
     const { version, size } = this.#reader.status;
     const isLonger = shown !== undefined && shown.version > version && shown.size > size;
@@ -407,7 +409,7 @@ export class OpenFile implements FileHandle {
         return got;
       }
     } catch {
-      // That one cannot be read does not spoil what was.
+      // The bytes already read are valid even if the new version is unreadable.
       this.#foreignVersion = shown.version;
       return got;
     } finally {
@@ -418,14 +420,14 @@ export class OpenFile implements FileHandle {
   }
 
   async #publish(options: FlushOptions): Promise<void> {
-    // fsync(2) is about the file, by whatever handle it was written.
+    // fsync(2) covers the whole file, even on a read-only handle.
     if (!this.#options.write && !options.sync) return;
     this.#throwFailure();
     const { writer } = this.#file;
     if (writer === undefined) return;
     await writer.flush(options);
     this.#throwFailure();
-    if (options.release && writer.draft.kind === undefined) await this.#untilStored();
+    if (options.release && writer.draft.kind === undefined) await this.#untilPersisted();
   }
 
   get #writeType(): WriteType {
@@ -436,19 +438,19 @@ export class OpenFile implements FileHandle {
     return this.#writeType === "CACHE_THROUGH" || this.#writeType === "THROUGH";
   }
 
-  /** Waits for the store where the write type says so, whoever asked for the commit and however long ago. */
-  async #untilStored(): Promise<void> {
+  /** For write-through types, waits until all of this client's commits are in the UFS. */
+  async #untilPersisted(): Promise<void> {
     if (!this.#isWriteThrough) return;
     const { unstoredVersion } = this.#file;
     if (unstoredVersion <= this.#awaitedVersion) return;
-    // What comes of it is told once, like what comes of writing.
+    // Report a write-back failure only once.
     this.#awaitedVersion = unstoredVersion;
     try {
       await this.#host.waitPersisted(this.#file.inode, unstoredVersion);
       if (this.#file.unstoredVersion === unstoredVersion) this.#file.unstoredVersion = 0;
       if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {
-      // It is published all the same.
+      // The data is committed despite the error.
       throw error instanceof WeirError ? withOutcomeUnknown(error) : error;
     }
   }
@@ -460,9 +462,9 @@ export class OpenFile implements FileHandle {
     return this.#file.writer;
   }
 
-  /** Bytes that are not committed come from the writer, the rest from the version below. */
+  /** Reads uncommitted bytes from the writer and the rest from the base version. */
   async #readThrough(writer: InodeWriter, target: Uint8Array, offset: number): Promise<number> {
-    // It goes on from a version that may have come after this handle was opened.
+    // The writer's base version may be newer than this handle's.
     this.follow(writer.base);
     const length = Math.max(0, Math.min(target.length, writer.size - offset));
     const wanted = target.subarray(0, length);
@@ -477,10 +479,12 @@ export class OpenFile implements FileHandle {
 
   #check(allowed: boolean, done: string): void {
     if (this.#closed || !allowed) {
-      const why = this.#closed ? "it is closed" : "it was not opened for that";
+      const reason = this.#closed
+        ? "the handle is closed"
+        : "the handle was not opened for that access";
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use inode ${String(this.#file.inode)}: it was to be ${done}, and ${why}`,
+        `Inode ${String(this.#file.inode)} cannot be ${done}: ${reason}`,
       );
     }
     this.#throwFailure();

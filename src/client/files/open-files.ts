@@ -1,10 +1,9 @@
 /**
- * The files that are open in this client, for one caller: makes, opens and cuts them, and tells them what others change.
+ * Creates, opens and truncates files for one caller, and passes remote changes to open files.
  *
  * Invariants
- * 1. Opening a file asks the masters, whatever is cached: what was closed elsewhere before is seen, and whether the caller
- *    may have it.
- * 2. What the handles of an inode share is one object, from the first call that needs it to the end of the last handle.
+ * 1. Every open contacts the masters, for close-to-open consistency and the permission check.
+ * 2. An inode has one `SharedFile`, from the first call that needs it until the last close.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
@@ -57,9 +56,9 @@ export class OpenFiles {
       { options, shared, metadata, layouts },
       {
         ...callbacks,
-        // All but the superuser show by the lease that they have opened the file to write.
+        // The lease proves that a non-superuser opened the file for writing.
         truncate: (inode, size, holder) =>
-          this.#cut(inode, size, { lease: metadata.caller !== undefined, holder }),
+          this.#truncate(inode, size, { lease: metadata.caller !== undefined, holder }),
         onClosed: (file) => this.#onClosed(file),
       },
     );
@@ -78,9 +77,9 @@ export class OpenFiles {
       file.writer = new InodeWriter(this.#host.writes, status, { writeReplicas, lease });
     }
     const draft = status.draft === "new" ? status.draft : undefined;
-    const how = { read: true, write: true, append, writeReplicas, followsCuts, draft };
-    const handle = new OpenFile(this.#host, file, status, how);
-    if (append === true && status.lineageId !== undefined) await this.#letJobGo(handle);
+    const openOptions = { read: true, write: true, append, writeReplicas, followsCuts, draft };
+    const handle = new OpenFile(this.#host, file, status, openOptions);
+    if (append === true && status.lineageId !== undefined) await this.#releaseLeaseForJob(handle);
     return handle;
   }
 
@@ -91,7 +90,7 @@ export class OpenFiles {
       throw error;
     });
     if (options.named === true && status.nlink === 0) {
-      throw new WeirError("NotFound", `Cannot open inode ${String(inode)}: it has lost its name`);
+      throw new WeirError("NotFound", `Cannot open inode ${String(inode)}: it has been unlinked`);
     }
     if (status.kind === "directory") {
       throw new WeirError("IsDirectory", `Cannot open inode ${String(inode)}: it is a directory`);
@@ -99,7 +98,7 @@ export class OpenFiles {
     if (status.kind !== "file") {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot open inode ${String(inode)}: it is a ${status.kind}, wanted a file`,
+        `Cannot open inode ${String(inode)}: it is a ${status.kind}, expected a file`,
       );
     }
     if (options.truncate === true) {
@@ -121,19 +120,19 @@ export class OpenFiles {
     }
     const file = this.#file(inode);
     const handle = new OpenFile(this.#host, file, status, options);
-    // The feed has told of that before there was a handle.
+    // The change feed reported the unlink before this handle existed.
     if (status.nlink === 0) this.#held.changed(file);
     return handle;
   }
 
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {
-    // Who writes the file already has shown his right: that is not this caller's.
-    // Asking for write access also has the file revalidated against the UFS.
+    // Check this caller's permission, since an existing writer may belong to another user.
+    // Requesting write access also revalidates the file against the UFS.
     await this.#metadata.freshStatus(inode, permission.write);
-    return this.#cut(inode, size, { lease: false });
+    return this.#truncate(inode, size, { lease: false });
   }
 
-  /** Others changed these inodes. */
+  /** Handles inode changes reported by the change feed. */
   changed(inodes: readonly InodeId[]): void {
     if (this.#files.size === 0) return;
     for (const inode of inodes) {
@@ -142,12 +141,12 @@ export class OpenFiles {
     }
   }
 
-  /** Others wait for the write lease on these inodes. */
+  /** Releases write leases that other clients are waiting for. */
   recalled(inodes: readonly InodeId[]): void {
     for (const inode of inodes) this.#files.get(inode)?.writer?.recall();
   }
 
-  /** Changes were missed: any lease may have been recalled, any file changed. */
+  /** Handles a change feed gap: any lease may have been recalled and any file changed. */
   missed(): void {
     for (const file of this.#files.values()) {
       file.writer?.recall();
@@ -155,7 +154,7 @@ export class OpenFiles {
     }
   }
 
-  /** Publishes what is written. */
+  /** Commits pending writes. */
   async close(): Promise<void> {
     this.#held.close();
     const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
@@ -167,8 +166,8 @@ export class OpenFiles {
     );
   }
 
-  /** The job of a file waits for whoever has the lease, and who appends waits for the job. */
-  async #letJobGo(handle: FileHandle): Promise<void> {
+  /** Releases the lease to avoid deadlock: an append waits for the file's job, which needs it. */
+  async #releaseLeaseForJob(handle: FileHandle): Promise<void> {
     try {
       await handle.flush();
     } catch (error) {
@@ -177,17 +176,17 @@ export class OpenFiles {
     }
   }
 
-  /** The status for who opens the file so, if the masters let him. */
+  /** Checks the permissions for an open and returns the current status. */
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
     const needed = options.access ?? accessOf(options);
     const isSuperuser = this.#metadata.caller === undefined;
-    // Not even he may write on a mount that is read-only.
+    // Even the superuser cannot write to a read-only mount.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
     const writer = this.#files.get(inode)?.writer;
     if (writer !== undefined && writer.busy) {
       const fresh = await this.#metadata.freshStatus(inode, asks);
       const own = writer.show();
-      // It may not have heard yet that its lease was taken from it, and that others have written.
+      // The writer may not know yet that its lease was revoked and the file has changed.
       return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
     }
     if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);
@@ -195,21 +194,21 @@ export class OpenFiles {
       return await this.#locate(inode, asks);
     } catch (error) {
       if (!options.write || !hasCode(error, "Lost")) throw error;
-      // Who writes may put back what is lost, or go on behind it. A change would end that a job can make the file anew.
+      // Allow writing to a lost file, unless that would prevent its recovery from lineage.
       const status = await this.#metadata.freshStatus(inode, asks);
       if (status.lineageId !== undefined) throw error;
       return status;
     }
   }
 
-  /** The status for a reader, and in the same call where the first bytes are. */
+  /** Fetches the status and, if needed, the first layout window in one call. */
   async #locate(inode: InodeId, access: number | undefined): Promise<FileStatus> {
     const reads = access === undefined || (access & permission.read) !== 0;
     if (!reads || this.#isLocated(inode)) return this.#metadata.freshStatus(inode, access);
     if (this.#metadata.caller === undefined) {
       return (await this.#layouts.fetch(inode, 0, { access })).status;
     }
-    // A layout is for who may read; other rights are asked for by themselves.
+    // A layout request checks only read permission; other permissions need a separate call.
     const asksMore = access !== undefined && access !== permission.read;
     if (asksMore) await this.#metadata.freshStatus(inode, access);
     return (await this.#layouts.fetch(inode, 0, { opening: !asksMore })).status;
@@ -220,10 +219,10 @@ export class OpenFiles {
     return cached !== undefined && this.#layouts.cached(cached, 0) !== undefined;
   }
 
-  #cut(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
+  #truncate(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
     return this.#pinned(inode, async (file) => {
       const known = await this.#metadata.knownStatus(inode);
-      // Even without data: the sizes and commits of one file are changed by its writer alone, one after the other.
+      // Always go through the writer, which serializes size changes and commits.
       const writer = (file.writer ??= new InodeWriter(this.#host.writes, known));
       await writer.truncate(size, options);
       return writer.show();
@@ -239,7 +238,7 @@ export class OpenFiles {
     return file;
   }
 
-  /** Keeps what the handles of a file share while `use` waits and has no handle yet. */
+  /** Keeps the `SharedFile` alive while `use` runs without a handle. */
   async #pinned<T>(inode: InodeId, use: (file: SharedFile) => Promise<T>): Promise<T> {
     const file = this.#file(inode);
     file.pins++;
@@ -259,7 +258,7 @@ export class OpenFiles {
   }
 }
 
-/** What opening a file like that asks for. */
+/** Returns the permission bits that an open requires. */
 function accessOf({ read, write, truncate }: OpenOptions): number {
   const writes = write || truncate === true;
   return (read ? permission.read : 0) | (writes ? permission.write : 0);

@@ -1,16 +1,15 @@
-/** What is written and not published, laid over what is read. */
+/** Overlays uncommitted writes on reads. */
 import type { PendingExtents } from "../write/pending-extents.ts";
 import type { WriteLog } from "../write/log.ts";
 
-/** A range of a file. */
 interface Range {
   readonly offset: number;
   readonly length: number;
 }
 
 /**
- * Copies what the layers have, the newest first, to where it belongs in `target`, which stands for the file from `offset`
- * on; answers what they do not cover, in order.
+ * Copies data from `layers` (newest first) into `target`, which represents the file from `offset`.
+ * Returns the uncovered ranges in order.
  */
 export function overlaid(
   target: Uint8Array,

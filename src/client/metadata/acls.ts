@@ -1,4 +1,4 @@
-/** Access control lists of inodes, which are extended attributes in the kernel's form. */
+/** Reads and writes POSIX ACLs, stored as extended attributes in the kernel's format. */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import {
   accessAclName,
@@ -11,20 +11,20 @@ import {
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeClient } from "../inode-client.ts";
 
-/** The access control lists of one inode. */
+/** An inode's access ACL and, for a directory, the default ACL that new entries inherit. */
 export interface AccessLists {
   readonly access: Acl;
   readonly defaults: Acl | undefined;
 }
 
-/** A plain access list is what the mode says, most directories have no default one. */
+/** Returns an inode's ACLs. Without an ACL, `access` reflects the mode. */
 export async function readAcls(inodes: InodeClient, status: FileStatus): Promise<AccessLists> {
   const access = await readAcl(inodes, status, accessAclName);
   const defaults = await readAcl(inodes, status, defaultAclName);
   return { access: access ?? aclOfMode(status.mode), defaults };
 }
 
-/** Sets the lists that are given; an empty one takes it away. */
+/** Sets the given ACLs. An empty list removes that ACL. */
 export async function writeAcls(
   inodes: InodeClient,
   before: FileStatus,

@@ -1,17 +1,15 @@
 /**
- * Attributes and names as this client last saw them. With the change feed entries live until a change invalidates
- * them, at most `feedLifetimeMs`; without it for `blindLifetimeMs`, and absences are not kept at all.
+ * The client's attribute and name cache. With the change feed, entries live until invalidated, at
+ * most `feedLifetimeMs`. Without it they live `blindLifetimeMs`, and there are no negative entries.
  *
  * Invariants
- * 1. What is answered was true at some time within the last `blindLifetimeMs`: either it was asked for then, or the feed
- *    was confirmed then. It is checked as it is asked for, so no timer that is late makes it older. An answer may be as
- *    old as its question, however long it was in flight.
- * 2. An answer that reflects log index i is not kept when a change of the same key at an index above i is known, or an
- *    answer that reflects one. What a command at i answered does not reflect the rest of its entry: it is not kept when a change
- *    at i is known either.
- * 3. The number of entries is bounded; the oldest go first.
- * 4. The feed tells no names. Of one that is known it tells when its inode gets or loses a name; that a name is absent is
- *    known until any comes or goes in that directory.
+ * 1. A hit was true within the last `blindLifetimeMs`: it was requested, or the feed was confirmed,
+ *    in that time. Age counts from the request and is checked on access, not by a timer.
+ * 2. A response at log index i is not cached if a later change or response is known for its key. A
+ *    command result does not reflect the rest of its log entry, so a change at i also excludes it.
+ * 3. The number of entries is bounded; the oldest are evicted first.
+ * 4. The feed carries no names. A name is invalidated when its inode gains or loses a link, and a
+ *    negative entry when its directory gains or loses any entry.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -21,45 +19,45 @@ import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
 import type { PostOpAttributesListener } from "../session.ts";
 
-/** A second bound, should a change ever be missed. */
+/** A safety limit in case a change is ever missed. */
 const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
-/** What an answer reflects. */
+/** The freshness of a response. */
 export interface AnswerTime {
-  /** Of a read: all changes up to this log index. Of a command: those before its entry, and what it did itself. */
+  /** A read reflects all changes up to this log index; a command, earlier entries and itself. */
   readonly index: number;
-  /** Everything acknowledged before this time of the monotonic clock: that of the question, or earlier. */
+  /** Monotonic time of the request. The response reflects everything acknowledged before it. */
   readonly askedMs: number;
 }
 
-interface Held<T> {
+interface CacheEntry<T> {
   readonly value: T;
-  /** Changes up to this log index are in it. */
+  /** The value reflects changes up to this log index. */
   readonly index: number;
   readonly askedMs: number;
-  /** Of an absence, whose answer has no index: how many changes were heard of before the question. */
+  /** For a negative entry, which has no index: the count of changes seen before the request. */
   readonly heard?: number;
 }
 
-/** The moment before a question. */
+/** The cache's state just before a request. */
 export interface Mark {
-  /** How many changes were heard of. */
+  /** Number of changes seen so far. */
   readonly heard: number;
   readonly askedMs: number;
 }
 
 export class MetadataCache implements ChangeListener {
   readonly #clock: Clock;
-  readonly #statuses: RecentMap<InodeId, Held<FileStatus>>;
+  readonly #statuses: RecentMap<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
-  readonly #names: RecentMap<string, Held<InodeId | undefined>>;
-  /** Changes of inodes, and of names (`parent/name`) that this client made. */
+  readonly #names: RecentMap<string, CacheEntry<InodeId | undefined>>;
+  /** Last changes of inodes, and this client's own changes of names (`parent/name`). */
   readonly #changed: LastChanges<InodeId | string>;
-  /** When inodes last got or lost a name, and when a name last came or went in directories. */
+  /** When each inode's links, and each directory's entries, last changed. */
   readonly #renamed: LastChanges<InodeId>;
   readonly #relisted: LastChanges<InodeId>;
-  #heard = 0;
+  #changeCount = 0;
   #live = false;
   /** The feed was complete up to this time. */
   #confirmedMs = Number.NEGATIVE_INFINITY;
@@ -77,35 +75,35 @@ export class MetadataCache implements ChangeListener {
     const { index, inodes, links = [] } = change;
     for (const inode of inodes) this.invalidateStatus(inode, index);
     for (const [parent, child] of links) {
-      const at = this.#hear(index);
+      const at = this.#countChange(index);
       this.#renamed.note(child, at);
       this.#relisted.note(parent, at);
     }
   }
 
-  /** The feed came or went: either way what is held may have missed changes. */
+  /** Clears the cache when the feed connects or disconnects, since changes may be missed. */
   onLive(live: boolean, index: number): void {
     this.#live = live;
     this.#confirmedMs = Number.NEGATIVE_INFINITY;
     this.onGap(index);
   }
 
-  /** All that was acknowledged before `atMs` of the monotonic clock has been heard of. */
+  /** Records that all changes acknowledged before monotonic time `atMs` have been received. */
   onConfirmed(atMs: number): void {
     this.#confirmedMs = Math.max(this.#confirmedMs, atMs);
   }
 
-  /** Changes up to `index` are not all known: forgets everything. */
+  /** Clears the cache because changes up to `index` were missed. */
   onGap(index: number): void {
     this.#statuses.clear();
     this.#names.clear();
-    const at = this.#hear(index);
+    const at = this.#countChange(index);
     for (const changes of [this.#changed, this.#renamed, this.#relisted]) changes.noteAll(at);
   }
 
-  /** To be taken before the question whose answer is put. */
+  /** Call this before sending a request whose response will be cached. */
   mark(): Mark {
-    return { heard: this.#heard, askedMs: this.#clock.monotonicMs() };
+    return { heard: this.#changeCount, askedMs: this.#clock.monotonicMs() };
   }
 
   status(inode: InodeId): FileStatus | undefined {
@@ -115,9 +113,9 @@ export class MetadataCache implements ChangeListener {
   /** The inode of a name, "absent", or undefined when it is not known. */
   name(parent: InodeId, name: string): InodeId | "absent" | undefined {
     const key = nameKey(parent, name);
-    const held = this.#fresh(this.#names, key);
-    if (held === undefined) return undefined;
-    const { value, index, heard = 0 } = held;
+    const entry = this.#fresh(this.#names, key);
+    if (entry === undefined) return undefined;
+    const { value, index, heard = 0 } = entry;
     const isKnown =
       value === undefined
         ? this.#relisted.of(parent).heard <= heard
@@ -127,7 +125,7 @@ export class MetadataCache implements ChangeListener {
     return undefined;
   }
 
-  /** Keeps what a read answered. */
+  /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, askedMs }: AnswerTime): void {
     if (status.attributesPending === true) return;
     if (index < this.#changed.of(status.inode).index) return;
@@ -142,7 +140,7 @@ export class MetadataCache implements ChangeListener {
     this.#names.set(key, { value: inode, index, askedMs });
   }
 
-  /** Keeps that a name is absent, which answers tell without an index: unless it changed since `mark`. */
+  /** Caches a negative entry, unless the name has changed since the mark. */
   putAbsence(parent: InodeId, name: string, { heard, askedMs }: Mark): void {
     const key = nameKey(parent, name);
     if (this.#live && this.#changed.of(key).heard <= heard) {
@@ -151,14 +149,14 @@ export class MetadataCache implements ChangeListener {
   }
 
   /**
-   * Keeps what a command of this client answered. Commands of others in the same entry may have come after it, so the
-   * feed's word on that entry counts, whether it comes later or has come before.
+   * Caches a command result. Later commands in the same log entry may supersede it, so a feed event
+   * for that entry invalidates it, whichever arrives first.
    */
   putResult(status: FileStatus, { index, askedMs }: AnswerTime): void {
     const isNews = index > this.#changed.of(status.inode).index;
     this.invalidateStatus(status.inode, index);
     if (status.attributesPending === true) return;
-    // What is held reflects the whole entry.
+    // A status that is still cached reflects the whole log entry.
     if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
     this.#statuses.set(status.inode, { value: status, index: index - 1, askedMs });
   }
@@ -172,7 +170,7 @@ export class MetadataCache implements ChangeListener {
     this.#names.set(key, { value: inode, index: index - 1, askedMs });
   }
 
-  /** Keeps what the masters told of the state behind commands of this client. */
+  /** Caches the post-op attributes returned with this client's commands. */
   putPostOpAttributes(
     { appliedIndex: index, statuses, named }: PostOpAttributes,
     { commands, results, askedMs }: Parameters<PostOpAttributesListener>[1],
@@ -189,14 +187,14 @@ export class MetadataCache implements ChangeListener {
     }
   }
 
-  /** A change committed at `index`, by this client or another. */
+  /** Records a change committed at `index` by any client. */
   invalidateStatus(inode: InodeId, index: number): void {
-    this.#changed.note(inode, this.#hear(index));
-    const held = this.#statuses.get(inode);
-    if (held !== undefined && held.index < index) this.#statuses.delete(inode);
+    this.#changed.note(inode, this.#countChange(index));
+    const entry = this.#statuses.get(inode);
+    if (entry !== undefined && entry.index < index) this.#statuses.delete(inode);
   }
 
-  /** Something has changed, at an index that is not known. */
+  /** Drops a status that changed at an unknown log index. */
   forgetStatus(inode: InodeId): void {
     this.#statuses.delete(inode);
   }
@@ -207,29 +205,29 @@ export class MetadataCache implements ChangeListener {
 
   invalidateName(parent: InodeId, name: string, index: number): void {
     const key = nameKey(parent, name);
-    this.#changed.note(key, this.#hear(index));
-    const held = this.#names.get(key);
-    if (held !== undefined && held.index < index) this.#names.delete(key);
+    this.#changed.note(key, this.#countChange(index));
+    const entry = this.#names.get(key);
+    if (entry !== undefined && entry.index < index) this.#names.delete(key);
   }
 
-  #fresh<K, T>(map: RecentMap<K, Held<T>>, key: K): Held<T> | undefined {
-    const held = map.get(key);
-    if (held === undefined) return undefined;
+  #fresh<K, T>(map: RecentMap<K, CacheEntry<T>>, key: K): CacheEntry<T> | undefined {
+    const entry = map.get(key);
+    if (entry === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();
-    const ageMs = nowMs - held.askedMs;
+    const ageMs = nowMs - entry.askedMs;
     const lifetimeMs = this.#live ? feedLifetimeMs : blindLifetimeMs;
     if (ageMs >= lifetimeMs) {
       map.delete(key);
       return undefined;
     }
     const isConfirmed = this.#live && nowMs - this.#confirmedMs < blindLifetimeMs;
-    const isAbsence = held.value === undefined;
-    return isConfirmed || (ageMs < blindLifetimeMs && !isAbsence) ? held : undefined;
+    const isAbsence = entry.value === undefined;
+    return isConfirmed || (ageMs < blindLifetimeMs && !isAbsence) ? entry : undefined;
   }
 
-  /** The time of a change that is heard of now. */
-  #hear(index: number): ChangeTime {
-    return { index, heard: ++this.#heard };
+  /** Counts a newly seen change and returns its logical time. */
+  #countChange(index: number): ChangeTime {
+    return { index, heard: ++this.#changeCount };
   }
 }
 

@@ -1,13 +1,13 @@
 /**
- * Follows the masters' change feed and tells a listener what changed, and how late it knows that. Any master will do;
- * after a loss it goes on with the next one, from what that one has applied: all before is taken as missed.
+ * Subscribes to any master's change feed and reports changes and freshness to a listener. After a
+ * failure it resumes at the next master's applied index and treats earlier changes as missed.
  *
  * Invariants
- * 1. `onConfirmed(t)` is said only when the master that feeds has answered a linearizable read that was asked at t: then
- *    it has applied all that was acknowledged before t. A master that is stopped, or cut off from the others, does not.
- * 2. It is not said before the feed has told all that this read reflects: an answer overtakes changes that wait in the
- *    master until this client has taken the ones before them.
- * 3. A feed that was not confirmed for `feedSilenceMs` is gone, whatever its connection looks like.
+ * 1. `onConfirmed(t)` requires that the feeding master served a linearizable read sent at t, so it
+ *    has applied everything acknowledged before t. A paused or partitioned master cannot do that.
+ * 2. It also waits until the feed has delivered all changes that the read reflects, because the
+ *    response can overtake queued changes.
+ * 3. A feed unconfirmed for `feedSilenceMs` counts as lost, even if it is still connected.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
@@ -20,27 +20,29 @@ export interface ChangeListener {
   onChange(change: {
     index: number;
     inodes: readonly InodeId[];
-    /** Inodes that got or lost a name, each behind the directory of that name. */
+    /** [directory, inode] pairs for links that were added or removed. */
     links?: readonly (readonly [InodeId, InodeId])[] | undefined;
     /** Inodes whose write lease another session waits for. */
     recalled?: readonly InodeId[] | undefined;
-    /** Waits for locks that are over, by the positions of their commands. */
+    /** Ended lock waits, identified by the log positions of their commands. */
     endedWaits?: readonly Position[] | undefined;
   }): void;
   /** Some changes up to `index` were missed. */
   onGap(index: number): void;
   /** The feed is connected, or lost. */
   onLive(live: boolean, index: number): void;
-  /** What was acknowledged before `atMs` of the monotonic clock was told, or is before the index of `onLive`. */
+  /**
+   * All changes acknowledged before monotonic `atMs` were delivered or precede `onLive`'s index.
+   */
   onConfirmed(atMs: number): void;
 }
 
-/** A feed counts for so long after the last time that it was known to be complete. */
+/** How long a feed is trusted after its last confirmation. */
 export const feedSilenceMs = 1000;
-/** How often it is asked: more than one answer may be late before the feed is gone. */
-const askEveryMs = 300;
+/** Confirmation interval, short enough to tolerate more than one late response. */
+const confirmIntervalMs = 300;
 const retryPauseMs = 200;
-/** The first answer of a master may need a connection. */
+/** Timeout of the first request, which may have to connect. */
 const firstAnswerMs = 3000;
 
 export class ChangeFeed {
@@ -76,25 +78,25 @@ export class ChangeFeed {
       const over = new AbortController();
       const end = () => over.abort();
       signal.addEventListener("abort", end, { once: true });
-      let told: Told | undefined;
+      let progress: FeedProgress | undefined;
       try {
         const askedMs = this.#clock.monotonicMs();
-        const { appliedIndex } = await ask(master, firstAnswerMs, over.signal);
+        const { appliedIndex } = await fetchIndexes(master, firstAnswerMs, over.signal);
         const items = master.stream(masterApi.subscribe, { after: appliedIndex }, over);
-        // From here on every change behind that index arrives, or the loss of the stream shows.
+        // From now on every later change arrives, or the stream fails.
         this.#listener.onLive(true, appliedIndex);
-        told = new Told({
+        progress = new FeedProgress({
           index: appliedIndex,
           confirmedMs: askedMs,
           clock: this.#clock,
           onConfirmed: (atMs) => this.#listener.onConfirmed(atMs),
           onSilence: end,
         });
-        void this.#ask(master, told, over.signal);
+        void this.#confirmLoop(master, progress, over.signal);
         for await (const item of items) {
           if (item.kind === "gap") this.#listener.onGap(item.index);
           else this.#listener.onChange(item);
-          told.reaches(item.index);
+          progress.reaches(item.index);
         }
       } catch (error) {
         if (signal.aborted) return;
@@ -102,28 +104,32 @@ export class ChangeFeed {
       } finally {
         over.abort();
         signal.removeEventListener("abort", end);
-        told?.end();
+        progress?.end();
       }
-      if (told !== undefined) this.#listener.onLive(false, told.index);
+      if (progress !== undefined) this.#listener.onLive(false, progress.index);
       await this.#pause(retryPauseMs, signal);
     }
   }
 
-  /** Asks time and again how far the feed has to have come. */
-  async #ask(master: Pick<RpcClient, "call">, told: Told, signal: AbortSignal): Promise<void> {
+  /** Periodically fetches the index that the feed must reach to be confirmed. */
+  async #confirmLoop(
+    master: Pick<RpcClient, "call">,
+    progress: FeedProgress,
+    signal: AbortSignal,
+  ): Promise<void> {
     while (!signal.aborted) {
       const askedMs = this.#clock.monotonicMs();
       try {
-        const { feedIndex } = await ask(master, feedSilenceMs, signal);
-        told.confirm(feedIndex, askedMs);
+        const { feedIndex } = await fetchIndexes(master, feedSilenceMs, signal);
+        progress.confirm(feedIndex, askedMs);
       } catch {
-        // Nobody leads just now, or the master is away: another question, or the silence, will tell.
+        // No leader, or the master is unreachable. Retry until the feed times out.
       }
-      await this.#pause(askEveryMs, signal);
+      await this.#pause(confirmIntervalMs, signal);
     }
   }
 
-  /** Resolves after `delayMs`, or when it is over. */
+  /** Resolves after `delayMs` or on abort. */
   #pause(delayMs: number, signal: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
       if (signal.aborted) {
@@ -141,11 +147,11 @@ export class ChangeFeed {
   }
 }
 
-/** How far one feed has come, and up to when that was all. */
-class Told {
-  /** All changes up to it were told. */
+/** Tracks the progress and confirmations of one subscription. */
+class FeedProgress {
+  /** All changes up to this log index were delivered. */
   index: number;
-  /** Answers, in their order, that reflect more than what was told. */
+  /** Confirmations, in order, whose index the feed has not reached yet. */
   readonly #ahead: { readonly index: number; readonly askedMs: number }[] = [];
   readonly #clock: Clock;
   readonly #onConfirmed: (atMs: number) => void;
@@ -158,7 +164,7 @@ class Told {
     confirmedMs: number;
     clock: Clock;
     onConfirmed: (atMs: number) => void;
-    /** It was not confirmed for `feedSilenceMs`. */
+    /** Called when the feed has not been confirmed for `feedSilenceMs`. */
     onSilence: () => void;
   }) {
     this.index = options.index;
@@ -175,7 +181,7 @@ class Told {
     }
   }
 
-  /** All that was acknowledged before `askedMs` is told once the feed reaches `index`. */
+  /** Confirms the feed up to the given time once it reaches `index`. */
   confirm(index: number, askedMs: number): void {
     this.#ahead.push({ index, askedMs });
     this.reaches(this.index);
@@ -195,8 +201,8 @@ class Told {
   }
 }
 
-/** What a master has applied, and told of, when it answers a linearizable read. */
-async function ask(
+/** Fetches a master's applied index and feed index with a linearizable read. */
+async function fetchIndexes(
   master: Pick<RpcClient, "call">,
   deadlineMs: number,
   signal: AbortSignal,

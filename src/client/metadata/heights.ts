@@ -1,7 +1,6 @@
 /**
- * Masters know of each directory how deep the tree below it may reach at most, and refuse a move that might take it too deep. That
- * bound rises with each move of directories into one another, and does not sink when they are moved out again. Who is refused has
- * it made exact.
+ * The masters keep an upper bound on each directory's subtree height and reject renames that might
+ * exceed the depth limit. Renames only raise the bound, so a rejected client recomputes it.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -16,9 +15,8 @@ interface Parts {
 }
 
 /**
- * Lowers the heights of a tree from its leaves upwards, as far as the caller may list it and nobody changes it meanwhile. Answers
- * whether any was too high, or may still be since others changed the tree. It takes a listing and a command for each
- * directory that has directories in it.
+ * Recomputes heights bottom-up, with one listing and one command per non-leaf directory. Returns
+ * whether any height was too high, or may still be because of concurrent changes.
  */
 export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boolean> {
   const { kind, nlink, inode: directory } = top;
@@ -38,7 +36,7 @@ export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boole
     );
     return isLowered || id === 1;
   } catch (error) {
-    // Whatever else keeps a directory from being measured, its height stays as it is, and so does the refusal.
+    // After any other error the height is unchanged, so a retry would fail again.
     return isLowered || hasCode(error, "Stale", "NotFound");
   }
 }

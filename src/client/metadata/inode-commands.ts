@@ -1,8 +1,7 @@
 /**
  * Commands that change names and attributes of inodes.
  *
- * Invariant: what this client did is seen by its own later calls: results and invalidations of its commands enter the
- * cache before the call returns.
+ * Invariant (read-your-writes): a command updates the cache before the call returns.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../lib/ids.ts";
@@ -22,17 +21,17 @@ import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 
-/** Tries of a move whose tree is taken for too deep: others may change it while it is measured. */
+/** Attempts of a rename rejected as too deep. The tree may change while it is measured. */
 const maxRenames = 8;
 
 export interface NewInode extends Ownership {
   readonly kind: FileKind;
-  /** Of a symbolic link. */
+  /** Target of a symbolic link. */
   readonly target?: string | undefined;
   readonly rdev?: number | undefined;
   /** Fail with `AlreadyExists` when the name is taken. */
   readonly exclusive: boolean;
-  /** With the write lease on it. */
+  /** Also acquire the write lease. */
   readonly lease: boolean;
   readonly writeType?: WriteType | undefined;
 }
@@ -42,10 +41,10 @@ export class InodeCommands {
   readonly #cache: MetadataCache;
   readonly #metadata: InodeMetadata;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
-  /** What files are made with that are made without a write type, where no policy of their path has one. */
+  /** Write type for new files when neither the caller nor a path policy sets one. */
   readonly #ownWriteType: WriteType | undefined;
 
-  /** `files`: those that are open in this client. */
+  /** `files` are the files open in this client. */
   constructor(
     { session, cache, config }: InodeClientOptions,
     metadata: InodeMetadata,
@@ -59,7 +58,7 @@ export class InodeCommands {
     this.#ownWriteType = writeType === "ASYNC_THROUGH" ? undefined : writeType;
   }
 
-  /** Makes an inode, or answers that which has the name, unless that is refused. */
+  /** Creates an inode. Without `exclusive`, may return the existing one. */
   async create(
     parent: InodeId,
     name: string,
@@ -81,7 +80,7 @@ export class InodeCommands {
       if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
       throw error;
     });
-    return { status: this.#entered(parent, name, status, at), writeId };
+    return { status: this.#cacheNewName(parent, name, status, at), writeId };
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
@@ -91,11 +90,11 @@ export class InodeCommands {
     );
     if (status === undefined) this.#cache.invalidateStatus(inode, at.index);
     const linked = status ?? (await this.#metadata.freshStatus(inode));
-    return this.#entered(parent, name, linked, at);
+    return this.#cacheNewName(parent, name, linked, at);
   }
 
   async unlink(parent: InodeId, name: string): Promise<void> {
-    // Only a file that is open here is held, and only then is its inode worth a question.
+    // Look up the inode only if it could be open here and need retaining.
     const file =
       this.#files.size === 0
         ? undefined
@@ -105,7 +104,7 @@ export class InodeCommands {
       `Cannot remove "${name}" from directory ${String(parent)}`,
     );
     if (file !== undefined) file.unlinked = true;
-    this.#left(parent, name, index);
+    this.#invalidateName(parent, name, index);
   }
 
   async rmdir(parent: InodeId, name: string): Promise<void> {
@@ -113,23 +112,24 @@ export class InodeCommands {
       { kind: "rmdir", parent, name },
       `Cannot remove directory "${name}" from directory ${String(parent)}`,
     );
-    this.#left(parent, name, index);
+    this.#invalidateName(parent, name, index);
   }
 
   /**
-   * Removes a name and everything below it, at once or in steps of the masters, which go on should this client end.
-   * @throws WeirError `NotEmpty` where the names below are to be removed one by one; what the first one that stays is refused with
+   * Removes a tree. The masters may do so in steps, and continue even if this client exits.
+   * @throws WeirError `NotEmpty` if the caller must remove it entry by entry; otherwise the error
+   *   of the first entry that could not be removed
    */
   async deleteTree(parent: InodeId, name: string): Promise<void> {
     const operation = `Cannot remove "${name}" from directory ${String(parent)}`;
     const command = { kind: "deleteTree", parent, name, inSteps: true } as const;
     const { index, id } = await this.#session.execute(command, operation);
-    this.#left(parent, name, index);
+    this.#invalidateName(parent, name, index);
     if (id === undefined) return;
     const endIndex = await untilRemoved(id as TreeOpId, operation, this.#metadata);
-    if (endIndex !== undefined) this.#left(parent, name, endIndex);
+    if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
     else if (await this.#isThere(parent, name)) {
-      throw new WeirError("Unavailable", `${operation}: what became of it is not known any more`);
+      throw new WeirError("Unavailable", `${operation}: the result is not known any more`);
     }
   }
 
@@ -145,16 +145,16 @@ export class InodeCommands {
 
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
     await this.#publishBeforeRename(source);
-    for (let attempt = 1, isHopeful = true; ; attempt++) {
+    for (let attempt = 1, mayRetry = true; ; attempt++) {
       try {
         await this.#renameOnce(source, target, options);
         return;
       } catch (error) {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
-        if (!mayBeTooDeep || !isHopeful || attempt === maxRenames) throw error;
+        if (!mayBeTooDeep || !mayRetry || attempt === maxRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
-        // It is tried once more in any case: another client may have had them lowered meanwhile.
-        isHopeful = await this.#wereTooHigh(moved).catch(() => false);
+        // Always retry once: another client may have corrected the heights.
+        mayRetry = await this.#wereTooHigh(moved).catch(() => false);
       }
     }
   }
@@ -167,7 +167,7 @@ export class InodeCommands {
     await this.#files.get(source.inode)?.writer?.flush({ release: false, sync: false });
   }
 
-  /** Has the masters learn how deep some trees really are; answers whether they took any for deeper. */
+  /** Recomputes the heights of these trees. Returns whether any was overestimated. */
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
     const parts = { metadata: this.#metadata, session: this.#session };
     const lowered = places.map(async ({ parent, name }) => {
@@ -190,8 +190,8 @@ export class InodeCommands {
       },
       `Cannot rename "${source.name}" to "${target.name}"`,
     );
-    this.#left(source.parent, source.name, index);
-    this.#left(target.parent, target.name, index);
+    this.#invalidateName(source.parent, source.name, index);
+    this.#invalidateName(target.parent, target.name, index);
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
@@ -229,15 +229,18 @@ export class InodeCommands {
     return this.#refreshed(inode, status, at);
   }
 
-  /** A command made `name`: its answer enters the cache. */
-  #entered(
+  /** Updates the cache after a command created `name`. */
+  #cacheNewName(
     parent: InodeId,
     name: string,
     status: FileStatus | undefined,
     at: AnswerTime,
   ): FileStatus {
     if (status === undefined) {
-      throw new WeirError("ProtocolError", `Cannot use the answer for "${name}": it has no status`);
+      throw new WeirError(
+        "ProtocolError",
+        `Cannot use the response for "${name}": it has no status`,
+      );
     }
     this.#cache.invalidateStatus(parent, at.index);
     this.#cache.putResult(status, at);
@@ -245,15 +248,15 @@ export class InodeCommands {
     return status;
   }
 
-  /** A command took `name` away, or gave it to another inode. */
-  #left(parent: InodeId, name: string, index: number): void {
+  /** Updates the cache after a command removed or replaced `name`. */
+  #invalidateName(parent: InodeId, name: string, index: number): void {
     const inode = this.#cache.name(parent, name);
     if (inode !== undefined && inode !== "absent") this.#cache.invalidateStatus(inode, index);
     this.#cache.invalidateStatus(parent, index);
     this.#cache.invalidateName(parent, name, index);
   }
 
-  /** The status after a command that changed attributes, for the cache and for who writes the file. */
+  /** Updates the cache and the file's writer after an attribute change. */
   async #refreshed(
     inode: InodeId,
     status: FileStatus | undefined,

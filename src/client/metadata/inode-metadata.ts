@@ -1,7 +1,7 @@
 /**
- * Names and attributes of inodes, from the cache or the masters, for one caller.
+ * Reads names and attributes from the cache or the masters, for one caller.
  *
- * Invariant: what is cached is shared by all callers, and no name of a directory is told to one who may not search it.
+ * Invariant: all callers share the cache, so a cached lookup also requires search permission.
  */
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -21,14 +21,14 @@ import type { PersistProgress } from "../write/until-persisted.ts";
 const listPageSize = 500;
 
 export class InodeMetadata {
-  /** As the masters see the caller, as far as that can be told here; undefined: the superuser. */
+  /** See `callerToMasters`. Undefined for the superuser. */
   readonly caller: Caller | undefined | "unknown";
   readonly #masters: MasterConnection;
   readonly #cache: MetadataCache;
   readonly #config: Config;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
 
-  /** `files`: those that are open in this client. */
+  /** `files` are the files open in this client. */
   constructor(
     { masters, cache, config, caller }: InodeClientOptions,
     files: ReadonlyMap<InodeId, SharedFile>,
@@ -46,7 +46,7 @@ export class InodeMetadata {
     if (known !== undefined && (this.caller === undefined || (await this.#maySearch(parent)))) {
       if (known === "absent") throw notFound(parent, name);
       const cached = this.#cache.status(known);
-      // Who opened it may have learned sooner than the feed tells that it has lost its name.
+      // An open may have revealed the unlink before the change feed did.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
     const mark = this.#cache.mark();
@@ -67,8 +67,8 @@ export class InodeMetadata {
   }
 
   /**
-   * The inode at the end of a way from the root. A mount asks so for each thing that is done in it, and trees may be a thousand
-   * directories deep: a name on the way that is known costs a look at the cache, and no more.
+   * Resolves path components from the root. FUSE calls this for every operation, so cached
+   * components are resolved synchronously.
    */
   async walk(names: readonly string[]): Promise<FileStatus> {
     let at: InodeId = rootInodeId;
@@ -79,7 +79,7 @@ export class InodeMetadata {
     return last === undefined ? this.getStatus(at) : this.lookup(at, last);
   }
 
-  /** What the name leads to, if that may be told to the caller without asking anybody. */
+  /** Returns a cached child if the cache also shows that the caller may search `parent`. */
   #knownChild(parent: InodeId, name: string): InodeId | undefined {
     const known = this.#cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
@@ -92,22 +92,22 @@ export class InodeMetadata {
     return this.overlaid(await this.knownStatus(inode));
   }
 
-  /** As it is published: without what this client has written and not committed. */
+  /** Returns the committed status, without this client's pending writes. */
   async knownStatus(inode: InodeId): Promise<FileStatus> {
     return this.cachedStatus(inode) ?? (await this.freshStatus(inode));
   }
 
-  /** As `knownStatus`, if nobody need be asked for it. */
+  /** Like `knownStatus`, but only from the cache. */
   cachedStatus(inode: InodeId): FileStatus | undefined {
     return this.#cache.status(inode);
   }
 
-  /** The masters do not know it, which the feed may not have told yet: its names are asked for anew. */
+  /** Evicts an inode that the masters reported missing, so its names are looked up again. */
   forget(inode: InodeId): void {
     this.#cache.forgetStatus(inode);
   }
 
-  /** The masters' word on it, now. `access`: a sum of permissions that the caller must have. */
+  /** Fetches the status from the masters. The caller must have the permission bits `access`. */
   async freshStatus(inode: InodeId, access?: number): Promise<FileStatus> {
     const { askedMs } = this.#cache.mark();
     const { status, appliedIndex } = await this.read(masterApi.getStatus, {
@@ -119,7 +119,7 @@ export class InodeMetadata {
     return status;
   }
 
-  /** How far the store is with a file. */
+  /** Fetches a file's write-back progress. */
   async persistProgress(inode: InodeId): Promise<PersistProgress> {
     const { askedMs } = this.#cache.mark();
     const progress = await this.read(masterApi.persistProgress, { inode });
@@ -127,7 +127,7 @@ export class InodeMetadata {
     return progress;
   }
 
-  /** The names of a directory in byte order, those behind `from` if that is given. */
+  /** Yields a directory's entries in byte order, starting after `from`. */
   async *list(directory: InodeId, from?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
     let after = from;
     for (;;) {
@@ -140,7 +140,7 @@ export class InodeMetadata {
         consistency: "linearizable",
       });
       const at = { index: page.appliedIndex, askedMs };
-      // All before the first is given: who asks may take his time.
+      // Cache the whole page before yielding, because the consumer may be slow.
       for (const { name, status } of page.entries) {
         this.#cache.putName(directory, name, status.inode, at);
         this.#cache.putStatus(status, at);
@@ -157,7 +157,7 @@ export class InodeMetadata {
 
   async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
     const { hasXattrs } = await this.getStatus(inode);
-    // The kernel asks before each write, for nearly all files in vain.
+    // Avoid an RPC: the kernel asks before every write, and most files have no xattrs.
     if (hasXattrs !== true) throw noXattr(inode, name);
     const request = { inode, name, consistency: "linearizable" } as const;
     return Uint8Array.from((await this.read(masterApi.getXattr, request)).value);
@@ -170,25 +170,25 @@ export class InodeMetadata {
     return (await this.read(masterApi.listXattrs, request)).names;
   }
 
-  /** What the masters say of an inode, with what this client has written to it and not published yet. */
+  /** Returns `status` adjusted for this client's uncommitted writes. */
   overlaid(status: FileStatus): FileStatus {
     return this.#files.get(status.inode)?.overlay(status) ?? status;
   }
 
-  /** Asks the masters, whichever the configuration lets answer reads. */
+  /** Sends a read to a master allowed by `client.reads`. */
   read<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
     const { operationTimeoutMs: deadlineMs, reads: from } = this.#config.client;
     return this.#masters.call(method, request, { deadlineMs, idempotent: true, from });
   }
 
-  /** Whether it is known here that the caller may look for names in the directory. */
+  /** Returns whether the client can confirm the caller's search permission by itself. */
   async #maySearch(directory: InodeId): Promise<boolean> {
     return this.caller !== "unknown" && this.#mayPass(await this.knownStatus(directory));
   }
 
   #mayPass(status: FileStatus): boolean {
     if (this.caller === "unknown") return false;
-    // The list itself only the masters have.
+    // Only the masters can evaluate an ACL.
     return status.hasAcl !== true && mayAccess(this.caller, status, permission.execute);
   }
 }

@@ -1,19 +1,16 @@
-/**
- * When each of many things changed last, as far as was heard: exact for those that changed lately, and for all others no
- * earlier than it may have been.
- */
+/** Tracks when keys last changed: exactly for recent changes, as an upper bound for the rest. */
 import { RecentMap } from "../../lib/collections/recent-map.ts";
 
 export interface ChangeTime {
   /** Log index of the change. */
   readonly index: number;
-  /** When it was heard of, counted in changes. */
+  /** The client's change counter when the change was seen. */
   readonly heard: number;
 }
 
 export class LastChanges<K> {
   readonly #known: RecentMap<K, ChangeTime>;
-  /** Changes up to this index, or heard before this count, may have been forgotten. */
+  /** Changes up to this time may have been evicted. */
   #floor: ChangeTime = { index: 0, heard: 0 };
 
   constructor(capacity: number) {
@@ -29,7 +26,7 @@ export class LastChanges<K> {
     this.#known.set(key, { index: Math.max(known, index), heard });
   }
 
-  /** Anything may have changed up to that time. */
+  /** Treats every key as changed at `at`. */
   noteAll(at: ChangeTime): void {
     this.#known.clear();
     this.#forgot(at);

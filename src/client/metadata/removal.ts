@@ -1,16 +1,16 @@
 /**
- * Removes trees. Masters do that by themselves, except while very many
- * operations on trees are in flight: then the names go one by one from here.
+ * Removes trees. The masters normally do the work; if too many tree operations are running, the
+ * client removes the entries one by one.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { PathPlace } from "../path-names.ts";
 
-/** Names that are removed side by side. */
+/** Number of concurrent unlinks. */
 const removedAtOnce = 64;
 
-/** Removes a directory and all below it; what the caller may not remove stays. */
+/** Removes a tree, except for entries that the caller is not permitted to remove. */
 export async function removeTree(
   inodes: InodeClient,
   directory: InodeId,
@@ -31,7 +31,7 @@ async function empty(inodes: InodeClient, directory: InodeId): Promise<void> {
     const place = { parent: directory, name };
     if (status.kind === "directory") await removeTree(inodes, status.inode, place);
     else running.push(inodes.unlink(directory, name));
-    // Its failure is for who awaits them all, however long that takes.
+    // Avoid an unhandled rejection; `Promise.all` reports the error later.
     running.at(-1)?.catch(() => undefined);
     if (running.length < removedAtOnce) continue;
     await Promise.all(running);

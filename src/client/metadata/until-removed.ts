@@ -1,4 +1,4 @@
-/** Waiting for the masters to take a tree apart that its user may not remove as a whole. */
+/** Waits for a tree removal that the masters perform in steps. */
 import { setTimeout as sleep } from "node:timers/promises";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
@@ -10,9 +10,9 @@ const firstPauseMs = 5;
 const longestPauseMs = 250;
 
 /**
- * Resolves when all is gone, with a log index that reflects it; undefined when it is over, and not remembered any more what it came
- * to. `operation` opens the message of what is not.
- * @throws WeirError with the code of the first name that stays, and how many there are; `Cancelled`
+ * Returns a log index that reflects the finished removal, or undefined if the masters no longer
+ * have its result. `operation` is the prefix of error messages.
+ * @throws WeirError with the code of the first entry that could not be removed; `Cancelled`
  */
 export async function untilRemoved(
   id: TreeOpId,
@@ -32,9 +32,10 @@ export async function untilRemoved(
 }
 
 function remains({ failed, failures }: TreeOpInfo, operation: string): WeirError {
-  const told = failures.map(({ path, detail }) => `"${path}": ${detail}`);
-  if (failed > told.length) told.push(`and ${String(failed - told.length)} more`);
-  const stay = failed === 1 ? "one name below stays" : `${String(failed)} names below stay`;
+  const details = failures.map(({ path, detail }) => `"${path}": ${detail}`);
+  if (failed > details.length) details.push(`and ${String(failed - details.length)} more`);
+  const summary =
+    failed === 1 ? "one entry was not removed" : `${String(failed)} entries were not removed`;
   const code = knownCode(failures[0]?.code ?? "PermissionDenied");
-  return new WeirError(code, `${operation}: ${stay}: ${told.join("; ")}`);
+  return new WeirError(code, `${operation}: ${summary}: ${details.join("; ")}`);
 }

@@ -1,13 +1,12 @@
 /**
- * Reads one version of a file: from local block files where the storage is shared, else from workers, with read-ahead.
- * When no source answers it asks the masters anew, until the deadline: they may know other holders, or wait for a
- * recovery.
+ * Reads one version of a file, by short-circuit where possible and otherwise from workers with
+ * read-ahead. If all sources fail, it refetches the layout and retries until the deadline.
  *
  * Invariants
- * 1. All bytes of one `readInto` are of one version.
- * 2. The version moves on only by `adopt`, or when the layout of a part not read so far is no longer that of the
- *    version; a read whose blocks are gone with their version is `Stale`, unless nothing was read before: then it is one
- *    of the next version.
+ * 1. All bytes of one `readInto` belong to one version.
+ * 2. The version changes only through `adopt`, or when a newly fetched layout is of a newer
+ *    version. If the old version's blocks are gone, a read fails with `Stale`, unless nothing was
+ *    read yet.
  */
 import { readLayout, sourceOf } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
@@ -31,23 +30,23 @@ import { ReadAhead, type ReadBudget } from "./read-ahead.ts";
 import { ReadRun } from "./sequential-run.ts";
 import type { Workers } from "../workers.ts";
 
-/** Windows of a file that are located ahead: of one that is larger a reader moves on with the version. */
+/** Maximum layout windows to prefetch. The reader of a larger file may switch versions. */
 const maxWindows = 256;
-/** Questions that reach the leader together cost it one round with its followers. */
+/** Concurrent layout requests share one quorum round at the leader. */
 const windowsAtOnce = 8;
-/** Who has read so much in a row will read on: a block is worth being loaded then. */
+/** After this many sequential bytes, loading whole blocks is worthwhile. */
 const runBytes = 128 * 1024;
 /**
- * Blocks are loaded ahead that begin within so many times what was read in a row, or within this part of a block; and so many at
- * most. A store that is far gives each connection a small part of what the wire carries.
+ * Prefetch distance, as a multiple of the sequential run or a fraction of a block, and its limit in
+ * blocks. A remote UFS needs several connections for full throughput.
  */
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
 const maxAhead = 3;
-/** A worker that has not given a lease by then is busy or away, and who waits for it may not even read. */
+/** How long an open waits for the first block lease. Short, since the caller may never read. */
 const firstLeaseMs = 10;
 
-/** What all readers of a client share. */
+/** Dependencies shared by all readers of a client. */
 export interface ReadSources {
   readonly layouts: Layouts;
   readonly local: LocalStorage;
@@ -55,7 +54,7 @@ export interface ReadSources {
   readonly blocks: BlockClient;
   readonly budget: ReadBudget;
   readonly replicas: ReplicaChoice;
-  /** Counted here. */
+  /** Counters that the readers update. */
   readonly readBytes: { local: number; remote: number };
   readonly clock: Clock;
   readonly operationTimeoutMs: number;
@@ -66,18 +65,18 @@ export class FileReader {
   readonly #sources: ReadSources;
   readonly #readAhead: ReadAhead;
   readonly #run = new ReadRun();
-  /** Bytes of the version that were read from its start on without a gap; infinite when nothing more is to be done for them. */
+  /** Length of the prefix read so far; infinite once `#cacheLocally` has run. */
   #readUpTo = 0;
-  /** Where the blocks before the reader begin that were asked to be loaded. */
+  /** File offsets of the blocks being prefetched. */
   #loadedAhead: readonly number[] = [];
   #status: FileStatus;
-  /** Where the bytes of the version are, by window: known for as long as it is read, whatever the masters say by then. */
+  /** This version's layout by window, retained even after the file changes. */
   readonly #windows = new Map<number, FileLayout>();
-  /** The search for all of them that is in flight: the open begins one, and whoever needs it next waits for the same. */
+  /** The running `locateAll`, shared by concurrent callers. */
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
-  /** Bytes of the version were given away: those of another do not belong to them. */
+  /** Data of this version was returned, so it must not be mixed with another version. */
   #hasRead = false;
 
   constructor(sources: ReadSources, status: FileStatus) {
@@ -93,7 +92,7 @@ export class FileReader {
     return this.#status;
   }
 
-  /** Goes on with another version, or with newer attributes of the same one. */
+  /** Switches to another version, or to newer attributes of the same one. */
   adopt(status: FileStatus): void {
     if (status.version !== this.#status.version) {
       this.#readAhead.clear();
@@ -104,7 +103,7 @@ export class FileReader {
     this.#status = status;
   }
 
-  /** Whether it is known where all bytes of the version are: then it can be read on when the file has another one. */
+  /** Whether the full layout is known, so that this version stays readable after a change. */
   get isLocated(): boolean {
     for (let at = 0; at < this.#status.size; at += layoutWindowBytes) {
       if (this.#known(at) === undefined) return false;
@@ -112,7 +111,7 @@ export class FileReader {
     return true;
   }
 
-  /** Learns where all bytes of the version are, as long as it is the file's, of the first `maxWindows` windows. */
+  /** Fetches up to `maxWindows` layout windows, stopping if the version changes. */
   locateAll(): Promise<void> {
     const { version } = this.#status;
     if (this.#locating?.version !== version) {
@@ -124,7 +123,7 @@ export class FileReader {
     return this.#locating.done;
   }
 
-  /** Learns anew where those bytes of its version are that have moved, as of `now`: once the file has another one, nobody can tell. */
+  /** Refreshes windows whose data has moved. This is only possible while the version is current. */
   relocate(now: FileStatus): Promise<void> {
     const run = this.#relocating.then(async () => {
       for (const [window, layout] of this.#windows) {
@@ -141,10 +140,10 @@ export class FileReader {
     return run;
   }
 
-  /** The file of a tier that has the version from its first byte to its last, and nothing behind that. */
+  /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    // Whoever opens the file waits for this: most that do not qualify show it by their first bytes.
+    // This delays an open, so rule out most files by their first block.
     if (size > maxWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
     await this.locateAll();
     let end = 0;
@@ -166,7 +165,10 @@ export class FileReader {
     return held && { version, ...held };
   }
 
-  /** Opens the block file of the first bytes, if a worker of this machine is known to have it. Never rejects. */
+  /**
+   * Opens the block file of the first bytes, if a worker of this machine is known to have it. Never
+   * rejects.
+   */
   async prepareRead(): Promise<void> {
     const layout = this.#known(0);
     const segment = layout && segmentAt(layout, 0);
@@ -180,12 +182,12 @@ export class FileReader {
     const leasing = local.open(blockFile, near, end, { promote: layout.promote });
     await new Promise<void>((resolve) => {
       const cancel = clock.after(firstLeaseMs, resolve);
-      // What is wrong is for the read to find out.
+      // The read itself will report any error.
       void leasing.then(cancel, cancel).then(resolve);
     });
   }
 
-  /** Fills `target` from `offset` and answers the number of bytes: fewer only at the end of the file. */
+  /** Fills `target` from `offset`. Returns the byte count, which is short only at end of file. */
   async readInto(target: Uint8Array, offset: number): Promise<number> {
     const { clock, operationTimeoutMs, recoveryWaitMs } = this.#sources;
     const startMs = clock.monotonicMs();
@@ -200,15 +202,15 @@ export class FileReader {
         this.#hasRead = true;
         if (this.#status.version !== version) continue;
         if (offset <= this.#readUpTo) this.#readUpTo = Math.max(this.#readUpTo, offset + length);
-        if (size <= runBytes && this.#readUpTo >= size) this.#bringNear();
+        if (size <= runBytes && this.#readUpTo >= size) this.#cacheLocally();
         return length;
       } catch (error) {
-        if (!mayHeal(error) || this.#closed) throw error;
+        if (!isRetryable(error) || this.#closed) throw error;
         if (clock.monotonicMs() >= endMs) throw error;
         if (attempt > 0) await sleep(Math.min(20 * 2 ** attempt, 500));
         const askedMs = clock.monotonicMs();
-        await this.#locateAnew(offset, offset + length, error);
-        // A recovery that was waited for does not count against the read.
+        await this.#refetchLayout(offset, offset + length, error);
+        // Time spent waiting for recovery does not count toward the read timeout.
         endMs = Math.min(
           endMs + clock.monotonicMs() - askedMs,
           startMs + operationTimeoutMs + recoveryWaitMs,
@@ -217,7 +219,7 @@ export class FileReader {
     }
   }
 
-  /** As `FileHandle.readInPlace`. Not of small files, whose reading has more to do, nor of blocks that are being loaded. */
+  /** See `FileHandle.readInPlace`. Excludes small files and blocks that are still loading. */
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const { inode, size } = this.#status;
     const end = offset + length;
@@ -230,13 +232,13 @@ export class FileReader {
     this.#hasRead = true;
     this.#run.note(offset, length);
     this.#sources.readBytes.local += length;
-    if (this.#readsOn) this.#loadAhead(layout, segment, end);
+    if (this.#isSequential) this.#loadAhead(layout, segment, end);
     return true;
   }
 
   /**
-   * The first byte from `offset` on that is data, or that lies in a hole, of which there is one at the end of the file: of the
-   * version that it reads, whatever others have made of the file since. Undefined where there is none.
+   * Returns the next data or hole offset in this reader's version, or undefined if there is none.
+   * The end of the file counts as a hole.
    */
   async seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined> {
     await this.locateAll();
@@ -258,7 +260,7 @@ export class FileReader {
     this.#readAhead.clear();
   }
 
-  get #readsOn(): boolean {
+  get #isSequential(): boolean {
     return this.#run.streak > 0 && this.#run.bytes >= runBytes;
   }
 
@@ -272,7 +274,7 @@ export class FileReader {
         (Math.floor(position / layoutWindowBytes) + 1) * layoutWindowBytes,
       );
       const left = Math.min(target.length - done, windowEnd - position);
-      // The version moved on to a shorter one: the caller starts over.
+      // The reader switched to a shorter version; the caller starts over.
       if (left <= 0) return;
       const segment = segmentAt(layout, position);
       if (segment?.block === undefined) {
@@ -293,10 +295,10 @@ export class FileReader {
       ) {
         done += length;
         this.#sources.readBytes.local += length;
-        if (this.#readsOn) this.#loadAhead(layout, segment, position + length);
+        if (this.#isSequential) this.#loadAhead(layout, segment, position + length);
         continue;
       }
-      // Not here: everything up to the end of the range comes through the read-ahead, which crosses segments.
+      // Not local: fetch the rest of the range through read-ahead, which spans segments.
       await this.#readAhead.read(target.subarray(done, done + left), position, windowEnd);
       this.#sources.readBytes.remote += left;
       done += left;
@@ -316,7 +318,7 @@ export class FileReader {
     const end = start + target.length;
     const open = local.opened(blockFile);
     if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
-    // Nobody had it when the file was opened. Who reads many small files would ask again for each, in vain.
+    // The block was uncached at open. Skip a lease request that would fail for every small file.
     const isNew = segment.locations.length === 0 && !this.#hasRead;
     if (isNew && block.length < runBytes) return false;
     const { promote } = layout;
@@ -324,7 +326,7 @@ export class FileReader {
     return leased !== undefined && (await leased.read(target, start));
   }
 
-  /** Whether a worker that shares its storage may have the first bytes. */
+  /** Returns whether a co-located worker may have the first block. */
   async #beginsHere(): Promise<boolean> {
     const layout = this.#known(0) ?? (await this.#locate(0));
     const segment = segmentAt(layout, 0);
@@ -334,16 +336,13 @@ export class FileReader {
     return (await Promise.all(shared)).includes(true);
   }
 
-  /** Workers that may have a segment: a store's file may have been loaded by any since the layout was made. */
+  /** Returns the workers that may have a segment. Any worker may have loaded a UFS file by now. */
   #holders({ ufs }: FileLayout, { locations }: Segment): readonly WorkerId[] {
     if (ufs === undefined) return locations;
     return [...locations, ...this.#sources.workers.liveNow().map((worker) => worker.id)];
   }
 
-  /**
-   * Of a block that a store has, for who reads on in it: from the file that a worker of this machine loads it into, while that
-   * grows.
-   */
+  /** Reads a UFS block sequentially from a co-located worker's file, even while it is loading. */
   async #readLoaded(
     layout: FileLayout,
     segment: Segment,
@@ -357,14 +356,14 @@ export class FileReader {
     const end = start + target.length;
     const open = local.openedBlock(block);
     const isHere = open !== undefined && open.length >= end;
-    if (!isHere && !this.#readsOn) return false;
+    if (!isHere && !this.#isSequential) return false;
     if (isHere) return open.read(target, start);
     const worker = await this.#loaderOf(layout, block);
     const loaded = worker && (await local.openBlock(block, worker, end));
     return loaded !== undefined && loaded.read(target, start);
   }
 
-  /** Has the blocks behind a segment loaded that a reader at `position` comes to soon, side by side with this one. */
+  /** Prefetches the blocks that a sequential reader at `position` will reach soon. */
   #loadAhead(layout: FileLayout, { fileOffset, length }: Segment, position: number): void {
     const reach = Math.max(aheadOfRun * this.#run.bytes, aheadOfBlock * layout.blockSizeBytes);
     const starts: number[] = [];
@@ -388,16 +387,16 @@ export class FileReader {
   }
 
   /**
-   * A small file was read whole, which is over before any of it would be loaded: where only workers of other machines have it, a
-   * near one copies it from them now. Nobody waits for that.
+   * Copies a fully read small file from remote workers to a co-located one, in the background. Such
+   * files are too short to trigger sequential loading.
    */
-  #bringNear(): void {
+  #cacheLocally(): void {
     if (this.#readUpTo === Number.POSITIVE_INFINITY) return;
     this.#readUpTo = Number.POSITIVE_INFINITY;
     const layout = this.#known(0);
     for (const segment of layout?.segments ?? []) {
       const block = storedBlock(layout!, segment);
-      // What no worker had was loaded by a near one as it was read.
+      // The read itself has already loaded uncached blocks on the nearest worker.
       if (block === undefined || block.locations.length === 0) continue;
       void this.#loaderOf(layout!, block)
         .then(async (near) => {
@@ -408,10 +407,7 @@ export class FileReader {
     }
   }
 
-  /**
-   * The worker whose storage is shared and that is to load a block. Where only others have it, that one gets a copy of theirs:
-   * this machine reads it, and will again.
-   */
+  /** Picks the co-located worker to load a block, preferring one that already has it. */
   async #loaderOf(layout: FileLayout, { locations }: StoredBlock): Promise<WorkerId | undefined> {
     const { local, workers } = this.#sources;
     const live = workers.liveNow().map(({ id }) => id);
@@ -437,7 +433,7 @@ export class FileReader {
     );
   }
 
-  /** Live workers for what must come from the store: those whose storage is shared first, then spread by inode. */
+  /** Orders workers for UFS reads: co-located ones first, then spread by inode. */
   async #preferred(layout: FileLayout, live: WorkerId[]): Promise<WorkerId[]> {
     if (live.length < 2) return live;
     const turn = layout.status.inode % live.length;
@@ -477,7 +473,7 @@ export class FileReader {
     await Promise.all(Array.from({ length: Math.min(count, windowsAtOnce) }, lane));
   }
 
-  /** The layout around `position`; the version moves on when it is no longer the one that the masters have. */
+  /** Fetches the layout at `position`, switching to the current version if it has changed. */
   async #locate(position: number): Promise<FileLayout> {
     const layout = await this.#sources.layouts.fetch(this.#status.inode, position);
     if (layout.status.version !== this.#status.version) this.adopt(layout.status);
@@ -485,8 +481,8 @@ export class FileReader {
     return layout;
   }
 
-  /** After all sources failed: asks the masters where the bytes [offset, end) are now. */
-  async #locateAnew(offset: number, end: number, failure: unknown): Promise<void> {
+  /** Refetches the layout of [offset, end) after all sources failed. */
+  async #refetchLayout(offset: number, end: number, failure: unknown): Promise<void> {
     const { layouts, workers } = this.#sources;
     await workers.refresh().catch(() => undefined);
     const before = this.#known(offset);
@@ -508,12 +504,12 @@ export class FileReader {
   }
 }
 
-/** Where in its block file a byte of the file lies that is in a segment with a block. */
+/** Converts a file position to a block file offset. The segment must not be a hole. */
 function inBlockFile(layout: FileLayout, { block, fileOffset }: Segment, position: number): number {
   return block!.blockIndex * layout.blockSizeBytes + block!.offset + position - fileOffset;
 }
 
-/** The block of a segment if a store has it, and workers are to keep it. */
+/** Returns a segment's block if it is in the UFS and may be cached. */
 function storedBlock(layout: FileLayout, { block, locations }: Segment): StoredBlock | undefined {
   const ufs = block === undefined ? undefined : sourceOf(layout, block);
   if (block === undefined || ufs === undefined || layout.cache === false) return undefined;
@@ -523,14 +519,14 @@ function storedBlock(layout: FileLayout, { block, locations }: Segment): StoredB
   return { blockFile, blockIndex, blockLength: length, ufs, locations, promote };
 }
 
-/** Whether a worker found another object in the store than the layout said, or none. */
+/** Returns whether the failure means that the UFS object has changed or is gone. */
 function isOfChangedObject(failure: unknown): boolean {
   if (hasCode(failure, "Stale", "NotFound")) return true;
   return failure instanceof WeirError && hasCode(failure.cause, "NotFound");
 }
 
-/** Failures that another source, or another layout, may get over. */
-function mayHeal(error: unknown): boolean {
+/** Returns whether a retry with another source or layout may succeed. */
+function isRetryable(error: unknown): boolean {
   return hasCode(
     error,
     "Unavailable",

@@ -1,11 +1,11 @@
 /**
- * Has the masters hold what open files read, once others have overwritten, cut or unlinked it: opening a file says nothing to
- * them. Until they are told, the grace of what is retired keeps it.
+ * Asks the masters to retain versions that are still open after an overwrite, truncation or unlink.
+ * The masters do not track opens; a grace period protects the data until this request arrives.
  *
  * Invariants
- * 1. A version is held while a handle reads it and the masters have another one, or no name leads to the file any more.
- * 2. Handles that read the masters' version follow its bytes when these are moved: what is held of it later is where they are then.
- * 3. What is held is released when no handle reads it, at the latest with the last handle of the file, or with the session.
+ * 1. A version is retained while a handle reads it and it is superseded or the file is unlinked.
+ * 2. Handles on the current version track data moves, so their layout matches the data retained.
+ * 3. A version is released when no handle reads it, at the latest on last close or session end.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -17,7 +17,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { SharedFile } from "../files/open-file.ts";
 import type { Session } from "../session.ts";
 
-/** Changes of a file within that time are looked at together. */
+/** Debounce interval for the changes of one file. */
 const settleMs = 200;
 
 export interface HeldVersionsOptions {
@@ -37,21 +37,24 @@ export class HeldVersions {
     this.#options = options;
   }
 
-  /** Others, or this client, changed something of the file, or may have. */
+  /** Schedules a check of a file that may have changed. */
   changed(file: SharedFile): void {
     if (this.#isClosed || this.#planned.has(file) || file.handles.size === 0) return;
     const cancel = this.#options.clock.after(settleMs, () => {
       this.#planned.delete(file);
-      this.#look(file).catch((error: unknown) => {
+      this.#check(file).catch((error: unknown) => {
         const { logger } = this.#options;
-        logger.debug({ inode: file.inode, error: String(error) }, "a version could not be held");
+        logger.debug(
+          { inode: file.inode, error: String(error) },
+          "could not retain an open version",
+        );
         if (hasCode(error, "Unavailable", "DeadlineExceeded")) this.changed(file);
       });
     });
     this.#planned.set(file, cancel);
   }
 
-  /** Its last handle is closed. */
+  /** Releases a file after its last handle has closed. */
   closed(file: SharedFile): void {
     this.#planned.get(file)?.();
     this.#planned.delete(file);
@@ -59,16 +62,16 @@ export class HeldVersions {
     if (isHeld) this.#release({ kind: "release", inode: file.inode });
   }
 
-  /** The client ends, whatever is still open: what is held goes with its session. */
+  /** Stops checking. Retained versions are released when the session ends. */
   close(): void {
     this.#isClosed = true;
     for (const cancel of this.#planned.values()) cancel();
     this.#planned.clear();
   }
 
-  async #look(file: SharedFile): Promise<void> {
+  async #check(file: SharedFile): Promise<void> {
     if (!this.#isOpen(file)) return;
-    // Nobody else can write it now, and its handles follow what is written here.
+    // This client holds the write lease, so its handles are current. Check again later.
     if (file.writer?.busy === true) {
       this.changed(file);
       return;
@@ -83,10 +86,10 @@ export class HeldVersions {
     for (const version of [...file.held]) {
       if (read.has(version)) continue;
       file.held.delete(version);
-      // With the last handle all of it is released.
+      // If the file is closed, `closed` has released every version.
       if (this.#isOpen(file)) this.#release({ kind: "release", inode: file.inode, version });
     }
-    // Nothing held by version keeps the inode itself: that is released with the last handle.
+    // The inode is released separately from its versions, on last close.
     if (status.nlink === 0) file.unlinked = true;
     for (const handle of file.handles) await handle.relocate(status);
   }
@@ -100,7 +103,7 @@ export class HeldVersions {
       file.held.add(version);
       return;
     }
-    // It was closed meanwhile, and may have been opened anew.
+    // The file was closed during the request and may have been reopened.
     const again = files.get(inode);
     if (again === undefined) this.#release({ kind: "release", inode });
     else again.held.add(version);
@@ -120,7 +123,7 @@ export class HeldVersions {
   }
 
   #release(command: Extract<ClientCommand, { kind: "release" }>): void {
-    // The masters let it go with the session at the latest.
+    // If this fails, the masters release the version when the session ends.
     this.#options.session.mutate([command]).catch(() => undefined);
   }
 }

@@ -1,4 +1,4 @@
-/** Where the bytes of files are, as the masters last said: per inode, one version, in windows of the file. */
+/** Fetches and caches file layouts (block locations): one version per inode, in fixed windows. */
 import type { Clock } from "../../lib/clock.ts";
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -17,7 +17,7 @@ import type { MetadataCache } from "../metadata/cache.ts";
 /** Bytes of a file whose layout is fetched at once. */
 export const layoutWindowBytes = 256 * 1024 ** 2;
 const capacity = 10_000;
-/** How often another version may come while a layout is put together from several answers, before it is asked for as a whole. */
+/** Restarts of a paged fetch after version changes, before requesting the layout unpaged. */
 const maxRestarts = 5;
 
 interface Known {
@@ -25,10 +25,10 @@ interface Known {
   readonly windows: Map<number, FileLayout>;
 }
 
-/** A read waits until its file is made again. */
+/** Progress of a read that is waiting for lineage recovery of the file `inode`. */
 export interface RecoveryWait {
   readonly inode: InodeId;
-  /** For people, such as "12 jobs have yet to end". */
+  /** Human-readable progress, such as the number of remaining jobs. */
   readonly progress: string;
 }
 
@@ -39,15 +39,15 @@ interface LayoutsOptions {
   readonly operationTimeoutMs: number;
   readonly recoveryWaitMs: number;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
-  /** Of files for which no policy has one. */
+  /** Default for files whose path policy sets no read type. */
   readonly readType: ReadType;
 }
 
-/** A block file with bytes of a file that no store has. */
+/** A block file that contains unpersisted data. */
 export interface DirtyBlockFile {
-  /** Its holders, and workers with a cached copy. */
+  /** Its holders, and workers with a cached replica. */
   readonly holders: ReadonlySet<WorkerId>;
-  /** The file has none of its bytes from here on. */
+  /** End offset of the last byte that the file references in it. */
   readonly end: number;
 }
 
@@ -61,7 +61,7 @@ export class Layouts {
   readonly #known: Map<InodeId, Known>;
   #blockSizeBytes: number | undefined;
 
-  /** `known`: of another one, with which it shares what the masters said. */
+  /** Pass `known` to share the cache of another instance. */
   constructor(options: LayoutsOptions, known = new Map<InodeId, Known>()) {
     this.#options = options;
     this.#known = known;
@@ -72,7 +72,7 @@ export class Layouts {
     this.#recoveryWaitMs = options.recoveryWaitMs;
   }
 
-  /** The same layouts, asked for through `masters`: in the name of another caller. */
+  /** Returns a view that shares this cache but uses another caller's connection. */
   through(masters: MasterConnection): Layouts {
     return new Layouts({ ...this.#options, masters }, this.#known);
   }
@@ -80,12 +80,12 @@ export class Layouts {
   /** The cluster's block size in bytes; `inode` is any file. */
   async blockSizeBytes(inode: InodeId): Promise<number> {
     if (this.#blockSizeBytes === undefined) {
-      await this.#ask({ inode, offset: 0, length: 0 });
+      await this.#request({ inode, offset: 0, length: 0 });
     }
     return this.#blockSizeBytes!;
   }
 
-  /** The window around `offset` at `version`, if it is known: for who has opened the file. */
+  /** Returns the cached window at `offset` for this version. Does not check permissions. */
   cached(status: FileStatus, offset: number): FileLayout | undefined {
     const { inode, version } = status;
     const known = this.#known.get(inode);
@@ -95,11 +95,10 @@ export class Layouts {
   }
 
   /**
-   * The window around `offset`, linearizable. Of a lost file: waits for its recovery, at most the configured time.
-   * `changed` is the fingerprint of an object that is in the store no more: as the store has it now.
-   * `opening`: the caller must have the right to read now; otherwise it was found when the file was opened. `access`: what else he
-   * must be permitted.
-   * @throws WeirError `Lost` with what can be done; `PermissionDenied`
+   * Fetches the window at `offset` with a linearizable read, waiting a limited time for recovery of
+   * a lost file. `changed` is a UFS fingerprint found to be stale, and forces revalidation.
+   * `opening` checks read permission; `access` lists further required permissions.
+   * @throws WeirError `Lost` with a hint; `PermissionDenied`
    */
   async fetch(
     inode: InodeId,
@@ -120,12 +119,12 @@ export class Layouts {
       try {
         const range = { offset: window * layoutWindowBytes, length: layoutWindowBytes };
         const layout = await inPages(range, (page) =>
-          this.#ask({ inode, opened: !opening, changed, access, attemptTimeoutMs, ...page }),
+          this.#request({ inode, opened: !opening, changed, access, attemptTimeoutMs, ...page }),
         );
         this.#keep(inode, window, layout);
         return layout;
       } catch (error) {
-        // A recovery may take longer than an operation: the next call joins it.
+        // Recovery may outlast one request; the next request joins it.
         const isOver = this.#clock.monotonicMs() >= endMs;
         if (isOver || !hasCode(error, "DeadlineExceeded")) throw error;
       }
@@ -133,8 +132,8 @@ export class Layouts {
   }
 
   /**
-   * The first byte of a version from `offset` on that is data, or that lies in a hole, of which there is one at its end. Undefined
-   * where there is none. When the masters have another version by now, all is data.
+   * Returns the next data or hole offset, or undefined if there is none. The end of the file counts
+   * as a hole. A superseded version is treated as all data.
    */
   async seek(
     { inode, version, size }: FileStatus,
@@ -144,7 +143,7 @@ export class Layouts {
     const length = Number.MAX_SAFE_INTEGER;
     for (let at = offset; at < size; ) {
       const page = { inode, opened: true, offset: at, length, max: layoutPageExtents };
-      const { status, segments, end = size } = await this.#ask(page);
+      const { status, segments, end = size } = await this.#request(page);
       if (status.version !== version) return wanted === "data" ? at : size;
       const found = firstIn(segments, { from: at, to: end }, wanted);
       if (found !== undefined) return found;
@@ -153,14 +152,14 @@ export class Layouts {
     return wanted === "hole" ? size : undefined;
   }
 
-  /** The block files of what no store has of a file as it is now. */
+  /** Returns the block files that hold the file's current unpersisted data. */
   async dirtyBlockFiles(inode: InodeId): Promise<{
     readonly status: FileStatus;
     readonly blockFiles: ReadonlyMap<WriteId, DirtyBlockFile>;
   }> {
     const all = { offset: 0, length: Number.MAX_SAFE_INTEGER };
     const { status, segments, ufs, blockSizeBytes } = await inPages(all, (page) =>
-      this.#ask({ inode, opened: true, ...page }),
+      this.#request({ inode, opened: true, ...page }),
     );
     const blockFiles = new Map<WriteId, { holders: Set<WorkerId>; end: number }>();
     if (status.persistence === "persisted") return { status, blockFiles };
@@ -175,13 +174,13 @@ export class Layouts {
     return { status, blockFiles };
   }
 
-  /** Forgets the file; `version` spares what is known of that version. */
+  /** Evicts the file's layout, unless it belongs to `version`. */
   forget(inode: InodeId, version?: number): void {
     if (this.#known.get(inode)?.version !== version) this.#known.delete(inode);
   }
 
-  /** @throws WeirError `DeadlineExceeded` also when the file is still being made again after `attemptTimeoutMs` */
-  async #ask(wanted: {
+  /** @throws WeirError `DeadlineExceeded` also if recovery outlasts `attemptTimeoutMs` */
+  async #request(wanted: {
     inode: InodeId;
     offset: number;
     length: number;
@@ -201,7 +200,7 @@ export class Layouts {
       this.#options.onRecoveryWait?.({ inode: wanted.inode, progress: waitsFor });
       throw new WeirError(
         "DeadlineExceeded",
-        `Cannot read inode ${wanted.inode} yet: it was lost and is to be made again, and ${waitsFor}`,
+        `Cannot read inode ${wanted.inode} yet: it was lost and is being recomputed, and ${waitsFor}`,
       );
     }
     this.#blockSizeBytes = layout.blockSizeBytes;
@@ -220,25 +219,25 @@ export class Layouts {
   }
 }
 
-/** Whether bytes of a version have gone to other block files since its layout was made. */
+/** Returns whether data has moved to other block files since the layout was fetched. */
 export function isMoved(layout: FileLayout, now: FileStatus): boolean {
   return (layout.status.placement ?? 0) < (now.placement ?? 0);
 }
 
-/** The layout with what the client has done about copies that its reads leave, unless a policy says it. */
+/** Applies the client's read type to a layout, unless a path policy has set one. */
 function readAs(layout: FileLayout, readType: ReadType): FileLayout {
   if (readType === "CACHE" || (layout.cache ?? layout.promote) !== undefined) return layout;
   return readType === "NO_CACHE" ? { ...layout, cache: false } : { ...layout, promote: true };
 }
 
-/** A part of a file, and the most extents that are to be told of. */
+/** A byte range and the maximum number of extents to return. */
 interface Page {
   readonly offset: number;
   readonly length: number;
   readonly max: number | undefined;
 }
 
-/** The layout of a range, put together from answers that end where they have told of many extents. */
+/** Assembles the layout of a range from paged responses. */
 export async function inPages(
   { offset, length }: { readonly offset: number; readonly length: number },
   ask: (page: Page) => Promise<FileLayout>,
@@ -252,19 +251,19 @@ export async function inPages(
       last = await ask({ offset: last.end, length: offset + length - last.end, max });
       for (const segment of last.segments) segments.push(segment);
     }
-    // Bytes may have moved between two pages: it is as old as its first one.
+    // Data may have moved between pages, so the layout is only as fresh as its first page.
     const status = { ...last.status, placement: first.status.placement };
     if (isSame(first, last)) return { ...last, status, segments };
   }
 }
 
-/** Whether two parts of a layout fit together. */
+/** Returns whether two pages describe the same content. */
 function isSame(a: FileLayout, b: FileLayout): boolean {
   return a.status.version === b.status.version && a.ufs?.fingerprint === b.ufs?.fingerprint;
 }
 
-/** The place of the first segment that ends behind `offset`. */
-function placeAt(segments: readonly Segment[], offset: number): number {
+/** Returns the index of the first segment that ends after `offset`. */
+function segmentIndexAt(segments: readonly Segment[], offset: number): number {
   let low = 0;
   let high = segments.length;
   while (low < high) {
@@ -278,21 +277,21 @@ function placeAt(segments: readonly Segment[], offset: number): number {
 
 /** The segment of `layout` that holds byte `offset`; undefined where nothing was ever written. */
 export function segmentAt({ segments }: FileLayout, offset: number): Segment | undefined {
-  const segment = segments[placeAt(segments, offset)];
+  const segment = segments[segmentIndexAt(segments, offset)];
   return segment !== undefined && segment.fileOffset <= offset ? segment : undefined;
 }
 
-/** The first byte of a range that is data, or that is none. */
+/** Returns the first data or hole offset in a range. */
 export function firstIn(
   segments: readonly Segment[],
   { from, to }: { readonly from: number; readonly to: number },
   wanted: "data" | "hole",
 ): number | undefined {
   let at = from;
-  for (let place = placeAt(segments, from); place < segments.length; place++) {
+  for (let place = segmentIndexAt(segments, from); place < segments.length; place++) {
     const { fileOffset, length, block } = segments[place]!;
     if (fileOffset >= to) break;
-    // Between segments nothing was ever written.
+    // Gaps between segments are holes.
     if (wanted === "hole" && (block === undefined || fileOffset > at)) return at;
     if (wanted === "data" && block !== undefined) return Math.max(at, fileOffset);
     at = fileOffset + length;
@@ -300,7 +299,7 @@ export function firstIn(
   return wanted === "hole" && at < to ? at : undefined;
 }
 
-/** Where the next segment behind `offset` starts, at most `end`. */
+/** Returns the start of the first segment after `offset`, at most `end`. */
 export function nextSegmentStart(layout: FileLayout, offset: number, end: number): number {
   for (const segment of layout.segments) {
     if (segment.fileOffset > offset) return Math.min(segment.fileOffset, end);
@@ -308,7 +307,7 @@ export function nextSegmentStart(layout: FileLayout, offset: number, end: number
   return end;
 }
 
-/** Whether two files' states agree on where the bytes [offset, end) are. */
+/** Returns whether two layouts map [offset, end) to the same blocks. */
 export function samePlaces(
   before: FileLayout,
   after: FileLayout,
@@ -324,7 +323,7 @@ function placesOf(layout: FileLayout, offset: number, end: number): string {
   for (const { fileOffset, length, block } of layout.segments) {
     if (fileOffset >= end || fileOffset + length <= offset || block === undefined) continue;
     const from = Math.max(fileOffset, offset);
-    // Where byte 0 of the file would lie: equal for neighbours that are cut differently.
+    // Normalize to file offset 0, so that differently split segments compare equal.
     const place = `${String(block.writeId)}.${String(block.blockIndex)}@${String(block.offset - fileOffset)}`;
     if (place !== previous) places.push(`${String(from)}:${place}`);
     previous = place;

@@ -1,18 +1,18 @@
 /**
- * Bytes of one version of a file on their way here: windows that are being filled, or were. Sequential readers get
- * windows that grow with what they have read and are fetched ahead; random readers get what they ask for, in whole pages.
+ * Read-ahead buffers (windows) for one version of a file. Sequential readers get growing,
+ * prefetched windows; random reads are only rounded to whole pages.
  *
  * Invariants
  * 1. Windows of one reader never overlap, and at most `windowsPerReader` exist.
- * 2. What all readers hold is bounded by their budget: when it is used up, windows are of the smallest size.
- * 3. A window is at most `growth` times as long as what was read in a row up to it, or as what is asked, in whole pages.
+ * 2. All readers share a memory budget. When it is exhausted, windows have the minimum size.
+ * 3. A window is at most `growth` times the sequential run so far, or the page-aligned request.
  */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { ReadRun } from "./sequential-run.ts";
 
-/** Random reads are widened to whole ones of these. */
+/** Alignment of random reads. */
 const pageBytes = 16 * 1024;
-/** What a sequential reader gets though the budget is used up. */
+/** Window size for sequential readers when the budget is exhausted. */
 const smallestWindowBytes = 128 * 1024;
 const largestWindowBytes = 4 * 1024 * 1024;
 const growth = 4;
@@ -112,9 +112,13 @@ class Window {
       }
     } catch (error) {
       this.#failure = this.#abort.signal.aborted
-        ? new WeirError("Stale", "Cannot read on: the reader went to another version", {
-            cause: error,
-          })
+        ? new WeirError(
+            "Stale",
+            "Cannot continue reading: the reader switched to another version",
+            {
+              cause: error,
+            },
+          )
         : toWeirError(error, "Cannot read ahead");
     }
     this.#settled = true;
@@ -140,7 +144,7 @@ export class ReadAhead {
     this.#budget = budget;
   }
 
-  /** Fills `target` with the bytes from `offset`, all of which lie before `limit`, where the file (or its part) ends. */
+  /** Fills `target` from `offset`. Neither the read nor the prefetch may extend past `limit`. */
   async read(target: Uint8Array, offset: number, limit: number): Promise<void> {
     this.#run.note(offset, target.length);
     let done = 0;
@@ -148,7 +152,7 @@ export class ReadAhead {
       const position = offset + done;
       const window = this.#windowAt(position, target.length - done, limit);
       const length = Math.min(target.length - done, window.end - position);
-      // First of all the window gets its reader: the one ahead of it must not push it out.
+      // Start the copy first, so that prefetching cannot evict this window.
       const copied = window.copy(target.subarray(done, done + length), position);
       if (this.#run.streak > 1 && position + length > (window.start + window.end) / 2) {
         if (window.end < limit && !this.#holds(window.end)) this.#windowAt(window.end, 1, limit);
@@ -158,7 +162,7 @@ export class ReadAhead {
     }
   }
 
-  /** Stops what is in flight, whose readers get `Stale`, and forgets everything. */
+  /** Drops all windows. Reads in flight fail with `Stale`. */
   clear(): void {
     for (const window of this.#windows) this.#release(window);
     this.#windows = [];

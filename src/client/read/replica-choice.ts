@@ -1,34 +1,34 @@
 /**
- * Which of several copies a client reads: the nearest, among equals the one that it asks for least now, and none that was
- * late or failed a moment ago while there are others. A copy that does not begin to answer in the time that copies lately
- * took is raced by another one.
+ * Selects a replica: healthy workers first, then the nearest, then the least loaded by this client.
+ * A read is hedged if its first byte is late compared with recent latencies.
  *
  * Invariants
- * 1. At most one read in `readsPerRace` is asked for twice, but for `maxSaved` at once: races cannot double an overload.
+ * 1. At most one read in `readsPerHedge` is hedged, with bursts of `maxHedgeTokens`, so hedging
+ *    cannot double an overload.
  */
 import type { Replicas, ReplicaRead } from "../../blocks/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** A second copy is asked when the first byte takes as many times what nineteen of twenty took. */
-const attemptTimeout = 2;
+/** The hedging delay, as a multiple of the 95th percentile of time to first byte. */
+const hedgeDelayFactor = 2;
 const shortestTimeoutMs = 50;
 const longestTimeoutMs = 2000;
-/** While little is known. */
+/** The hedging delay until there are enough samples. */
 const firstTimeoutMs = 250;
-const samplesPerLook = 16;
+const samplesPerUpdate = 16;
 const maxSamples = 128;
-/** How long who was late or failed is asked last. */
+/** How long a slow or failed worker is tried last. */
 const avoidMs = 5000;
-const readsPerRace = 25;
-const maxSaved = 4;
+const readsPerHedge = 25;
+const maxHedgeTokens = 4;
 
 export interface ReplicaChoiceOptions {
   readonly clock: Clock;
   readonly random: Random;
   /** How far away a worker is: lower is nearer. */
   readonly distance: (worker: WorkerId) => number;
-  /** Whether a worker is known to be in trouble. */
+  /** Whether a worker is known to be unhealthy. */
   readonly distrusts: (worker: WorkerId) => boolean;
 }
 
@@ -39,15 +39,15 @@ export class ReplicaChoice implements Replicas {
   /** Milliseconds to the first byte, the latest last. */
   readonly #samples: number[] = [];
   #sampled = 0;
-  #attemptTimeoutMs = firstTimeoutMs;
-  /** Reads that may be asked for twice. */
-  #saved = maxSaved;
+  #hedgeDelayMs = firstTimeoutMs;
+  /** Token bucket for hedged reads. */
+  #hedgeTokens = maxHedgeTokens;
 
   constructor(options: ReplicaChoiceOptions) {
     this.#options = options;
   }
 
-  /** Whether it was late or failed a moment ago. */
+  /** Returns whether the worker was recently slow or failed. */
   avoids(worker: WorkerId): boolean {
     const { clock, distrusts } = this.#options;
     if (distrusts(worker)) return true;
@@ -82,43 +82,43 @@ export class ReplicaChoice implements Replicas {
   begin(worker: WorkerId): ReplicaRead {
     const { clock } = this.#options;
     const beganMs = clock.monotonicMs();
-    this.#saved = Math.min(maxSaved, this.#saved + 1 / readsPerRace);
+    this.#hedgeTokens = Math.min(maxHedgeTokens, this.#hedgeTokens + 1 / readsPerHedge);
     this.#inFlight.set(worker, (this.#inFlight.get(worker) ?? 0) + 1);
     return {
       answered: () => {
         this.#sample(clock.monotonicMs() - beganMs);
       },
-      ended: (how) => {
+      ended: (outcome) => {
         const others = this.#inFlight.get(worker)! - 1;
         if (others === 0) this.#inFlight.delete(worker);
         else this.#inFlight.set(worker, others);
-        if (how === "done") return;
-        // It would have taken longer still.
-        if (how === "late") this.#sample(clock.monotonicMs() - beganMs);
+        if (outcome === "done") return;
+        // The read was cancelled, so this is a lower bound on its latency.
+        if (outcome === "late") this.#sample(clock.monotonicMs() - beganMs);
         this.#avoidedUntilMs.set(worker, clock.monotonicMs() + avoidMs);
       },
     };
   }
 
   whenLate(onLate: () => void): () => void {
-    return this.#options.clock.after(this.#attemptTimeoutMs, onLate);
+    return this.#options.clock.after(this.#hedgeDelayMs, onLate);
   }
 
   takeSecond(): boolean {
-    if (this.#saved < 1) return false;
-    this.#saved -= 1;
+    if (this.#hedgeTokens < 1) return false;
+    this.#hedgeTokens -= 1;
     return true;
   }
 
   #sample(ms: number): void {
     this.#samples.push(ms);
     if (this.#samples.length > maxSamples) this.#samples.shift();
-    if (++this.#sampled % samplesPerLook !== 0) return;
+    if (++this.#sampled % samplesPerUpdate !== 0) return;
     const sorted = this.#samples.toSorted((a, b) => a - b);
-    const max = sorted[Math.floor(sorted.length * 0.95)]!;
-    this.#attemptTimeoutMs = Math.min(
+    const p95 = sorted[Math.floor(sorted.length * 0.95)]!;
+    this.#hedgeDelayMs = Math.min(
       longestTimeoutMs,
-      Math.max(shortestTimeoutMs, attemptTimeout * max),
+      Math.max(shortestTimeoutMs, hedgeDelayFactor * p95),
     );
   }
 }

@@ -1,16 +1,16 @@
-/** Whether who reads a file reads on in it, told from where its reads lie. */
+/** Detects sequential access from read offsets. */
 
 /**
- * Reads that are as many of their own lengths from the expected offset are sequential, within `jitterBytes`: the kernel
- * sends them out of order.
+ * The kernel reorders reads, so a read within this many read lengths of the expected offset (at
+ * most `jitterBytes`) still counts as sequential.
  */
 const jitterReads = 16;
 const jitterBytes = 2 * 1024 * 1024;
 
 export class ReadRun {
-  /** Sequential reads in a row, behind the one that began it; who begins at the start of the file is expected to read on. */
+  /** Consecutive sequential reads. A first read at the start of the file counts as one. */
   streak = 0;
-  /** Bytes of these reads and of that one. */
+  /** Total bytes of the run, including the read that started it. */
   bytes = 0;
   /** Where the next read of a sequential reader starts. */
   #expected = 0;

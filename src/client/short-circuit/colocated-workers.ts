@@ -1,8 +1,9 @@
 /**
- * Workers whose storage this process shares: it has read the nonces in their directories. That opens their files to it, under
- * leases, which are renewed here.
+ * Tracks co-located workers. The client proves that it shares a worker's storage by reading the
+ * nonces in the tier directories. It may then access tier files under leases, which are renewed
+ * here.
  *
- * Invariant: proof and leases are those of one connection, and are lost with it.
+ * Invariant: the proof and the leases belong to one connection and are lost with it.
  */
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
@@ -14,34 +15,34 @@ import type { RpcClient } from "../../rpc/transport/client.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { Workers } from "../workers.ts";
 
-/** Of a call that costs the worker next to nothing. */
+/** Timeout for cheap worker calls. */
 export const callTimeoutMs = 3000;
-/** How long a worker that was lost, or a block file that is not there, is not asked again. */
+/** Delay before retrying a lost worker or a missing block file. */
 export const refusalMs = 1000;
-/** The same of one that shares nothing. */
+/** Delay before rechecking a worker that shares no storage. */
 const foreignMs = 30_000;
-/** How often leases are renewed at the latest, and so the loss of a worker is noticed. */
+/** Maximum lease renewal interval. Renewals also detect a lost worker. */
 const renewEveryMs = 2000;
-/** statfs(2): f_type of tmpfs. Reads of memory are done at once, they never block. */
+/** The statfs(2) f_type of tmpfs. Reads from it never block, so they are synchronous. */
 const tmpfsMagic = 0x01021994;
 
 export interface SharedDirectory {
   readonly path: string;
   readonly inMemory: boolean;
-  /** By which its files are used: the disk may hang below a worker that answers. */
+  /** Runs file operations with a timeout, since a disk can hang while its worker responds. */
   readonly calls: DiskCalls;
 }
 
-/** A disk holds up so many threads of this process, of which there are four. */
+/** A hung disk may block at most this many of libuv's four threads. */
 const maxCallsAtOnce = 3;
 
-/** What a worker shares with this process. */
+/** A co-located worker and the tier directories that it shares with this process. */
 export class SharedWorker {
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
-  /** Names of block files that the worker holds for this client. */
+  /** Names of the block files leased to this client. */
   readonly leased = new Set<string>();
-  /** Until when its files are not written to: something was in the way. */
+  /** After a failure, short-circuit writes are disabled until this time. */
   unfitUntilMs = Number.NEGATIVE_INFINITY;
   /** Leases on files that are open. */
   leases = 0;
@@ -52,7 +53,7 @@ export class SharedWorker {
     this.#directories = directories;
   }
 
-  /** Which of the directories a file is in, if it is in any. */
+  /** Returns the shared directory that contains `path`, if any. */
   directoryOf(path: string): SharedDirectory | undefined {
     return this.#directories.find((directory) => path.startsWith(`${directory.path}/`));
   }
@@ -61,27 +62,27 @@ export class SharedWorker {
 interface Proof {
   readonly proof: Promise<SharedWorker | undefined>;
   untilMs: number;
-  /** The connection that it is of, once it came to something. */
+  /** The connection on which the proof succeeded. */
   link: object | undefined;
 }
 
 export interface SharedWorkersOptions {
-  /** Where the control connections of workers are found. */
+  /** Provides the workers' control connections. */
   readonly workers: Pick<Workers, "get" | "refresh" | "connection">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly enabled: boolean;
-  /** How long a call to a disk may take, which goes to the memory of the system as a rule. */
+  /** Timeout for one disk operation, which usually only touches the page cache. */
   readonly diskTimeoutMs: number;
-  /** Its leases are gone. */
+  /** Called when a connection's leases are lost. */
   readonly onLost: (connection: RpcClient) => void;
 }
 
 export class SharedWorkers {
   readonly #options: SharedWorkersOptions;
-  /** By the worker's address. */
+  /** Keyed by worker address. */
   readonly #proofs = new Map<string, Proof>();
-  /** By directory; they outlive the proofs, as what hangs does. */
+  /** Keyed by directory. Retained across proofs, because hung calls outlive a connection. */
   readonly #disks = new Map<string, DiskCalls>();
   #closed = false;
 
@@ -89,7 +90,7 @@ export class SharedWorkers {
     this.#options = options;
   }
 
-  /** What the worker shares with this process; undefined where that is nothing, or is not to be used. */
+  /** Proves co-location. Returns undefined if nothing is shared or short-circuit is disabled. */
   async prove(id: WorkerId): Promise<SharedWorker | undefined> {
     const { workers, clock, logger, enabled } = this.#options;
     if (!enabled || this.#closed) return undefined;
@@ -102,7 +103,7 @@ export class SharedWorkers {
     if (known !== undefined && !isLost && clock.monotonicMs() < known.untilMs) return known.proof;
     if (isLost) this.#options.onLost(connection);
     const proof = this.#proveAt(connection).catch((error: unknown) => {
-      logger.debug({ worker: id, error: String(error) }, "no short circuit");
+      logger.debug({ worker: id, error: String(error) }, "short-circuit access is unavailable");
       return undefined;
     });
     const state: Proof = { proof, untilMs: Number.POSITIVE_INFINITY, link: undefined };
@@ -120,12 +121,12 @@ export class SharedWorkers {
     return address !== undefined && this.#proofs.get(address)?.link !== undefined;
   }
 
-  /** Whether what a worker shared is still to be had. */
+  /** Returns whether the proof for `shared` is still valid. */
   async isHeld(shared: SharedWorker): Promise<boolean> {
     return (await this.#proofs.get(shared.connection.address)?.proof) === shared;
   }
 
-  /** Keeps the leases of a worker alive, as long as `leases` of it are counted. */
+  /** Renews a worker's leases periodically while `shared.leases` is above zero. */
   renewAfter(shared: SharedWorker, periodMs: number): void {
     const { clock } = this.#options;
     shared.stopRenewing ??= clock.after(Math.min(periodMs, renewEveryMs), () => {
@@ -138,7 +139,7 @@ export class SharedWorkers {
     });
   }
 
-  /** The connection was lost, and with it proof and leases. */
+  /** Drops the proof and leases of a failed connection. */
   forget(connection: RpcClient): void {
     if (!this.#proofs.has(connection.address)) return;
     this.#proofs.set(connection.address, {
@@ -147,8 +148,8 @@ export class SharedWorkers {
       link: undefined,
     });
     this.#options.onLost(connection);
-    // Leases end with it, those as well that were given after nobody waited any more.
-    connection.abandon("its block leases are given up");
+    // Disconnecting ends all leases, including those granted after a request timed out.
+    connection.abandon("its block leases were dropped");
   }
 
   close(): void {

@@ -1,4 +1,4 @@
-/** A file of a tier that a client reads itself, through a descriptor that it opened under a block lease. */
+/** A tier file that the client reads directly, through a descriptor opened under a block lease. */
 import { readSync } from "node:fs";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
 import type { BytesTaker } from "../file-system.ts";
@@ -7,7 +7,7 @@ export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
 /** A block file on this machine, or a block of one, open for reading. */
 export class LocalBlockFile {
-  /** Bytes [0, length) are there; of a block that is being loaded they become more. */
+  /** Number of readable bytes. Grows while a block is loading. */
   length: number;
   /** `st_ino` of the file, where it is known. */
   readonly fileId: number | undefined;
@@ -37,13 +37,13 @@ export class LocalBlockFile {
     return this.#file.fd;
   }
 
-  /** Whether its file has these bytes and no others. */
+  /** Returns whether the underlying file consists of exactly these `length` bytes. */
   async endsAt(length: number): Promise<boolean> {
     if (this.#retired || this.#base !== 0) return false;
     return (await this.#file.stat()).size === length;
   }
 
-  /** Fills `target` with the bytes from `position` on; false when the disk does not give all of them, or hangs. */
+  /** Fills `target` from `position`. Returns false on a short read, disk error or timeout. */
   async read(target: Uint8Array, position: number): Promise<boolean> {
     if (this.#retired) return false;
     if (this.#inMemory) {
@@ -56,7 +56,7 @@ export class LocalBlockFile {
       const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);
       return bytesRead === target.length;
     } catch {
-      // The worker finds out what it is, and other copies may be good.
+      // Fall back to the worker, which diagnoses the disk, or to another replica.
       return false;
     } finally {
       this.#reads--;
@@ -64,13 +64,13 @@ export class LocalBlockFile {
     }
   }
 
-  /** Shows `take` where so many bytes from `position` on are, if they are in memory; answers whether it has got them. */
+  /** Passes a range's location to `take` if it is in memory. Returns whether `take` got it all. */
   show(position: number, length: number, take: BytesTaker): boolean {
     if (this.#retired || !this.#inMemory || position + length > this.length) return false;
     return take({ descriptor: this.#file.fd, position: this.#base + position, length });
   }
 
-  /** Closes the file as soon as nobody reads it. */
+  /** Closes the file once running reads have finished. */
   async retire(): Promise<void> {
     if (this.#retired) return;
     this.#retired = true;

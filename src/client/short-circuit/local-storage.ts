@@ -1,13 +1,14 @@
 /**
- * Short circuit: reading block files straight from the tier's files, where this process can read the nonce of the tier.
- * Whether storage is shared is never decided by a host name.
+ * Short-circuit reads: reads block files directly from tiers whose nonce this process can read.
+ * Host names are never used to decide whether storage is shared.
  *
  * Invariants
- * 1. A file is read only through a descriptor that was opened under a block lease: published bytes never change, and what
- *    is unlinked stays readable through it. Where the leases are lost the descriptors are given up soon after, so that
- *    nobody's memory is held.
- * 2. At most `openFiles` descriptors are open beside those that are held; none is closed while a read of it is in flight.
- * 3. What nobody reads or holds is let go within seconds: under a lease it can neither be evicted nor sink to another tier.
+ * 1. Files are read only through descriptors opened under a block lease. Committed bytes never
+ *    change and stay readable after an unlink. If the leases are lost, the descriptors are soon
+ *    closed to free tier memory.
+ * 2. At most `openFiles` descriptors are open, not counting held ones. None is closed during a
+ *    read.
+ * 3. Idle files are released within seconds, because a lease prevents eviction and demotion.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -31,23 +32,23 @@ import {
 } from "./colocated-workers.ts";
 
 const openFiles = 256;
-/** A file is let go when nobody has used it from one look to the next: twice this is less than a writer waits for room. */
-const idleLookMs = 2000;
+/** Interval of the idle check. Two intervals must be shorter than a writer's wait for space. */
+const idleCheckMs = 2000;
 
-/** A block of a file that a store has. */
+/** A block that can be loaded from the UFS. */
 export interface StoredBlock
   extends Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote"> {
   readonly ufs: NonNullable<BlockRead["ufs"]>;
-  /** Workers that have it. */
+  /** Workers with a replica. */
   readonly locations: readonly WorkerId[];
 }
 
-/** A block file whose file somebody uses beyond what this process does with it. */
+/** Keeps a block file leased while its descriptor is used elsewhere, such as by the kernel. */
 interface Hold {
   readonly blockFile: BlockFileId;
   readonly locations: readonly WorkerId[];
   readonly length: number;
-  /** Whose lease keeps it in its place; undefined while its worker is away. */
+  /** The entry that owns the lease; undefined while the worker is unreachable. */
   entry?: Entry | undefined;
   isOver: boolean;
 }
@@ -59,19 +60,19 @@ interface Entry {
   readonly opened: Promise<LocalBlockFile | undefined>;
   /** The settled value of `opened`. */
   local: LocalBlockFile | undefined;
-  /** It is not settled. */
+  /** `opened` is still pending. */
   isOpening: boolean;
   isDropped: boolean;
-  /** Since the last look for idle ones. */
+  /** Used since the last idle check. */
   wasUsed: boolean;
   retryAtMs: number;
-  /** Who uses the file in ways that are not seen here. */
+  /** External users of the descriptor. */
   readonly holds: Set<Hold>;
-  /** The worker is asked how far the block is there by now. */
+  /** A pending request for the block's loaded length. */
   growing?: Promise<boolean> | undefined;
 }
 
-/** Where a worker says that bytes are. */
+/** The local file and range that a worker returns with a lease. */
 type Address = NonNullable<Infer<typeof workerApi.leaseBlockFile.response>["address"]>;
 
 export class LocalStorage {
@@ -101,10 +102,7 @@ export class LocalStorage {
     return this.#use(blockFileName(blockFile))?.local;
   }
 
-  /**
-   * The block file as a local file with at least `length` bytes, or undefined where no worker of `locations` shares its
-   * storage with this process.
-   */
+  /** Opens a block file with at least `length` bytes on a co-located worker in `locations`. */
   async open(
     blockFile: BlockFileId,
     locations: readonly WorkerId[],
@@ -126,12 +124,12 @@ export class LocalStorage {
       }
       this.#drop(name, known);
     }
-    /** Of the worker before, which had too little. */
-    let inVain: Entry | undefined;
+    /** The previous worker's entry, whose replica was missing or too short. */
+    let previous: Entry | undefined;
     for (const worker of new Set(locations)) {
       const shared = await this.sharing.prove(worker);
       if (shared === undefined) continue;
-      if (inVain !== undefined) this.#drop(name, inVain);
+      if (previous !== undefined) this.#drop(name, previous);
       const raced = this.#entries.get(name);
       if (raced !== undefined) {
         const local = await raced.opened;
@@ -139,9 +137,12 @@ export class LocalStorage {
       }
       const { inode, writeId } = blockFile;
       const opening = this.#open(name, blockFile, shared, () =>
-        this.#ask(shared, workerApi.leaseBlockFile, { blockFile: { inode, writeId }, promote }),
+        this.#requestLease(shared, workerApi.leaseBlockFile, {
+          blockFile: { inode, writeId },
+          promote,
+        }),
       );
-      inVain = this.#entries.get(name);
+      previous = this.#entries.get(name);
       const local = await opening;
       if (local !== undefined && local.length >= length) return local;
     }
@@ -149,8 +150,8 @@ export class LocalStorage {
   }
 
   /**
-   * A block file of `length` bytes and no more, whose file stays open and under its lease until it is released. Undefined where there
-   * is none, or somebody may still write to it.
+   * Opens a block file of exactly `length` bytes and keeps it leased until released. Returns
+   * undefined if there is none or it may still be written to.
    */
   async hold(
     blockFile: BlockFileId,
@@ -171,15 +172,15 @@ export class LocalStorage {
     return { descriptor: local.descriptor, release };
   }
 
-  /** The block if it is open already, though maybe not all of it is there. */
+  /** Returns the block if it is already open. It may be only partly loaded. */
   openedBlock(block: BlockName): LocalBlockFile | undefined {
     return this.#use(blockName(block))?.local;
   }
 
   /**
-   * A block as a local file with at least its first `end` bytes, for who reads on in it: where it is missing, `worker` loads it,
-   * and its file is read as it grows; with `end` 0 only if it has little else to load. Undefined where the worker's storage is
-   * not shared, or does not take the block.
+   * Opens a block once its first `end` bytes are local, asking `worker` to load it if necessary. An
+   * `end` of 0 is a prefetch, which a busy worker skips. Returns undefined if the worker is not
+   * co-located or declines.
    */
   async openBlock(
     block: StoredBlock,
@@ -194,7 +195,7 @@ export class LocalStorage {
     const shared = await this.sharing.prove(worker);
     if (shared === undefined) return undefined;
     const leaseTo = (min: number) =>
-      this.#ask(shared, workerApi.leaseBlock, { ...request, end: min });
+      this.#requestLease(shared, workerApi.leaseBlock, { ...request, end: min });
     while (!this.#closed) {
       const known = this.#use(name);
       const local = await (known?.opened ??
@@ -206,7 +207,7 @@ export class LocalStorage {
         if (this.#clock.monotonicMs() < known.retryAtMs) return undefined;
         this.#drop(name, known);
       } else {
-        // One question at a time, for any more than is there: the answer may do for all who wait.
+        // All waiting readers share one request, which returns as soon as the block grows.
         known.growing ??= this.#grow(name, known, () => leaseTo(local.length + 1));
         if (!(await known.growing)) return undefined;
       }
@@ -219,7 +220,7 @@ export class LocalStorage {
     return (await this.sharing.prove(worker)) !== undefined;
   }
 
-  /** The same as far as it was asked before: false where it is not known. */
+  /** Like `shares`, but uses only earlier proofs. */
   sharesNow(worker: WorkerId): boolean {
     return this.sharing.isProven(worker);
   }
@@ -233,7 +234,7 @@ export class LocalStorage {
     await Promise.all(entries.map(async (entry) => (await entry.opened)?.retire()));
   }
 
-  /** Takes a lease and opens what it is for. Where there is none, nobody asks again for `refusedMs`. */
+  /** Leases and opens a file. A miss is cached for `refusedMs`. */
   async #open(
     name: string,
     blockFile: BlockFileId,
@@ -264,7 +265,7 @@ export class LocalStorage {
     return entry.local;
   }
 
-  /** Learns how far a block is there by now; false when the file that is open does not get the rest. */
+  /** Updates a loading block's length. Returns false if the open file will not receive the rest. */
   async #grow(
     name: string,
     entry: Entry,
@@ -281,8 +282,8 @@ export class LocalStorage {
     return true;
   }
 
-  /** Where the worker says that the bytes are; undefined when they are not here, or it does not answer. */
-  async #ask<Request>(
+  /** Requests a lease. Returns undefined if the worker lacks the data or does not respond. */
+  async #requestLease<Request>(
     { connection }: SharedWorker,
     method: Method<Request, { readonly address: Address | undefined }>,
     request: Request,
@@ -290,7 +291,7 @@ export class LocalStorage {
     try {
       return (await connection.call(method, request, { deadlineMs: callTimeoutMs })).address;
     } catch (error) {
-      this.#logger.debug({ request, error: String(error) }, "no block lease");
+      this.#logger.debug({ request, error: String(error) }, "block lease request failed");
       if (hasCode(error, "Unavailable", "DeadlineExceeded")) this.sharing.forget(connection);
       return undefined;
     }
@@ -317,7 +318,7 @@ export class LocalStorage {
     return new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
   }
 
-  /** Puts a file that is held under a lease, as it lies now. */
+  /** Leases a held block file at its current location. */
   async #take(hold: Hold): Promise<LocalBlockFile | undefined> {
     const { blockFile, locations, length } = hold;
     const local = await this.open(blockFile, locations, length);
@@ -348,7 +349,7 @@ export class LocalStorage {
 
   #lookForIdleLater(): void {
     if (this.#closed || this.#entries.size === 0) return;
-    this.#stopLooking ??= this.#clock.after(idleLookMs, () => {
+    this.#stopLooking ??= this.#clock.after(idleCheckMs, () => {
       this.#stopLooking = undefined;
       for (const [name, entry] of this.#entries) {
         if (!entry.wasUsed && !isBusy(entry)) this.#drop(name, entry);
@@ -382,7 +383,7 @@ export class LocalStorage {
     if (this.#entries.get(name) === entry) this.#entries.delete(name);
     if (entry.isDropped) return;
     entry.isDropped = true;
-    // The worker was lost. Who uses the file goes on, so it is to stay where it is once the worker is there again.
+    // The worker was lost, but the file is still in use. Lease it again when the worker returns.
     for (const hold of entry.holds) this.#takeAgain(hold);
     void entry.opened.then(async (local) => {
       if (local === undefined) return;
@@ -392,7 +393,7 @@ export class LocalStorage {
     });
   }
 
-  /** Gives the lease of a block file back, unless another entry is of the same one: it is one for all of it. */
+  /** Releases a block file's lease, unless another entry uses the same block file. */
   async #release({ shared, blockFile }: Entry): Promise<void> {
     if (!(await this.sharing.isHeld(shared))) return;
     const { inode, writeId } = blockFile;
@@ -408,12 +409,12 @@ export class LocalStorage {
   }
 }
 
-/** A small block file in memory is opened and closed at once: another thread would take longer to begin. */
+/** Opens a tier file. Small in-memory files use synchronous calls, which beat the thread pool. */
 async function openIn(
   { inMemory, calls }: SharedDirectory,
   { path, length, fileId }: Address,
 ): Promise<LocalFileHandle> {
-  // Of one block, which comes with the id of its file, the rest is not known.
+  // A single-block lease (one with `fileId`) does not reveal the size of the file.
   const isSmall = fileId === undefined && length <= smallFileBytes;
   return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }

@@ -1,13 +1,14 @@
 /**
- * Writes a block file on a worker whose storage this process shares: its bytes go into the worker's file at once, and the worker
- * is told how far that is. Other workers of the chain get them at the same time, in another way.
+ * Short-circuit writes: writes directly to a co-located worker's block file and reports progress to
+ * that worker. The rest of the chain is written concurrently through another writer.
  *
  * Invariants
- * 1. Nothing is written where the worker has not said that there is room, in answer to a question that came after the file was
- *    opened. So it cannot be the file of anybody else.
- * 2. The worker is told that the writer let go when the file is closed, behind the last write.
- * 3. Errors stick. The bytes that are not published go elsewhere then, or to the same worker over NATS: so it finds out by itself
- *    what is wrong with its disk.
+ * 1. Writes go only to space that the worker reserved after the file was opened, so the file cannot
+ *    belong to another writer.
+ * 2. The end of the write is reported only after the last write has finished and the file is
+ *    closed.
+ * 3. Errors are sticky. Uncommitted data then goes to another worker, or to the same one over NATS,
+ *    which lets it diagnose its own disk.
  */
 import { GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blocks/types.ts";
@@ -19,12 +20,12 @@ import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { OwnFile } from "./tier-file.ts";
 import type { SharedWorker } from "./colocated-workers.ts";
 
-/** Room that is asked for ahead of need, at most; and not more than was written already. */
+/** Maximum space to reserve ahead. Also limited to the amount already written. */
 const maxAheadBytes = 16 * 1024 * 1024;
-/** The worker may have to sync all that was written, or to move it to another tier. That it is alive is asked beside that. */
+/** Long enough to sync or move a whole block file. Worker liveness is checked separately. */
 const attemptTimeoutMs = 300_000;
 
-/** What the worker says of a block file that it begins for this process. */
+/** The worker's response to `beginBlockFile`. */
 export type Begun = NonNullable<Infer<typeof workerApi.beginBlockFile.response>["begun"]>;
 
 interface LocalWriterParts {
@@ -32,11 +33,11 @@ interface LocalWriterParts {
   readonly shared: SharedWorker;
   readonly blockFile: BlockFileId;
   readonly begun: Begun;
-  /** Of the other workers. */
+  /** The writer for the rest of the chain. */
   readonly next: BlockFileWriter | undefined;
   /** Called once, with the first error of the worker or its file. */
   readonly onFailure: () => void;
-  /** Called once, when the file is not held any more; `isClosed`: nothing of this writer comes to it any more. */
+  /** Called once when the file is released. `isClosed` is false if a write is still in flight. */
   readonly onEnd: (end: { readonly isClosed: boolean }) => void;
 }
 
@@ -49,9 +50,9 @@ export class LocalWriter implements BlockFileWriter {
   #file: OwnFile;
   #length = 0;
   #flushedLength = 0;
-  /** Bytes [0, #room) may be written. */
-  #space = 0;
-  /** What is being done to the file. */
+  /** Bytes reserved by the worker, counted from the start of the file. */
+  #reservedBytes = 0;
+  /** The running file operation. */
   #inFlight: Promise<unknown> = Promise.resolve();
   #failure: WeirError | undefined;
   #isOver = false;
@@ -75,15 +76,15 @@ export class LocalWriter implements BlockFileWriter {
     return this.writeAll([chunk]);
   }
 
-  /** Between two writes the thread that makes them waits for this one, which is busy with the next bytes. */
+  /** Uses one vectored write, so that the I/O thread does not wait for the event loop per chunk. */
   async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
     await this.#both(
       async () => {
         const end = chunks.reduce((sum, { length }) => sum + length, this.#length);
-        if (end > this.#space) await this.#makeSpace(end);
+        if (end > this.#reservedBytes) await this.#reserveSpace(end);
         this.#check();
         const written = this.#file.write(chunks, this.#length);
-        // Another thread writes meanwhile; where that fails nobody asks for the sums any more.
+        // Compute checksums while the write runs. If it fails, they are never used.
         let at = this.#length;
         for (const chunk of chunks) {
           this.#blocks.add(at, chunk);
@@ -108,7 +109,7 @@ export class LocalWriter implements BlockFileWriter {
   async close({ keep }: { keep: boolean }): Promise<void> {
     if (this.#isOver) return;
     try {
-      // The others do that by themselves when they are closed.
+      // Downstream writers flush by themselves on close.
       if (keep) await this.#both(() => this.#flush({ sync: false }), nothing);
     } finally {
       await Promise.all([this.#end({ keep }), this.#withNext((next) => next.close({ keep }))]);
@@ -116,9 +117,9 @@ export class LocalWriter implements BlockFileWriter {
   }
 
   async abort(): Promise<void> {
-    this.#failure ??= new WeirError("Cancelled", `${this.#operation}: the writer let go`);
+    this.#failure ??= new WeirError("Cancelled", `${this.#operation}: the write was aborted`);
     const gone = this.#next?.abort();
-    // The worker may be gone, and learns of it in another way then.
+    // Ignore errors: an unreachable worker ends the write when the connection drops.
     await Promise.all([gone, this.#end({ keep: true }).catch(() => undefined)]);
   }
 
@@ -126,7 +127,9 @@ export class LocalWriter implements BlockFileWriter {
     return `Cannot write block file "${blockFileName(this.#parts.blockFile)}"`;
   }
 
-  /** In the file and at the other workers at once; a failure here ends the writer, one there ends only the rest of the chain. */
+  /**
+   * Runs a step locally and downstream concurrently. A downstream failure only shortens the chain.
+   */
   async #both(
     here: () => Promise<void>,
     there: (next: BlockFileWriter) => Promise<void>,
@@ -155,18 +158,18 @@ export class LocalWriter implements BlockFileWriter {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  async #makeSpace(min: number): Promise<void> {
+  async #reserveSpace(min: number): Promise<void> {
     const { shared, begun } = this.#parts;
     const max = min + Math.min(this.#length, maxAheadBytes);
     for (;;) {
       const request = { writer: begun.writer, min, max };
       const { end, ...place } = await this.#call(workerApi.growBlockFile, request);
       if (this.#file.isAt(place)) {
-        this.#space = end;
+        this.#reservedBytes = end;
         return;
       }
       this.#check();
-      // The tier was full, and the worker has moved it.
+      // The tier was full, so the worker moved the file.
       const former = this.#file;
       this.#file = await OwnFile.open(shared, place);
       await former.close();
@@ -183,10 +186,10 @@ export class LocalWriter implements BlockFileWriter {
     await this.#call(workerApi.flushBlockFile, { writer, blocks, sync });
     this.#blocks.settle(this.#length);
     this.#flushedLength = this.#length;
-    this.#space = this.#length;
+    this.#reservedBytes = this.#length;
   }
 
-  /** Lets the file go, and tells the worker. */
+  /** Closes the file and notifies the worker. */
   async #end({ keep }: { keep: boolean }): Promise<void> {
     if (this.#isOver) return;
     this.#isOver = true;

@@ -1,10 +1,10 @@
 /**
- * A file of a worker that this process writes to itself.
+ * A worker's tier file, opened by this process for short-circuit writes.
  *
  * Invariants
- * 1. It lies in a directory that is proved to be shared, and is opened through no link.
- * 2. Every call has an end. A disk that hangs holds up some threads of this process, and nobody who waits here.
- * 3. The descriptor lives as long as anything is in flight with it: what comes late never goes to another file.
+ * 1. It is in a directory proved to be shared, and is opened with O_NOFOLLOW.
+ * 2. Every call has a timeout. A hung disk blocks some pool threads, but not the caller.
+ * 3. The descriptor stays open while I/O is in flight, so a late write cannot reach another file.
  */
 import { constants, fstatSync, writevSync } from "node:fs";
 import { normalize } from "node:path";
@@ -13,8 +13,8 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { openGuarded, type TierFile, untilFree } from "../../lib/os/guarded-file.ts";
 import type { SharedWorker } from "./colocated-workers.ts";
 
-/** Less than this is in memory sooner than another thread has begun with it. */
-const fewBytes = 256 * 1024;
+/** Smaller writes to a memory tier are faster synchronously than in the thread pool. */
+const syncWriteLimitBytes = 256 * 1024;
 
 export interface Place {
   readonly path: string;
@@ -27,7 +27,7 @@ export class OwnFile {
   readonly #file: TierFile;
   readonly #inMemory: boolean;
   readonly #calls: DiskCalls;
-  /** What was given up of a disk that hangs. */
+  /** A write that timed out but is still in flight. */
   #late: Promise<void> | undefined;
 
   private constructor(
@@ -41,11 +41,11 @@ export class OwnFile {
     this.#calls = calls;
   }
 
-  /** @throws WeirError `Unavailable` when it cannot be opened here, or is not the file that the worker means */
+  /** @throws WeirError `Unavailable` if the file cannot be opened or has a different `fileId` */
   static async open(shared: SharedWorker, { path, fileId }: Place): Promise<OwnFile> {
     const directory = shared.directoryOf(path);
     if (directory === undefined || normalize(path) !== path) {
-      throw unavailable(path, "it is in no directory that is shared");
+      throw unavailable(path, "it is not in a shared directory");
     }
     const { calls, inMemory } = directory;
     const flags = constants.O_WRONLY | constants.O_NOFOLLOW;
@@ -67,15 +67,15 @@ export class OwnFile {
   }
 
   /**
-   * Writes all of `chunks`, one behind the other; a few bytes in memory at once, as it is read.
-   * @throws WeirError `DeadlineExceeded` when the disk hangs, `Unavailable` for all else
+   * Writes all of `chunks` consecutively, starting at `position`.
+   * @throws WeirError `DeadlineExceeded` if the disk hangs; otherwise `Unavailable`
    */
   async write(chunks: readonly Uint8Array[], position: number): Promise<void> {
     const { path } = this.#place;
     const length = chunks.reduce((sum, each) => sum + each.length, 0);
-    const isAtOnce = this.#inMemory && length < fewBytes;
+    const isAtOnce = this.#inMemory && length < syncWriteLimitBytes;
     for (let at = 0; at < length; ) {
-      const rest = behind(chunks, at);
+      const rest = skipBytes(chunks, at);
       try {
         at += isAtOnce
           ? writevSync(this.#file.fd, rest, position + at)
@@ -83,13 +83,13 @@ export class OwnFile {
       } catch (cause) {
         this.#late = untilFree(rest[0]!)?.then(() => (this.#late = undefined));
         if (!this.#calls.hangs) throw unavailable(path, cause as Error);
-        const why = "its disk does not answer";
-        throw new WeirError("DeadlineExceeded", `Cannot write "${path}": ${why}`, { cause });
+        const reason = "its disk does not answer";
+        throw new WeirError("DeadlineExceeded", `Cannot write "${path}": ${reason}`, { cause });
       }
     }
   }
 
-  /** False when something is still in flight, which may come to the file at any time. */
+  /** Closes the file. Returns false if a timed-out write may still reach it. */
   async close(): Promise<boolean> {
     const isOver = this.#late === undefined;
     await this.#file.close().catch(() => undefined);
@@ -97,8 +97,8 @@ export class OwnFile {
   }
 }
 
-/** What follows the first `count` bytes. */
-function behind(chunks: readonly Uint8Array[], count: number): Uint8Array[] {
+/** Returns `chunks` without their first `count` bytes. */
+function skipBytes(chunks: readonly Uint8Array[], count: number): Uint8Array[] {
   const rest: Uint8Array[] = [];
   let left = count;
   for (const chunk of chunks) {
@@ -108,10 +108,10 @@ function behind(chunks: readonly Uint8Array[], count: number): Uint8Array[] {
   return rest;
 }
 
-/** Whatever it is: to judge the disk is the worker's part. */
-function unavailable(path: string, why: string | Error): WeirError {
-  if (why instanceof WeirError) return why;
+/** Maps any I/O error to `Unavailable`. Diagnosing the disk is left to the worker. */
+function unavailable(path: string, reason: string | Error): WeirError {
+  if (reason instanceof WeirError) return reason;
   const operation = `Cannot write "${path}"`;
-  if (typeof why === "string") return new WeirError("Unavailable", `${operation}: ${why}`);
-  return new WeirError("Unavailable", toWeirError(why, operation).message, { cause: why });
+  if (typeof reason === "string") return new WeirError("Unavailable", `${operation}: ${reason}`);
+  return new WeirError("Unavailable", toWeirError(reason, operation).message, { cause: reason });
 }

@@ -1,6 +1,6 @@
 /**
- * Opens block files on chains of workers. Those whose storage this process shares get the bytes in their own files, or small ones
- * in one message, the others over NATS, and so do all where the former is not to be had.
+ * Opens block files on chains of workers. Co-located workers are written by short-circuit, or in
+ * one RPC for small files. NATS serves all other workers and is the fallback.
  */
 import {
   type BlockClient,
@@ -24,20 +24,17 @@ import {
 } from "../short-circuit/colocated-workers.ts";
 import { type Whole, WholeBlockFile } from "./whole-block-file.ts";
 
-/** The worker may have to sync it to a disk that is busy. */
+/** Timeout for a single-RPC write, which may include an fsync on a busy disk. */
 const wholeTimeoutMs = 30_000;
-/** How long the files of a worker are left alone after one of them could not be written to. */
-const unfitMs = 30_000;
+/** How long short-circuit writes to a worker are disabled after a failure. */
+const disabledMs = 30_000;
 
 export interface OpeningOptions {
-  /** Bytes that are there already, of an earlier writer. */
+  /** Bytes already written by an earlier writer. */
   readonly resumeAt: number;
-  /** Ends only the opening. */
+  /** Aborts only the open, not later writes. */
   readonly signal: AbortSignal;
-  /**
-   * What the block file is to be, if that is known already. It may have all of it once it is open, as its `length` says; after a
-   * failure, too.
-   */
+  /** The full content, if known. The open may write it (check `length`), even if the open fails. */
   readonly whole?: Whole | undefined;
 }
 
@@ -51,7 +48,7 @@ export interface BlockFileOpenerParts {
 export class BlockFileOpener {
   readonly #parts: BlockFileOpenerParts;
   #machineRun: Promise<number> | undefined;
-  /** Workers that refused a whole block file. */
+  /** Workers that rejected a single-RPC write. */
   readonly #refusing = new WeakSet<SharedWorker>();
 
   constructor(parts: BlockFileOpenerParts) {
@@ -59,9 +56,9 @@ export class BlockFileOpener {
   }
 
   /**
-   * Opens a block file for appending on all workers of `chain`. When one behind the first goes away the others go on; `workers`
-   * says who they are after each `flush`.
-   * @throws WeirError `Unavailable` when the first worker is not there, and what it says
+   * Opens a block file for appending on all workers of `chain`. The write continues if a downstream
+   * worker fails; each `flush` updates `workers`.
+   * @throws WeirError `Unavailable` if the first worker is unreachable, or that worker's error
    */
   async openBlockFile(
     chain: readonly WorkerId[],
@@ -69,7 +66,7 @@ export class BlockFileOpener {
     options: OpeningOptions,
   ): Promise<BlockFileWriter> {
     const { blocks } = this.#parts;
-    // What others wrote before is gone on with by the worker alone.
+    // An existing block file can only be resumed through the worker.
     const local =
       options.resumeAt === 0
         ? ((await this.#writeWhole(chain, blockFile, options)) ??
@@ -79,8 +76,9 @@ export class BlockFileOpener {
   }
 
   /**
-   * Hands small things over in one message to each worker. Undefined where more may follow, or the first worker does not take it so.
-   * @throws WeirError `Unavailable`, and what the first worker says
+   * Writes a small block file with one RPC per worker. Returns undefined if more data may follow or
+   * the first worker does not accept such writes.
+   * @throws WeirError `Unavailable`, or the first worker's error
    */
   async #writeWhole(
     [worker, ...others]: readonly WorkerId[],
@@ -108,16 +106,16 @@ export class BlockFileOpener {
     const limits = { deadlineMs: wholeTimeoutMs, signal };
     const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
     if (isWritten) return;
-    // Others may have it by now: it is written anew under another name, and to this worker in another way.
+    // Other workers may have the data already, so fail and retry under a new write id.
     this.#refusing.add(shared);
     const name = blockFileName({ inode, writeId });
     throw new WeirError(
       "Unavailable",
-      `Cannot write block file "${name}" in one: the worker does not know that we share its storage`,
+      `Cannot write block file "${name}" in one request: the worker does not consider this client co-located`,
     );
   }
 
-  /** Answers which workers behind the first have it. */
+  /** Writes to the downstream workers and returns those that succeeded. */
   async #writeOthers(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
@@ -132,15 +130,18 @@ export class BlockFileOpener {
       await writer.close({ keep: true });
       return writer.workers;
     } catch (error) {
-      this.#parts.logger.debug({ chain, error: String(error) }, "the rest of a chain is away");
+      this.#parts.logger.debug(
+        { chain, error: String(error) },
+        "downstream workers are unavailable",
+      );
       await writer.abort().catch(() => undefined);
       return [];
     }
   }
 
   /**
-   * Undefined where the first worker of the chain does not share its storage, or does not have it written to.
-   * @throws WeirError `Unavailable` when it shares it and is away
+   * Opens a short-circuit writer, or returns undefined if the first worker does not allow one.
+   * @throws WeirError `Unavailable` if that worker is co-located but unreachable
    */
   async #openLocally(
     [worker, ...others]: readonly WorkerId[],
@@ -152,7 +153,7 @@ export class BlockFileOpener {
     if (worker === undefined || shared === undefined) return undefined;
     if (clock.monotonicMs() < shared.unfitUntilMs) return undefined;
     const onFailure = (): void => {
-      shared.unfitUntilMs = clock.monotonicMs() + unfitMs;
+      shared.unfitUntilMs = clock.monotonicMs() + disabledMs;
     };
     const opened = await this.#begin(shared, blockFile, options.signal);
     if (opened === undefined) {
@@ -164,7 +165,7 @@ export class BlockFileOpener {
     sharing.renewAfter(shared, begun.leaseMs / 3);
     const onEnd = ({ isClosed }: { isClosed: boolean }): void => {
       shared.leases--;
-      // So the worker learns that the writer is over, and that it may write yet.
+      // Disconnect, so the worker knows that the writer ended with a write possibly in flight.
       if (!isClosed) sharing.forget(shared.connection);
     };
     const alone = { ...options, whole: undefined };
@@ -172,7 +173,7 @@ export class BlockFileOpener {
     return new LocalWriter({ worker, shared, blockFile, begun, next, onFailure, onEnd }, file);
   }
 
-  /** Has a worker begin a block file, and opens its file. */
+  /** Asks the worker to create a block file, and opens it. */
   async #begin(
     shared: SharedWorker,
     { inode, writeId }: BlockFileId,
@@ -190,13 +191,13 @@ export class BlockFileOpener {
       return { begun, file: await OwnFile.open(shared, begun) };
     } catch (error) {
       if (begun === undefined) {
-        // All others are what a worker says that is older, or full: over NATS it says the same, or knows a way.
+        // For other errors, such as a full tier, fall back to NATS, which may still succeed.
         if (hasCode(error, "Unavailable", "DeadlineExceeded", "Cancelled")) throw error;
       } else {
         const ending = { writer: begun.writer, keep: false };
         await connection.call(workerApi.endBlockFile, ending, limits).catch(() => undefined);
       }
-      logger.debug({ error: String(error) }, "a worker's files cannot be written to");
+      logger.debug({ error: String(error) }, "short-circuit write is unavailable");
       return undefined;
     }
   }
@@ -209,7 +210,10 @@ export class BlockFileOpener {
     try {
       return await this.openBlockFile(chain, blockFile, options);
     } catch (error) {
-      this.#parts.logger.debug({ chain, error: String(error) }, "the rest of a chain is away");
+      this.#parts.logger.debug(
+        { chain, error: String(error) },
+        "downstream workers are unavailable",
+      );
       return undefined;
     }
   }

@@ -1,13 +1,13 @@
 /**
- * Takes a writer's log to a block file on a chain of workers, and gets over workers that fail.
+ * Uploads a write log to a block file on a chain of workers, with failover.
  *
  * Invariants
- * 1. Bytes leave the log only when a commit published them, so a worker's death costs nothing but time: they are sent
- *    again to another chain, under a new write id.
- * 2. A commit names as many workers as are wanted, or all that could be found: one that fell out of the chain is replaced
- *    before, as long as there is another one. With fewer, the leader has others keep the bytes too; where that is not to be
- *    relied on (`isStrict`), nothing is committed.
- * 3. What workers hold for a commit is taken back only when that commit is certain never to be applied.
+ * 1. Data leaves the log only after it is committed. If a worker dies, the data is resent to
+ *    another chain under a new write id.
+ * 2. A commit lists the requested number of holders, or all that are available; failed workers are
+ *    replaced first if possible. The leader adds missing replicas later. With `isStrict`, too few
+ *    holders fail the commit.
+ * 3. Data on workers is discarded only if its commit is certain never to be applied.
  */
 import type { BlockFileWriter } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
@@ -22,15 +22,15 @@ import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
 
-/** How often it is looked for a further worker where there have to be more. */
+/** Polling interval while strict replication waits for another worker. */
 const othersPauseMs = 200;
-/** What is no longer is handed to a worker with the opening of the block file, where nothing more is to follow. */
+/** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
-/** So much of what waits is handed over at once. */
+/** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
-/** No shorter block file is left for being mostly overwritten: each costs a command, and a row. */
-const minLeftBytes = 64 * 1024 * 1024;
-/** Of a large file it is not known how much is overwritten: no block file gets longer that cannot become the whole file. */
+/** Minimum size for sealing a mostly overwritten block file. Each costs a command and a row. */
+const minSealBytes = 64 * 1024 * 1024;
+/** Size limit for a randomly written block file, whose share of garbage is unknown. */
 const maxScatteredBytes = 256 * 1024 * 1024;
 
 interface BlockFile {
@@ -38,19 +38,19 @@ interface BlockFile {
   readonly chain: readonly WorkerId[];
   /** Log position of its byte 0. */
   readonly base: number;
-  /** A commit with extents in it was applied, or may be at any time from now on: its flushed bytes are to stay. */
+  /** A commit that references it was or may yet be applied, so flushed data must be retained. */
   named: boolean;
-  /** Some of what is published of it may not be on disk. */
+  /** Some of its committed data may not be on disk. */
   unsynced: boolean;
   /** Workers that confirmed having it on a disk tier, where it stays while it is dirty. */
   onDisk?: readonly WorkerId[];
-  /** Some of its bytes lie elsewhere in the file. */
+  /** Some of its bytes have a different offset in the file than in the block file. */
   isScattered: boolean;
 }
 
-/** How the bytes of a commit are to be had by the workers. */
+/** How workers must store the data of a commit. */
 interface Flush {
-  /** On disk, where the tier is one. */
+  /** Fsync the data if it is on a disk tier. */
   readonly sync: boolean;
   /** Nothing more is written under this write id. */
   readonly isLast: boolean;
@@ -61,9 +61,9 @@ interface UploadParts {
   readonly targets: WriteTargets;
   readonly log: WriteLog;
   readonly lease: WriteLease;
-  /** Workers that are to have what is written, now. */
+  /** Returns the number of write replicas currently required. */
   readonly writeReplicas: () => number;
-  /** Whether the write fails with fewer. */
+  /** Whether the write fails if there are too few replicas. */
   readonly isStrict: () => boolean;
   /** Whether a sync may leave the data in a memory tier. */
   readonly isMemoryOnly: () => boolean;
@@ -77,16 +77,16 @@ export class BlockFileUpload {
   readonly #writeReplicas: () => number;
   readonly #isStrict: () => boolean;
   readonly #isMemoryOnly: () => boolean;
-  readonly #rateLimit: WriteFlowControl;
+  readonly #flowControl: WriteFlowControl;
   #blockFile: BlockFile | undefined;
-  /** Log positions [0, #sent) were handed to the block file, [0, #published) are published. */
+  /** Log positions [0, #sent) were sent to workers; [0, #published) are committed. */
   #sent = 0;
   #published = 0;
-  /** A block file that was never seen open may have bytes all the same: its name is not used again. */
-  #isNameSpent = false;
-  /** The block file of the lease's write id is closed: the next one needs another. */
-  #isLeft = false;
-  #leftUnsynced = false;
+  /** A failed open may have written data, so its write id must not be reused. */
+  #isWriteIdSpent = false;
+  /** The current write id's block file is sealed; the next block file needs a new id. */
+  #isSealed = false;
+  #hasUnsyncedSealed = false;
   /** No block file with committed bytes was sealed for its length, or for lack of space. */
   #isFirst = true;
 
@@ -98,16 +98,18 @@ export class BlockFileUpload {
     this.#writeReplicas = writeReplicas;
     this.#isStrict = isStrict;
     this.#isMemoryOnly = isMemoryOnly;
-    this.#rateLimit = new WriteFlowControl(targets.clock);
+    this.#flowControl = new WriteFlowControl(targets.clock);
   }
 
   get unsentBytes(): number {
     return this.#log.end - this.#sent;
   }
 
-  /** Whether the writer is to wait for the workers. During a commit they get nothing, however fast they are. */
+  /**
+   * Returns whether the writer must wait. Uploads pause during a commit, so the limit is higher.
+   */
   isBehind({ isCommitting }: { readonly isCommitting: boolean }): boolean {
-    return this.unsentBytes > (isCommitting ? maxUnsentBytes : this.#rateLimit.unsentLimitBytes);
+    return this.unsentBytes > (isCommitting ? maxUnsentBytes : this.#flowControl.unsentLimitBytes);
   }
 
   get unpublishedBytes(): number {
@@ -116,12 +118,12 @@ export class BlockFileUpload {
 
   /** Whether some published data may not be on disk. */
   get hasUnsynced(): boolean {
-    return this.#leftUnsynced || this.#blockFile?.unsynced === true;
+    return this.#hasUnsyncedSealed || this.#blockFile?.unsynced === true;
   }
 
-  /** All that was left is on disk, or of no use any more. */
+  /** Records that all sealed block files are on disk or no longer needed. */
   settleLeft(): void {
-    this.#leftUnsynced = false;
+    this.#hasUnsyncedSealed = false;
   }
 
   /** Sends the log up to `to`, full chunks only. */
@@ -130,8 +132,8 @@ export class BlockFileUpload {
   }
 
   /**
-   * Sends all of the log up to `to`, and runs a commit that names `pieces` of it when the workers have it in files, with `sync`
-   * on disk. Where the masters refuse these workers as holders (`Stale`), others get it, and it is committed anew.
+   * Sends and flushes the log up to `to`, then commits `pieces`. If the masters reject the holders
+   * (`Stale`), resends the data to other workers and commits again.
    */
   async publish<T>(
     pieces: readonly Piece[],
@@ -147,7 +149,7 @@ export class BlockFileUpload {
         const blockFile = this.#blockFile!;
         // Before the commit, which may replace bytes that an earlier fsync made durable.
         const isDurable = flush.sync && (await this.#makeDurable(blockFile));
-        const result = await this.#name((holders) => commit(extents, holders));
+        const result = await this.#runCommit((holders) => commit(extents, holders));
         blockFile.unsynced = !isDurable;
         blockFile.isScattered ||= pieces.some(
           (each) => each.fileOffset !== each.logOffset - blockFile.base,
@@ -164,7 +166,7 @@ export class BlockFileUpload {
   async #send(to: number, flush: Flush | undefined): Promise<void> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
-    let why: unknown;
+    let lastError: unknown;
     let spaceWait: SpaceWait | undefined;
     for (let attempt = 0; ; attempt++) {
       try {
@@ -179,7 +181,7 @@ export class BlockFileUpload {
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
           const { writer, base } = (this.#blockFile ??= await this.#open(endMs, attempt, whole));
           if (writer.length < end - base) await writeAll(writer, chunks);
-          this.#rateLimit.taken(end - this.#sent);
+          this.#flowControl.taken(end - this.#sent);
           this.#sent = end;
         }
         if (flush !== undefined) await this.#flushed(flush, endMs, spaceWait);
@@ -189,14 +191,14 @@ export class BlockFileUpload {
           spaceWait ??= new SpaceWait(this.#inode, this.#targets);
           await this.#waitForSpace(spaceWait, error);
           endMs = clock.monotonicMs() + operationTimeoutMs;
-          why = error;
+          lastError = error;
           continue;
         }
         if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
-        // The last attempt may have had a millisecond. What refused those before it says more: that workers are full, or away.
+        // If the deadline cut the last attempt short, the previous error is more informative.
         const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
-        if (attempt === 0 || !isCutShort) why = error;
-        await this.#replace(why, { attempt, endMs });
+        if (attempt === 0 || !isCutShort) lastError = error;
+        await this.#replace(lastError, { attempt, endMs });
       }
     }
   }
@@ -214,7 +216,7 @@ export class BlockFileUpload {
     return { chunks, end };
   }
 
-  /** @throws WeirError `Unavailable` when there are too few workers in the chain, and others could take part */
+  /** Flushes the chain. @throws WeirError `Unavailable` or `NoSpace` to retry for more replicas */
   async #flushed(flush: Flush, endMs: number, spaceWait?: SpaceWait): Promise<void> {
     if (this.#blockFile === undefined) return;
     const { writer, chain } = this.#blockFile;
@@ -224,7 +226,7 @@ export class BlockFileUpload {
     const targets = this.#targets;
     const { clock, operationTimeoutMs } = targets;
     const isStrict = this.#isStrict();
-    // Some have it: that there are more is not to cost the write.
+    // Near the deadline, accept fewer replicas rather than fail the write.
     if (!isStrict && clock.monotonicMs() > endMs - operationTimeoutMs / 2) return;
     const dropped = chain.filter((each) => !writer.workers.includes(each));
     if (await targets.isAnyFull(dropped)) {
@@ -239,25 +241,25 @@ export class BlockFileUpload {
       if (!isStrict) return;
       await sleep(othersPauseMs);
     }
-    const is = `${writer.workers.length} workers have it, wanted ${wanted}${isStrict ? ", no fewer" : ""}`;
-    throw new WeirError("Unavailable", `Cannot write inode ${String(this.#inode)}: ${is}`);
+    const reason = `${writer.workers.length} workers have it, expected ${wanted}${isStrict ? ", no fewer" : ""}`;
+    throw new WeirError("Unavailable", `Cannot write inode ${String(this.#inode)}: ${reason}`);
   }
 
-  /** Where pieces of the log lie in the block file. */
+  /** Converts log pieces to block file extents. */
   async #extentsOf(pieces: readonly Piece[]): Promise<Extent[]> {
     const blockSizeBytes = await this.#targets.blockSizeBytes(this.#inode);
     const { base } = this.#blockFile!;
     return extentsOf(pieces, { writeId: this.#lease.held!.writeId, base, blockSizeBytes });
   }
 
-  /** The log up to `to` is published. */
+  /** Drops the log up to `to`, which has been committed. */
   published(to: number): void {
     this.#published = to;
     this.#log.dropBefore(to);
   }
 
-  /** Runs a commit that names bytes of the block file; `holders` are the workers that have them. */
-  async #name<T>(commit: (holders: readonly WorkerId[]) => Promise<T>): Promise<T> {
+  /** Runs a commit and marks the block file as referenced, unless the commit is rejected. */
+  async #runCommit<T>(commit: (holders: readonly WorkerId[]) => Promise<T>): Promise<T> {
     const blockFile = this.#blockFile!;
     const namedBefore = blockFile.named;
     blockFile.named = true;
@@ -271,8 +273,8 @@ export class BlockFileUpload {
   }
 
   /**
-   * Puts on disk what is published. When the first worker of the chain is gone, the others have all of it: it is enough
-   * that they, or the under storage, keep it.
+   * Syncs committed data to disk. If the first worker of the chain is gone, it is enough that a
+   * downstream worker or the UFS has the data.
    */
   async sync(): Promise<void> {
     const blockFile = this.#blockFile;
@@ -298,15 +300,16 @@ export class BlockFileUpload {
     return blockFile.onDisk.length > 0;
   }
 
-  /** After a commit that released the lease: the block file is whole, closing it holds nobody up. */
+  /** Seals the block file after its last commit, closing it in the background. */
   end(): void {
     const blockFile = this.#blockFile;
     this.#blockFile = undefined;
-    this.#isLeft = false;
+    this.#isSealed = false;
     if (blockFile === undefined) return;
-    this.#leftUnsynced ||= blockFile.unsynced;
+    this.#hasUnsyncedSealed ||= blockFile.unsynced;
     const closed = blockFile.writer.close({ keep: true }).catch((error: unknown) => {
-      // Its bytes were flushed before the commit; the worker notices the end of the write by itself.
+      // Its bytes were flushed before the commit; the worker notices the end of the write by
+      // itself.
       const { logger } = this.#targets;
       logger.debug({ inode: this.#inode, error: String(error) }, "block file not closed");
     });
@@ -314,9 +317,9 @@ export class BlockFileUpload {
   }
 
   /**
-   * After a commit that kept the lease, of a file of `size` bytes. A block file is reclaimed as a whole, and never while it is written
-   * to: one that has twice what the file has is left, or a database that stays open would keep all that it ever wrote.
-   * Nor can it be spilled, so one that takes a large part of a tier is left as well.
+   * Seals the block file after a commit if it is twice the file's `size` or fills much of a tier.
+   * An open block file cannot be garbage-collected or spilled, so a long-running database would
+   * otherwise retain everything it ever wrote.
    */
   leaveIfLong(size: number): void {
     if (this.#blockFile === undefined) return;
@@ -325,13 +328,13 @@ export class BlockFileUpload {
     const length = this.#published - base;
     if (length >= this.#targets.budget.blockFileBytes({ isFirst: this.#isFirst }))
       this.#isFirst = false;
-    else if (length < Math.max(minLeftBytes, max)) return;
+    else if (length < Math.max(minSealBytes, max)) return;
     this.end();
-    this.#isLeft = true;
+    this.#isSealed = true;
     this.#sent = this.#published;
   }
 
-  /** Gives up all that is not published. */
+  /** Discards all uncommitted data. */
   fail(): void {
     this.#log.dropBefore(this.#log.end);
     const blockFile = this.#blockFile;
@@ -339,17 +342,17 @@ export class BlockFileUpload {
     if (blockFile !== undefined) discard(blockFile);
   }
 
-  /** Lets the workers go; nothing is taken back. */
+  /** Disconnects from the workers, which keep the flushed data. */
   abandon(): void {
     void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
   async #open(endMs: number, attempt: number, whole?: Whole): Promise<BlockFile> {
-    if (this.#isLeft) await this.#lease.renew();
-    this.#isLeft = false;
+    if (this.#isSealed) await this.#lease.renew();
+    this.#isSealed = false;
     const writeReplicas = this.#writeReplicas();
     const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
-    this.#isNameSpent = whole !== undefined;
+    this.#isWriteIdSpent = whole !== undefined;
     const writer = await this.#openOn(chain, { resumeAt: 0, endMs, whole });
     return { writer, chain, base: this.#sent, named: false, unsynced: false, isScattered: false };
   }
@@ -371,10 +374,10 @@ export class BlockFileUpload {
         { resumeAt, signal: abort.signal, whole },
       );
     } catch (error) {
-      // A call that was given up at the deadline knows only that it was cancelled.
+      // A call aborted at the deadline reports only `Cancelled`.
       const isLate = abort.signal.aborted;
       await this.#targets.examine(chain);
-      // It may answer all the same, and be cut off from where the bytes go. Only the first of a chain can fail an opening.
+      // Only the first worker can fail an open. It may pass the probe yet be cut off from NATS.
       if (isLate || isSilence(error)) this.#targets.avoid(chain.slice(0, 1));
       throw isLate ? deadlineExceeded(this.#inode) : error;
     } finally {
@@ -382,35 +385,35 @@ export class BlockFileUpload {
     }
   }
 
-  /** The first chain may have taken all the time, as one does whose disk hangs or has much to sync. */
+  /** Extends the deadline for a second attempt, in case a slow disk used up all the time. */
   #withTimeForAnother(endMs: number): number {
     const { clock, operationTimeoutMs } = this.#targets;
     return Math.max(endMs, clock.monotonicMs() + operationTimeoutMs / 3);
   }
 
-  /** A worker of the chain failed: the bytes that are not published go to another chain, under a new write id. */
+  /** Prepares to resend uncommitted data to another chain, under a new write id. */
   async #replace(
     error: unknown,
     { attempt, endMs }: { attempt: number; endMs: number },
   ): Promise<void> {
     const { clock, logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${String(this.#inode)}`);
-    if (!heals(failure) || clock.monotonicMs() >= endMs) throw failure;
+    if (!isRetryable(failure) || clock.monotonicMs() >= endMs) throw failure;
     const old = this.#blockFile;
     this.#blockFile = undefined;
-    // At once: others may wait for its room.
+    // Discard it before the backoff, since other writers may need the space.
     if (old !== undefined) discard(old);
     logger.warn(
       { inode: this.#inode, error: failure.message },
-      "a chain of workers failed, writing goes on with another one",
+      "replication chain failed; retrying with another one",
     );
     await sleep(Math.min(20 * 2 ** attempt, 1000));
-    // A block file that never opened has no bytes: its name may be used again.
-    if (old === undefined && !this.#isNameSpent) return;
+    // A block file that never opened is empty, so its write id can be reused.
+    if (old === undefined && !this.#isWriteIdSpent) return;
     if (old !== undefined) {
-      this.#leftUnsynced ||= old.unsynced;
+      this.#hasUnsyncedSealed ||= old.unsynced;
       await this.#targets.examine(old.chain);
-      // A worker whose disk hangs answers all the same.
+      // A worker with a hung disk still passes the probe.
       if (failure.code === "DeadlineExceeded") this.#targets.avoid(old.chain.slice(0, 1));
     }
     await this.#lease.renew();
@@ -424,17 +427,17 @@ export class BlockFileUpload {
     this.#sent = this.#published;
     if (old !== undefined) {
       discard(old);
-      this.#leftUnsynced ||= old.unsynced;
+      this.#hasUnsyncedSealed ||= old.unsynced;
       this.#isFirst &&= !old.named;
     }
-    // A writer that is held back is not idle.
+    // A writer blocked by back-pressure is not idle.
     this.#lease.used();
-    if (old !== undefined || this.#isNameSpent) await this.#lease.renew();
+    if (old !== undefined || this.#isWriteIdSpent) await this.#lease.renew();
     await wait.pause(error);
     this.#lease.used();
   }
 
-  /** Goes on with a block file on the workers behind the first; answers whether one of them has it on disk now. */
+  /** Reopens the block file on the downstream workers. Returns whether they synced it. */
   async #syncHolders(blockFile: BlockFile): Promise<boolean> {
     const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
@@ -461,14 +464,14 @@ async function writeAll(writer: BlockFileWriter, chunks: readonly Uint8Array[]):
   else for (const chunk of chunks) await writer.write(chunk);
 }
 
-/** Lets a block file go without waiting. What no commit ever needs after all, the leader's sweep of orphans drops. */
+/** Drops a block file without waiting. The leader's orphan sweep removes unreferenced data. */
 function discard({ writer, named }: BlockFile): void {
   const gone = named ? writer.abort() : writer.close({ keep: false });
   gone.catch(() => undefined);
 }
 
-/** Whether another chain may do what this one could not. */
-function heals(failure: WeirError): boolean {
+/** Returns whether a retry on another chain may succeed. */
+function isRetryable(failure: WeirError): boolean {
   return hasCode(
     failure,
     ...(["Unavailable", "DeadlineExceeded", "Busy"] as const),
@@ -476,7 +479,7 @@ function heals(failure: WeirError): boolean {
   );
 }
 
-/** Whether a worker was asked, and did not answer. */
+/** Returns whether a request was sent but got no response. */
 function isSilence(error: unknown): boolean {
   return hasCode(error, "Unavailable", "DeadlineExceeded") && error.outcome === "unknown";
 }

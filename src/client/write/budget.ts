@@ -7,7 +7,7 @@ import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
 const totalBytes = 512 * 1024 * 1024;
-/** A commit costs the masters an entry: one writer alone makes no more of them than that takes. */
+/** Limit per writer. Large, because each commit costs the masters a log entry. */
 const maxBytes = 64 * 1024 * 1024;
 const minBytes = 1024 * 1024;
 const maxStreamedBlockFileBytes = 1024 ** 3;
@@ -15,7 +15,7 @@ const maxStreamedBlockFileBytes = 1024 ** 3;
 export class WriteBudget {
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
-  /** Both are of the smallest worker. */
+  /** Both limits are derived from the smallest worker. */
   #tierBytes = Number.POSITIVE_INFINITY;
   #uncommittedBytes: number;
 
@@ -25,7 +25,7 @@ export class WriteBudget {
     this.#uncommittedBytes = workers === undefined ? Number.POSITIVE_INFINITY : minBytes;
   }
 
-  /** What each of them may hold now, in bytes, before it waits for a commit. */
+  /** Uncommitted bytes that each writer may buffer before it waits for a commit. */
   get shareBytes(): number {
     const even = totalBytes / Math.max(1, this.#holders.size);
     return Math.min(maxBytes, this.commitBytes, Math.max(minBytes, even));
@@ -54,7 +54,7 @@ export class WriteBudget {
     this.#uncommittedBytes = Math.max(freeBytes / 4, this.#tierBytes / 32);
   }
 
-  /** A writer has something that is not committed. */
+  /** Registers a writer that has uncommitted data. */
   hold(writer: object): void {
     this.#holders.add(writer);
   }
@@ -64,7 +64,7 @@ export class WriteBudget {
   }
 }
 
-/** A block file lies in one tier as a whole. */
+/** A block file must fit in a single tier. */
 function largestTierOf({ tiers }: WorkerInfo): number {
   return Math.max(...tiers.map(({ quotaBytes }) => quotaBytes));
 }

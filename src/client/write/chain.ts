@@ -1,19 +1,19 @@
-/** Which workers are to hold what is written. Pure. */
+/** Chooses the replication chain for a write. Pure. */
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { type Candidate, inOrder, type Placed, turned } from "./placement.ts";
 
 export interface Wanted extends Placed {
   readonly writeReplicas: number;
-  /** Chains for this block file that failed before. */
+  /** Number of earlier failed attempts for this block file. */
   readonly attempt: number;
 }
 
 /**
- * The chain for a new block file: of the workers that did not fail lately (of all, when all did) those first that come first
- * by the placement, on as many machines as there are; fewer than `holders` when there are fewer. After two chains that failed
- * each begins with another worker: only the first one can fail a chain.
- * @throws WeirError `Unavailable` when no worker is live
+ * Picks up to `writeReplicas` workers in placement order, on distinct hosts if possible. Skips
+ * recently failed workers unless all have failed. From the third attempt on, rotates the first
+ * worker, because only that one can fail a chain.
+ * @throws WeirError `Unavailable` if no worker is live
  */
 export function chooseChain(candidates: readonly Candidate[], wanted: Wanted): WorkerId[] {
   if (candidates.length === 0) {

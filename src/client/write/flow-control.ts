@@ -1,18 +1,19 @@
 /**
- * How far a writer may be ahead of its workers. A lease that is recalled leaves a few seconds to publish what was taken, so that is
- * little where they are slow; where they are fast it is more, or the writer would stand still for each of their short pauses.
+ * Limits a writer's unsent data according to recent throughput. With slow workers the backlog must
+ * be small enough to commit within seconds of a lease recall. With fast workers a larger one
+ * absorbs short pauses.
  */
 import type { Clock } from "../../lib/clock.ts";
 
 const minBytes = 8 * 1024 * 1024;
-/** Workers may become slow at any time. */
+/** A hard limit, because workers may slow down at any time. */
 export const maxUnsentBytes = 32 * 1024 * 1024;
 const windowMs = 100;
 
 export class WriteFlowControl {
   readonly #clock: Pick<Clock, "monotonicMs">;
   #window = 0;
-  /** Bytes that the workers took in that window, and in the one before it. */
+  /** Bytes that workers accepted in the current and the previous time window. */
   #taken = 0;
   #takenBefore = 0;
 
@@ -20,7 +21,7 @@ export class WriteFlowControl {
     this.#clock = clock;
   }
 
-  /** As many as the workers have taken in the last tenth of a second or two: 8 to 32 MiB. */
+  /** The bytes accepted in the last 100 to 200 ms, clamped to between 8 and 32 MiB. */
   get unsentLimitBytes(): number {
     this.#advance();
     return Math.min(maxUnsentBytes, Math.max(minBytes, this.#takenBefore + this.#taken));

@@ -1,12 +1,13 @@
 /**
- * What this client writes to one file, for all handles of the file: takes the write lease at the first write, appends
- * all bytes to a block file on a chain of workers, whatever their place in the file, and publishes them by commits.
+ * The writer shared by a client's handles of one file. It acquires the write lease at the first
+ * write, appends all data to a block file regardless of file offset, and publishes it with commits.
  *
  * Invariants
- * 1. Lease, transfer, commit and truncation run one at a time. Writes only append to the log, which needs the lease but
- *    waits for nothing else, until the log is full.
- * 2. A file that a job makes is whole before a part of it is changed: with the change nobody could make the rest again.
- * 3. After a failure nothing more is taken and all handles get the error: what was not committed is gone as a whole.
+ * 1. Leasing, upload, commit and truncation run one at a time. Writes only append to the log; they
+ *    wait for the lease and for space in the log, but for nothing else.
+ * 2. A job's output is recovered before a partial change, after which it could not be recomputed.
+ * 3. After a failure, all uncommitted data is dropped, writes are rejected and handles get the
+ *    error.
  */
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -25,13 +26,13 @@ import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
 
 const chunkBytes = 1024 * 1024;
-/** With this part of its share of memory a writer begins to commit, and has the rest for what comes until the masters answer. */
+/** Fraction of its memory share at which a writer starts a background commit. */
 const commitAheadPart = 2 / 3;
-/** How long bytes wait to be committed although nobody asks: a log that is never flushed is read by others, too, and kept. */
+/** Maximum age of uncommitted data, so that files that are never flushed still become visible. */
 const uncommittedLimitMs = 5000;
-/** Pieces of one commit: each is a row or two of the masters' state, which serve nobody else while they write them. */
+/** Maximum pieces per commit. Each costs a row or two, and applying them blocks the masters. */
 const pendingPiecesLimit = 500;
-/** For how long others who waited to write count as those who will. */
+/** How long a file counts as contended after a lease recall. */
 const recalledMs = 10_000;
 
 type Commit = Extract<ClientCommand, { kind: "commit" }>;
@@ -53,25 +54,25 @@ export class InodeWriter {
   readonly draft: Draft;
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
-  /** As the caller wants it; undefined: as a policy or the configuration has it. */
+  /** The caller's replica count; undefined to use the path policy or the configuration. */
   readonly #wantedWriteReplicas: number | undefined;
   readonly #log = new WriteLog();
   readonly #lease: WriteLease;
   readonly #upload: BlockFileUpload;
   #pending = new PendingExtents();
-  /** Since when there are some; monotonic. */
+  /** Monotonic time of the oldest pending write. */
   #pendingSinceMs = 0;
   /** Pieces of the commit that is in flight: older than those of `#pending`. */
   #committing: PendingExtents | undefined;
   #status: FileStatus;
-  /** What the answer that gave the last lease said. */
+  /** The replication policy returned with the last lease. */
   #policy: Pick<FileStatus, "writeReplicas" | "strictWriteReplicas">;
   #size: number;
-  /** Set behind the last write, whose commit would put its own time over it. It goes with one commit: others may set theirs then. */
+  /** An mtime set after the last write. Sent once, with the commit that would overwrite it. */
   #mtime: Timestamp | undefined;
   /** A commit that ends the lease is in flight: writes wait for the next one. */
   #ending = false;
-  /** Nothing of what was in the file is wanted. */
+  /** The file was truncated to zero, so its old content needs no recovery. */
   #isEmptied = false;
   #queue: Promise<unknown> = Promise.resolve();
   #pumping: Promise<void> | undefined;
@@ -82,12 +83,12 @@ export class InodeWriter {
   #leasingBytes = 0;
   #failure: WeirError | undefined;
   #abortingDraft: Promise<void> | undefined;
-  /** Wall time of the last write: what `stat` shows until the commit has the masters' own, and for good where it was shown. */
+  /** Wall time of the last write. Once `stat` has reported it, the commit preserves it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
   #isSeen = false;
-  /** What others wrote, or this client before, may not be on disk. */
+  /** Data from before this writer may not be on disk. */
   #isBaseUnsynced: boolean;
-  /** When others last waited to write, or might have; monotonic. */
+  /** Monotonic time of the last actual or suspected lease recall. */
   #recalledMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -109,10 +110,10 @@ export class InodeWriter {
       held: options.lease,
       onTaken: (taken) => {
         this.#policy = taken;
-        this.#lookAtBase(taken);
+        this.#checkBaseSynced(taken);
         this.#status = taken;
         this.#size = taken.size;
-        // Before anything is written: what is read beside that is of this version.
+        // Move readers to the base version before any write overlays it.
         targets.onLeased(taken);
       },
       onIdle: () => this.recall(),
@@ -130,15 +131,15 @@ export class InodeWriter {
   }
 
   /**
-   * The state of the file as its writer sees it, to be shown: programs take a file whose times move without a write for one that
-   * others changed, so the commit has what is told here.
+   * Returns the status including uncommitted writes. The commit preserves the times reported here,
+   * because programs treat a changed timestamp as a modification by another process.
    */
   show(): FileStatus {
     if (!this.dirty) return this.#status;
     this.#isSeen = true;
     const mtime = this.#mtime ?? this.#writtenAt;
     const ctime = laterOf(this.#status.ctime, this.#writtenAt);
-    // Uncommitted bytes may have filled holes, or made some behind the former end.
+    // Uncommitted writes may have filled holes, or created some past the old end of the file.
     const dataBytes = this.#status.size - (this.#status.holes ?? 0) + this.#upload.unpublishedBytes;
     const holes = dataBytes < this.#size ? this.#size - dataBytes : undefined;
     return { ...this.#status, mtime, ctime, size: this.#size, holes };
@@ -148,17 +149,17 @@ export class InodeWriter {
     return this.#size;
   }
 
-  /** The version that lies below what is written. */
+  /** The committed version that pending writes overlay. */
   get base(): FileStatus {
     return this.#status;
   }
 
-  /** Whether anything is written that is not committed. */
+  /** Whether there are uncommitted writes. */
   get dirty(): boolean {
     return this.#pending.count > 0 || (this.#committing?.count ?? 0) > 0;
   }
 
-  /** Whether the file is still ours in some way: it has data or holds the lease. */
+  /** Whether the writer has uncommitted data or holds the lease. */
   get busy(): boolean {
     return this.dirty || this.#lease.held !== undefined;
   }
@@ -168,14 +169,14 @@ export class InodeWriter {
     return !this.#isBaseUnsynced && !this.#upload.hasUnsynced;
   }
 
-  /** All of a version is on disk that this writer had let go. */
+  /** Records that all data of `version`, including sealed block files, is on disk. */
   synced(version: number): void {
     if (version !== this.#status.version) return;
     this.#isBaseUnsynced = false;
     this.#upload.settleLeft();
   }
 
-  /** Appends to the log; resolves when there is room for more. `offset` undefined: at the end of the file. */
+  /** Buffers a write, waiting while the log is full. An undefined `offset` appends to the file. */
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
     if (this.#throttled === undefined && this.#fits(data.length))
       return this.#append(offset, data, loan);
@@ -217,9 +218,9 @@ export class InodeWriter {
       this.#throwFailure();
       this.#leasingBytes += data.length;
       try {
-        await this.#inTurn(async () => {
+        await this.#enqueue(async () => {
           if (this.#lease.held !== undefined) return;
-          await this.#makeWhole();
+          await this.#recoverIfDerived();
           await this.#lease.take({ append: offset === undefined });
         });
       } finally {
@@ -249,15 +250,12 @@ export class InodeWriter {
     this.#throwFailure();
   }
 
-  /**
-   * Copies what is written and not committed to where it belongs in `target`, which stands for the file from `offset`
-   * on, and answers what it did not cover.
-   */
+  /** Copies uncommitted data at file `offset` into `target`. Returns the uncovered ranges. */
   overlay(target: Uint8Array, offset: number): { offset: number; length: number }[] {
     return overlaid(target, offset, { layers: [this.#pending, this.#committing], log: this.#log });
   }
 
-  /** The commit that runs in the background, if there is one: it would set its times over those that are set now. Never rejects. */
+  /** The running background commit. Await it before setting timestamps. Never rejects. */
   get committingAhead(): Promise<void> | undefined {
     return this.#committingAhead;
   }
@@ -268,8 +266,9 @@ export class InodeWriter {
   }
 
   /**
-   * Publishes all that was written before. `release` ends the lease, so that the write type takes effect; `sync` puts
-   * the bytes on disk if possible (see `isSynced`). `endDraft` ends the file's draft with that outcome.
+   * Publishes all that was written before. `release` ends the lease, so that the write type takes
+   * effect; `sync` puts the bytes on disk if possible (see `isSynced`). `endDraft` ends the file's
+   * draft with that outcome.
    */
   async flush(options: FlushOptions): Promise<void> {
     this.#throwFailure();
@@ -282,7 +281,7 @@ export class InodeWriter {
     this.#throwFailure();
   }
 
-  /** Publishes what others are to see next. Where they take turns in writing they get the lease with it. */
+  /** Commits pending writes, and also releases the lease if the file is contended. */
   async publish(): Promise<void> {
     const release = this.#targets.clock.monotonicMs() - this.#recalledMs < recalledMs;
     if (this.dirty || (release && this.busy)) await this.flush({ release, sync: false });
@@ -308,80 +307,80 @@ export class InodeWriter {
     if (size === 0) this.#isEmptied = true;
   }
 
-  /** Makes the file at least `size` bytes long, whatever others have appended by now; publishes what was written before. */
+  /** Commits earlier writes and grows the file to at least `size` bytes. Never shrinks it. */
   async extend(size: number): Promise<void> {
     this.#throwFailure();
     if (this.#lease.held !== undefined && !this.#ending && size <= this.#size) return;
     await this.#change(async () => {
-      // Nobody else makes it longer from then on.
+      // The lease prevents concurrent appends.
       if (this.#lease.held === undefined) await this.#lease.take();
       return this.#size < size ? this.#truncateAlone(size) : undefined;
     });
   }
 
-  /** Makes a hole of the bytes [from, to), after publishing what was written before. */
+  /** Commits earlier writes and punches a hole at [from, to). */
   async punch(from: number, to: number): Promise<void> {
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
-    const operation = `Cannot make a hole in inode ${String(this.#inode)}`;
+    const operation = `Cannot punch a hole in inode ${String(this.#inode)}`;
     await this.#change(async () => {
-      // Apart from it: of what is done in part nothing is to be taken back.
+      // Lease separately: an atomic batch would roll back a partly completed punch.
       if (this.#lease.held === undefined) await this.#lease.take();
       return this.#targets.session.execute(command, operation);
     });
   }
 
-  /** Changes what is published, by a command that does not go with others; by none where `send` answers nothing. */
+  /** Commits earlier writes, then runs a content command. `send` returns undefined for a no-op. */
   async #change(
     send: () => Promise<Changed | undefined>,
     { replacesAll = false }: { readonly replacesAll?: boolean } = {},
   ): Promise<void> {
     this.#throwFailure();
     if (this.dirty) await this.flush({ release: false, sync: false });
-    if (this.#lease.held === undefined && !replacesAll) await this.#makeWhole();
-    await this.#inTurn(async () => {
+    if (this.#lease.held === undefined && !replacesAll) await this.#recoverIfDerived();
+    await this.#enqueue(async () => {
       const wasHeld = this.#lease.held !== undefined;
       const changed = await untilFree(this.#targets, send);
       if (changed === undefined) return;
       if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
-      // Others may have written before it.
-      if (!wasHeld) this.#lookAtBase(fresh);
+      // Without the lease, other clients may have written before this command.
+      if (!wasHeld) this.#checkBaseSynced(fresh);
       this.#status = fresh;
-      // What was written meanwhile comes after the cut.
+      // Concurrent writes are ordered after the truncation.
       this.#size = Math.max(fresh.size, this.#pending.end);
       if (fresh.size === 0) this.synced(fresh.version);
-      // At the same size it makes no version: a new one may be another's.
+      // Do not claim the version: if the size was unchanged, another client may have created it.
       this.#targets.onCommitted(fresh, at, fresh.version);
     });
   }
 
-  /** The file's attributes changed by a command of this client. */
+  /** Updates the base status after this client changed the file's attributes. */
   refresh(status: FileStatus): void {
     if (status.version < this.#status.version) return;
-    this.#lookAtBase(status);
+    this.#checkBaseSynced(status);
     this.#status = status;
   }
 
-  /** The next version is made of this one, which may be another's. */
-  #lookAtBase(status: FileStatus): void {
+  /** Rechecks whether a new base version, possibly from another client, is on disk. */
+  #checkBaseSynced(status: FileStatus): void {
     if (status.version === this.#status.version) return;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
   }
 
-  /** Another session waits, or might without our hearing of it: publishes what is written and lets the lease go. */
+  /** Commits and releases the lease because another session is, or may be, waiting for it. */
   recall(): void {
     this.#recalledMs = this.#targets.clock.monotonicMs();
     if (this.#lease.held === undefined || this.#failure !== undefined) return;
     void this.#exclusively(() => this.#commit({ release: true, sync: false }));
   }
 
-  /** What is written and not published is not to be any more. */
+  /** Fails the writer and discards its uncommitted data. */
   lose(error: WeirError): void {
     if (this.#failure === undefined) this.#fail(error);
   }
 
-  /** Lets go of timers; nothing is published. */
+  /** Releases timers and streams without committing. */
   abandon(): void {
     this.#lease.unwatch();
     this.#targets.budget.letGo(this);
@@ -395,7 +394,7 @@ export class InodeWriter {
   }
 
   get #writeReplicas(): number {
-    // Also of what goes to the store at once: a large file is committed in parts, and must not lose one of them on the way there.
+    // Write-through files need replicas too, to protect early commits until write-back.
     return (
       this.#wantedWriteReplicas ?? this.#policy.writeReplicas ?? this.#targets.defaultWriteReplicas
     );
@@ -407,7 +406,7 @@ export class InodeWriter {
     );
   }
 
-  /** A commit is done that made `version` of `before`. */
+  /** Records whether `version`, just committed on top of `before`, is entirely on disk. */
   #noteSynced(version: number, before: number, options: { sync: boolean; nothing: boolean }): void {
     const { synced } = this.#targets;
     const wasSynced = options.nothing && synced.has(this.#inode, before);
@@ -419,21 +418,21 @@ export class InodeWriter {
   }
 
   /** Runs `task` after all tasks before it. */
-  #inTurn(task: () => Promise<void>): Promise<void> {
+  #enqueue(task: () => Promise<void>): Promise<void> {
     const run = this.#queue.then(task);
     this.#queue = run.catch(() => undefined);
     return run;
   }
 
-  /** As `#inTurn`, for what moves data: what it throws ends the writer. */
+  /** Queues a data transfer task. If it throws, the writer fails. */
   #exclusively(task: () => Promise<void>): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#enqueue(async () => {
       if (this.#failure !== undefined) return;
       try {
         await task();
       } catch (error) {
         this.#fail(toWeirError(error, `Cannot write inode ${String(this.#inode)}`));
-        // The caller finds the old content back as soon as it sees the error.
+        // Restore the old content before the caller sees the error.
         if (isOutOfSpace(error)) await this.#abortingDraft;
       }
     });
@@ -462,7 +461,7 @@ export class InodeWriter {
     this.#targets.onCommitted(status, at, status.version);
   }
 
-  async #makeWhole(): Promise<void> {
+  async #recoverIfDerived(): Promise<void> {
     const isDerived = this.#status.lineageId !== undefined;
     if (isDerived && !this.#isEmptied) await this.#targets.makeWhole(this.#inode);
   }
@@ -495,7 +494,7 @@ export class InodeWriter {
     return this.#exclusively(() => this.#commit({ release: false, sync: false }));
   }
 
-  /** Makes room in the log, in the background. */
+  /** Starts a background commit to free space in the log. */
   #commitAhead(): void {
     const commit = () => this.#commit({ release: false, sync: false });
     this.#committingAhead ??= this.#exclusively(commit).finally(() => {
@@ -567,24 +566,24 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      // The program runs on beside a commit in the background, and may look while it is in flight.
+      // The program may call `stat` while a background commit is in flight.
       seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
     const operation = `Cannot commit inode ${String(this.#inode)}`;
-    let mayBeInPart = false;
+    let mayBePartial = false;
     const send = async () => {
       try {
         return await this.#targets.session.execute(command, operation, { session });
       } catch (error) {
-        // One over very many extents is done in parts, and asked for again after each.
-        mayBeInPart ||= hasCode(error, "Busy") && changes.extents.length > 0;
+        // A commit over many extents is applied in parts, returning `Busy` after each.
+        mayBePartial ||= hasCode(error, "Busy") && changes.extents.length > 0;
         throw error;
       }
     };
     try {
       return await untilFree(this.#targets, send);
     } catch (error) {
-      throw mayBeInPart && error instanceof WeirError ? withOutcomeUnknown(error) : error;
+      throw mayBePartial && error instanceof WeirError ? withOutcomeUnknown(error) : error;
     }
   }
 }

@@ -1,6 +1,6 @@
 /**
- * fsync of what was written earlier: by a writer that has let the file go, through another handle, or by another client. Writers
- * put on disk what they write themselves.
+ * Implements fsync for data that was committed earlier, by a finished writer or another client.
+ * Active writers sync their own data.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
@@ -11,14 +11,14 @@ import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { DirtyBlockFile, Layouts } from "../read/layouts.ts";
 import type { Workers } from "../workers.ts";
 
-/** Block files in one call. */
+/** Block files per RPC. */
 const pageLength = 1000;
-/** Times that workers are asked: others may write on while none of them can sync. */
+/** Limits failed rounds, since concurrent writes could otherwise keep the loop going forever. */
 const maxRounds = 5;
-/** Before holders are asked again that were away. */
+/** Delay before retrying unreachable holders. */
 const awayPauseMs = 200;
 
-type Kept = ReadonlyMap<WriteId, DirtyBlockFile>;
+type DirtyBlockFiles = ReadonlyMap<WriteId, DirtyBlockFile>;
 
 interface SyncParts {
   readonly layouts: Pick<Layouts, "dirtyBlockFiles">;
@@ -27,7 +27,7 @@ interface SyncParts {
   readonly operationTimeoutMs: number;
 }
 
-/** What came of asking all holders once. */
+/** The result of asking every holder once. */
 interface Round {
   /** Block files that one of their holders has on disk now. */
   readonly synced: Set<WriteId>;
@@ -36,34 +36,34 @@ interface Round {
 }
 
 /**
- * Has the workers that keep a file put it on disk (MUST_CACHE: if its tier is one); answers which version that was. What its store has
- * needs none of that. Holders that are away are waited for, as readers wait for them.
- * @throws WeirError `Unavailable` when nobody could do it for a part of the file
+ * Asks the holders to put a file's dirty data on disk (MUST_CACHE data may stay in memory) and
+ * returns the synced version. Waits for unreachable holders until the operation timeout.
+ * @throws WeirError `Unavailable` if no holder could sync some part of the file
  */
-export async function syncKept(inode: InodeId, of: SyncParts): Promise<number> {
-  const endMs = of.clock.monotonicMs() + of.operationTimeoutMs;
-  let failed: Kept = new Map();
+export async function syncKept(inode: InodeId, parts: SyncParts): Promise<number> {
+  const endMs = parts.clock.monotonicMs() + parts.operationTimeoutMs;
+  let failed: DirtyBlockFiles = new Map();
   for (let round = 0; ; ) {
-    const { status, blockFiles } = await of.layouts.dirtyBlockFiles(inode);
+    const { status, blockFiles } = await parts.layouts.dirtyBlockFiles(inode);
     if (blockFiles.size === 0) return status.version;
     if (round === maxRounds || isHopeless(blockFiles, failed)) {
-      const is = "no worker that keeps it could put all of it on disk";
-      throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${is}`);
+      const reason = "no holder could put all of it on disk";
+      throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${reason}`);
     }
     const { synced, away } = await syncAll(inode, blockFiles, {
-      ...of,
+      ...parts,
       toDisk: !isMemoryOnly(status),
     });
     const left = [...blockFiles].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
     const mayComeBack = ({ holders }: DirtyBlockFile) =>
-      of.clock.monotonicMs() < endMs && [...holders].some((each) => away.has(each));
+      parts.clock.monotonicMs() < endMs && [...holders].some((each) => away.has(each));
     failed = new Map(left.filter(([, blockFile]) => !mayComeBack(blockFile)));
     if (failed.size > 0) round++;
     if (failed.size === left.length) continue;
     await sleep(awayPauseMs);
-    // They come back at other addresses.
-    await of.workers.refresh().catch(() => undefined);
+    // A restarted worker may have a new address.
+    await parts.workers.refresh().catch(() => undefined);
   }
 }
 
@@ -83,10 +83,10 @@ export async function moveToDisk(
 }
 
 /**
- * Workers drop what the store has got meanwhile, what was put together anew, and what others keep now: a failure is what is still
- * needed, of none but those who have failed.
+ * Returns whether a block file that failed to sync is still needed and has no new holder. Other
+ * failures are harmless: the data was persisted, compacted or moved in the meantime.
  */
-function isHopeless(needed: Kept, failed: Kept): boolean {
+function isHopeless(needed: DirtyBlockFiles, failed: DirtyBlockFiles): boolean {
   return [...failed].some(([writeId, asked]) => {
     const holders = needed.get(writeId)?.holders;
     return holders !== undefined && [...holders].every((each) => asked.holders.has(each));
@@ -95,8 +95,8 @@ function isHopeless(needed: Kept, failed: Kept): boolean {
 
 async function syncAll(
   inode: InodeId,
-  blockFiles: Kept,
-  of: SyncParts & { readonly toDisk: boolean },
+  blockFiles: DirtyBlockFiles,
+  parts: SyncParts & { readonly toDisk: boolean },
 ): Promise<Round> {
   const wanted = new Map<WorkerId, WriteId[]>();
   for (const [writeId, { holders }] of blockFiles) {
@@ -106,24 +106,24 @@ async function syncAll(
       else asked.push(writeId);
     }
   }
-  // Only holders that are alive can be asked: a list may be too old to have them.
-  await of.workers.live();
+  // Refresh a stale worker list, which may be missing some holders.
+  await parts.workers.live();
   const round: Round = { synced: new Set(), away: new Set() };
   await Promise.all(
     [...wanted].map(([worker, writeIds]) =>
-      syncAt(worker, { inode, writeIds, kept: blockFiles, ...of }, round),
+      syncAt(worker, { inode, writeIds, kept: blockFiles, ...parts }, round),
     ),
   );
   return round;
 }
 
-/** Notes in `round` what the worker has on disk now, or that it is away. */
+/** Syncs block files on one worker and records the outcome in the round. */
 async function syncAt(
   worker: WorkerId,
   options: {
     readonly inode: InodeId;
     readonly writeIds: readonly WriteId[];
-    readonly kept: Kept;
+    readonly kept: DirtyBlockFiles;
     readonly toDisk: boolean;
     readonly workers: Workers;
     readonly operationTimeoutMs: number;
@@ -142,12 +142,12 @@ async function syncAt(
       const blockFiles = page.map((writeId) => ({ inode, writeId }));
       const ends = page.map((writeId) => kept.get(writeId)!.end);
       const connection = workers.connection(info);
-      const answer = await connection.call(
+      const response = await connection.call(
         workerApi.syncBlockFiles,
         { blockFiles, ends, toDisk: options.toDisk },
         { deadlineMs },
       );
-      const failed = new Set(answer.failed);
+      const failed = new Set(response.failed);
       for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
     }
   } catch (error) {

@@ -1,9 +1,9 @@
 /**
- * The write lease of one file, and the write id that comes with it: the name of all that is written under it.
+ * A file's write lease and its write id, which identifies the data written under the lease.
  *
  * Invariants
- * 1. A write id that a commit in doubt may have used is never written under again.
- * 2. Who does not write for a while, or would not hear that others wait, lets the lease go.
+ * 1. A write id is never reused after a commit with an unknown outcome.
+ * 2. A writer releases the lease when it is idle or cannot receive recalls.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
@@ -14,9 +14,9 @@ import type { AnswerTime } from "../metadata/cache.ts";
 import { untilFree } from "../retry-while-busy.ts";
 import type { WriteTargets } from "./targets.ts";
 
-/** A writer that rests for so long publishes what it has and lets others write. */
+/** After this much idle time, a writer commits and releases the lease. */
 const idleMs = 5000;
-/** How often that is looked at, and whether somebody who waits would be heard. */
+/** Interval for checking idleness and the change feed connection. */
 const watchMs = 1000;
 
 export interface Lease {
@@ -24,7 +24,7 @@ export interface Lease {
   readonly writeId: WriteId;
 }
 
-/** A new version by a command of this client. */
+/** The result of a command that changed the file. */
 export type Changed = AnswerTime & { readonly status?: FileStatus | undefined };
 
 type Done = Extract<CommandResult, { ok: true }>;
@@ -41,8 +41,8 @@ export class WriteLease {
   #stopWatching: (() => void) | undefined;
 
   /**
-   * `held`: as it came with the file. `onTaken` gets the file as it is from now on: others may have written while we had no
-   * lease. `onIdle`: the lease is to be let go, by a commit. `onWatch`: it is not, as was seen once more.
+   * `held` is a lease acquired when the file was created. `onTaken` receives the status on each
+   * acquisition. Each periodic check calls `onIdle` if the lease must be released, else `onWatch`.
    */
   constructor(
     inode: InodeId,
@@ -70,7 +70,7 @@ export class WriteLease {
     return this.#held;
   }
 
-  /** Takes it, as soon as others let it go. `append`: see the `lease` command. */
+  /** Acquires the lease, waiting for its current owner. For `append`, see the `lease` command. */
   async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
     await untilFree(this.#targets, async () => {
@@ -90,14 +90,14 @@ export class WriteLease {
         throw new WeirError("ProtocolError", "Cannot write: the lease has no id");
       }
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
-      // In one turn: whoever sees that it is held writes where the file ends.
+      // No await between these: an append that sees the lease must also see the current size.
       this.#held = { session: id, writeId };
       this.#onTaken(fresh);
     });
     this.#watch();
   }
 
-  /** Takes it and executes `command` in the same entry, or neither. Answers both results. */
+  /** Acquires the lease and executes `command` atomically. Returns both results. */
   async takeWith(
     command: ClientCommand,
     operation: string,
@@ -119,29 +119,29 @@ export class WriteLease {
     return { leased, changed: { status, index, askedMs } };
   }
 
-  /** Goes on with it under another write id. */
+  /** Switches to a new write id while keeping the lease. */
   async renew(): Promise<void> {
     const { session } = this.#held!;
-    const operation = `Cannot go on writing inode ${String(this.#inode)}`;
+    const operation = `Cannot continue writing inode ${String(this.#inode)}`;
     const { writeId } = await this.#exchange(this.#held!, operation);
     if (writeId === undefined) throw new WeirError("ProtocolError", `${operation}: no write id`);
     this.#held = { session, writeId };
   }
 
-  /** Something was written. */
+  /** Resets the idle timer. */
   used(): void {
     this.#lastUseMs = this.#targets.clock.monotonicMs();
   }
 
-  /** A commit has ended it. */
+  /** Records that a commit released the lease. */
   ended(): void {
     this.#held = undefined;
     this.unwatch();
   }
 
   /**
-   * Lets others write. A commit in doubt is then applied before the release, or never: it needs the lease. Until the
-   * release is known to be done the masters could answer the next `lease` with the same write id.
+   * Releases the lease after a failure, which fences any commit with an unknown outcome. The write
+   * id is marked spent until the release is confirmed, because the masters could return it again.
    */
   giveUp(): void {
     const held = this.#held;
@@ -151,13 +151,13 @@ export class WriteLease {
     const { writeId, session: id } = held;
     spent.add(writeId);
     session.mutate([{ kind: "releaseLease", inode: this.#inode, writeId }], { session: id }).then(
-      // Refused or not: it is not ours any more.
+      // Even a rejection means that this client no longer has the lease.
       () => spent.delete(writeId),
       () => undefined,
     );
   }
 
-  /** Nobody is told any more that it is idle. */
+  /** Stops the idle checks. */
   unwatch(): void {
     this.#stopWatching?.();
     this.#stopWatching = undefined;

@@ -1,27 +1,27 @@
 /**
- * The bytes that a writer took and that are not committed yet, in the order in which they were written. They stay here
- * until then, so that they can be read back, and sent again when a worker dies.
+ * An in-memory log of uncommitted data, in write order. It serves reads of pending writes and
+ * allows resending after a worker failure.
  *
  * Invariants
- * 1. Positions only grow; [start, end) is what is held.
+ * 1. Positions only grow; the log holds [start, end).
  * 2. Every chunk but the last is `chunkBytes` long, unless it was sealed earlier.
- * 3. Memory on loan is given back once, when its chunk is dropped.
+ * 3. A borrowed buffer is returned exactly once, when its chunk is dropped.
  */
 import { untilFree } from "../../lib/os/guarded-file.ts";
 import type { Loan } from "../file-system.ts";
 
 const chunkBytes = 1024 * 1024;
-/** So many at once stay where they are, if their memory is on loan: to copy them takes as long as to take them from the kernel. */
+/** Writes of at least this size borrow the caller's buffer, if offered, to avoid a copy. */
 const minLentBytes = chunkBytes / 2;
 /** First allocation of a chunk: most files are small. */
 const firstAllocationBytes = 16 * 1024;
-/** Memory of whole chunks that is used again, for all logs: it is dear to make, and dearer to collect. */
+/** A pool of chunk buffers shared by all logs, to reduce allocation and garbage collection. */
 const spares: Uint8Array[] = [];
-/** As many as one file has before it is committed. */
+/** Enough for the uncommitted data of one file. */
 const maxSpares = 64;
-/** How long they are kept at most: then who writes on makes new ones. */
+/** The pool is emptied after this time. */
 const sparesMs = 10_000;
-let givingUp: NodeJS.Timeout | undefined;
+let poolTimer: NodeJS.Timeout | undefined;
 
 interface Chunk {
   readonly position: number;
@@ -40,12 +40,12 @@ export class WriteLog {
     return this.#chunks[0]?.position ?? this.#end;
   }
 
-  /** Position behind the last byte. */
+  /** Position after the last byte. */
   get end(): number {
     return this.#end;
   }
 
-  /** Adds `data` to the end, as a copy or by its memory on loan, and answers the position of its first byte. */
+  /** Appends `data` by copying or borrowing it. Returns the position of its first byte. */
   append(data: Uint8Array, loan?: Loan): number {
     const position = this.#end;
     if (loan !== undefined && data.length >= minLentBytes) {
@@ -60,7 +60,8 @@ export class WriteLog {
     while (taken < data.length) {
       let chunk = this.#chunks[this.#chunks.length - 1];
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
-        // What the kernel splits off a large write may be all that comes before the next loan.
+        // Between borrowed buffers there may be only a small remainder of a write split by the
+        // kernel.
         const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
         const min = Math.max(firstAllocationBytes, data.length - taken);
         const allocation = mayStaySmall ? Math.min(chunkBytes, min) : chunkBytes;
@@ -90,8 +91,8 @@ export class WriteLog {
   }
 
   /**
-   * The bytes from `position` to the end of its chunk, or nothing. A chunk that can still grow is given only with
-   * `sealing`, and does not grow any more then.
+   * Returns the bytes from `position` to the end of its chunk. A chunk that can still grow is
+   * returned only with `sealing`, which seals it.
    */
   chunkAt(position: number, sealing: boolean): Uint8Array | undefined {
     const chunk = this.#chunks[this.#indexOf(position)];
@@ -115,7 +116,7 @@ export class WriteLog {
     }
   }
 
-  /** Drops the chunks that lie wholly before `position`. Nobody uses what was given of them any more. */
+  /** Drops the chunks that end at or before `position`. Views of them become invalid. */
   dropBefore(position: number): void {
     let dropped = 0;
     while (dropped < this.#chunks.length) {
@@ -124,14 +125,14 @@ export class WriteLog {
       giveBack?.();
       const isSpare =
         giveBack === undefined && bytes.length === chunkBytes && spares.length < maxSpares;
-      // A disk that hangs may read it yet.
+      // A hung disk write may still be reading this buffer.
       if (isSpare && untilFree(bytes) === undefined) keepSpare(bytes);
       dropped++;
     }
     if (dropped > 0) this.#chunks = this.#chunks.slice(dropped);
   }
 
-  /** Index of the chunk that holds `position`; the last one when it lies behind all. */
+  /** Returns the index of the chunk at `position`, or of the last chunk if it is past the end. */
   #indexOf(position: number): number {
     let low = 0;
     let high = this.#chunks.length - 1;
@@ -146,8 +147,8 @@ export class WriteLog {
 
 function keepSpare(bytes: Uint8Array): void {
   spares.push(bytes);
-  givingUp ??= setTimeout(() => {
+  poolTimer ??= setTimeout(() => {
     spares.length = 0;
-    givingUp = undefined;
+    poolTimer = undefined;
   }, sparesMs).unref();
 }

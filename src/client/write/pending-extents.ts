@@ -1,5 +1,6 @@
 /**
- * Which bytes of a file were written and not yet committed, and where they lie in the write log. Pure.
+ * Which bytes of a file were written and not yet committed, and where they lie in the write log.
+ * Pure.
  *
  * Invariants
  * 1. Pieces are sorted by file offset and do not overlap: the latest write of a byte wins.
@@ -22,7 +23,7 @@ export class PendingExtents {
     return this.#pieces.length;
   }
 
-  /** File offset behind the last piece; 0 when there is none. */
+  /** File offset after the last piece; 0 if there is none. */
   get end(): number {
     const last = this.#pieces[this.#pieces.length - 1];
     return last === undefined ? 0 : last.fileOffset + last.length;
@@ -33,7 +34,7 @@ export class PendingExtents {
     return this.#pieces;
   }
 
-  /** Records a write; what it overlaps gives way. */
+  /** Records a write, replacing any ranges that it overlaps. */
   insert(fileOffset: number, length: number, logOffset: number): void {
     if (length === 0) return;
     const end = fileOffset + length;
@@ -96,7 +97,7 @@ export class PendingExtents {
     this.#pieces = [];
   }
 
-  /** Index of the first piece whose end lies behind `offset`. */
+  /** Returns the index of the first piece that ends after `offset`. */
   #firstEndingAfter(offset: number): number {
     let low = 0;
     let high = this.#pieces.length;
@@ -116,10 +117,7 @@ function follows(piece: Piece, fileOffset: number, logOffset: number): boolean {
   );
 }
 
-/**
- * The extents of a commit: `pieces` lie in the block file `writeId`, whose byte 0 is byte `blockFileBase` of the log, cut
- * so that none crosses a block boundary.
- */
+/** Converts pieces to extents, split at block boundaries. `base` is the block file's log offset. */
 export function extentsOf(
   pieces: readonly Piece[],
   blockFile: { writeId: WriteId; base: number; blockSizeBytes: number },

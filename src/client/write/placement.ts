@@ -1,10 +1,10 @@
-/** In which order workers are asked to hold what is written. Pure. */
+/** Placement policies, which order the workers for new writes. Pure. */
 import type { InodeId } from "../../lib/ids.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 
 /**
- * `local`: first one whose storage this process shares, then those with most room. `space`: those with most room. `hash`: as the
- * number of the file says, more of them where a worker is larger, so that equal clients choose alike. `round-robin`: one after the other.
+ * `local`: co-located workers first, then by free space. `space`: most free space first. `hash`: by
+ * inode, weighted by capacity, so that all clients agree. `round-robin`: round robin.
  */
 export type Placement = "local" | "space" | "hash" | "round-robin";
 
@@ -12,7 +12,7 @@ export interface Candidate {
   readonly worker: WorkerInfo;
   /** This process reads the worker's storage directly. */
   readonly shared: boolean;
-  /** A transfer with it failed a moment ago. */
+  /** A transfer to or from the worker failed recently. */
   readonly distrusted: boolean;
 }
 
@@ -23,7 +23,7 @@ export interface Placed {
   readonly turn: number;
 }
 
-/** The candidates, those first that are to be chosen first. */
+/** Sorts the candidates by preference. */
 export function inOrder(
   candidates: readonly Candidate[],
   { placement, inode, turn }: Placed,
@@ -36,19 +36,21 @@ export function inOrder(
     case "space":
       return bySpace();
     case "hash":
-      return byId.toSorted((a, b) => lotOf(inode, a.worker) - lotOf(inode, b.worker));
+      return byId.toSorted(
+        (a, b) => rendezvousScore(inode, a.worker) - rendezvousScore(inode, b.worker),
+      );
     case "round-robin":
       return turned(byId, turn);
   }
 }
 
-/** The same in the same order, beginning with another one. */
+/** Rotates a list left by `by` positions. */
 export function turned<T>(all: readonly T[], by: number): readonly T[] {
   const first = by % Math.max(all.length, 1);
   return [...all.slice(first), ...all.slice(0, first)];
 }
 
-/** What it need not keep gives way. */
+/** Returns the bytes available for writes, counting evictable data as free. */
 export function spaceOf({ tiers, dirtyBytes }: WorkerInfo): number {
   return quotaOf(tiers) - (dirtyBytes ?? tiers.reduce((sum, { usedBytes }) => sum + usedBytes, 0));
 }
@@ -57,11 +59,8 @@ function quotaOf(tiers: WorkerInfo["tiers"]): number {
   return tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
 }
 
-/**
- * The lowest lot wins, with a chance that goes by the size of the worker, and one that comes or goes changes nothing between
- * the others (weighted rendezvous hashing).
- */
-function lotOf(inode: InodeId, { id, tiers }: WorkerInfo): number {
+/** Returns the weighted rendezvous hash score; the lowest wins. Weights are worker capacities. */
+function rendezvousScore(inode: InodeId, { id, tiers }: WorkerInfo): number {
   let mixed = Math.imul(inode ^ Math.imul(id, 0x9e3779b1), 0x85ebca6b);
   mixed = Math.imul(mixed ^ (mixed >>> 13), 0xc2b2ae35);
   const drawn = (((mixed ^ (mixed >>> 16)) >>> 0) + 0.5) / 2 ** 32;

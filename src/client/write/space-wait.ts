@@ -4,7 +4,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { WriteTargets } from "./targets.ts";
 
-/** The wait when the leader expects no space: it hears of full workers with some delay. */
+/** Wait this long even if the leader expects no free space, since its information lags. */
 const minWaitMs = 5000;
 const firstPauseMs = 100;
 const maxPauseMs = 800;
@@ -14,7 +14,7 @@ export class SpaceWait {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
   #pauses = 0;
-  /** When the leader last said that space is coming, and that it is at least possible. */
+  /** When the leader last reported free space as coming, and as at least possible. */
   #comingAtMs: number | undefined;
   #possibleAtMs: number | undefined;
 

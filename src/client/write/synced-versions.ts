@@ -1,4 +1,6 @@
-/** Which versions of files are on disk as a whole, where their tiers are, as far as this client has seen to it lately. */
+/**
+ * Remembers the file versions that this client recently synced in full, to skip repeated fsyncs.
+ */
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 import type { InodeId } from "../../lib/ids.ts";
 

@@ -1,4 +1,4 @@
-/** What a writer of a file needs of the client that it belongs to. */
+/** The client services that a file writer uses. */
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
@@ -21,15 +21,15 @@ export interface WriteTargets {
   readonly budget: WriteBudget;
   readonly synced: SyncedVersions;
   readonly defaultWriteReplicas: number;
-  /** Whether a write that has fewer fails. */
+  /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;
   /** Workers for a new block file. */
   chain(wanted: Pick<Wanted, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
-  /** Finds out which workers of a chain that failed are to be avoided. */
+  /** Probes the workers of a failed chain and marks the unresponsive ones. */
   examine(chain: readonly WorkerId[]): Promise<void>;
-  /** Workers that fell out of a chain: they are chosen last for a while. */
+  /** Temporarily deprioritizes workers that dropped out of a chain. */
   avoid(workers: readonly WorkerId[]): void;
-  /** Whether a worker that did not fail lately could take part, beside those of a chain. */
+  /** Returns whether a healthy worker exists outside `chain`. */
   hasOthers(chain: readonly WorkerId[]): Promise<boolean>;
   /** Whether any of these workers has just refused a write for lack of space. */
   isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
@@ -43,18 +43,20 @@ export interface WriteTargets {
   ): Promise<WorkerId[]>;
   blockSizeBytes(inode: InodeId): Promise<number>;
   getStatus(inode: InodeId): Promise<FileStatus>;
-  /** Has recorded jobs make a file whole, at once if it is. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded` */
+  /**
+   * Recomputes the file if it is lost. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded`
+   */
   makeWhole(inode: InodeId): Promise<void>;
-  /** Write ids of failed writers whose lease may still be ours: nothing more is written under them. */
+  /** Write ids of failed writers whose lease may still be held. They must not be reused. */
   readonly spent: Set<WriteId>;
-  /** A commit or truncation of this client made a new version of a file that had `from`, as far as it knew. */
+  /** Called after this client's commit or truncation. `from` is the last version it knew. */
   onCommitted(status: FileStatus, at: AnswerTime, from: number): void;
-  /** The write lease came with this version, which others may have made: whoever has the file open here goes on with it. */
+  /** Called when the lease is acquired, to move open handles to the current version. */
   onLeased(status: FileStatus): void;
-  /** Whether we would hear now that another session waits for a lease. */
+  /** Returns whether lease recalls can be received now. */
   hearsRecalls(): boolean;
-  /** Work that nobody waits for now, but the end of the client does. */
+  /** Registers a background task to await when the client closes. */
   inBackground(work: Promise<void>): void;
-  /** The writer is dead: `error` is to stick to all handles that write. */
+  /** Called when the writer fails. All handles that wrote must report `error` from then on. */
   onFailure(inode: InodeId, error: WeirError): void;
 }

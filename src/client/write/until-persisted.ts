@@ -1,4 +1,4 @@
-/** Waiting until the under storage holds what was written. */
+/** Waits for write-back of a file to the UFS. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -7,20 +7,21 @@ import type { masterApi } from "../../rpc/protocol/master-api.ts";
 
 const firstPauseMs = 20;
 const longestPauseMs = 250;
-/** Nobody waits for a store that takes less than that. */
+/** Write-back below this throughput counts as stalled. */
 const slowestBytesPerMs = 1000;
 
-/** As the leader has come with it. */
+/** Write-back progress, as reported by the leader. */
 export type PersistProgress = Omit<
   Infer<typeof masterApi.persistProgress.response>,
   "appliedIndex"
 >;
 
 /**
- * Resolves when the under storage holds a version of the file (absent: that which it has now), or a later one, however long that
- * takes. It ends when the store has refused the file, goes on failing, or ends nothing, for `attemptTimeoutMs` and what the file's size
- * takes.
- * @throws WeirError `Unavailable` with what the store said, `DeadlineExceeded`
+ * Waits until the UFS has at least `version` (default: the current one). There is no time limit
+ * while write-back makes progress.
+ * @throws WeirError `Unavailable` if the UFS rejected the file; `DeadlineExceeded` if write-back
+ *   fails for `attemptTimeoutMs`, or stalls for that plus an allowance for the file's size; `Busy`
+ *   during an overwrite
  */
 export async function untilPersisted(
   inode: InodeId,
@@ -42,7 +43,7 @@ export async function untilPersisted(
     wanted ??= status.version;
     if (status.persistence === "persisted" || storedVersion >= wanted) return;
     const operation = `Cannot persist inode ${String(inode)}`;
-    const said = error === undefined ? "" : `: ${error}`;
+    const detail = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;
     if (status.draft === "overwrite") {
       if (clock.monotonicMs() - beganMs >= attemptTimeoutMs) {
@@ -56,8 +57,8 @@ export async function untilPersisted(
     }
     // A later version is queued when its writer is done.
     if (status.persistence === "none" && status.version === wanted) {
-      const is = `its store refuses it, see \`weir writeback ls\`${said}`;
-      throw new WeirError("Unavailable", `${operation}: ${is}`, { outcome: "unknown" });
+      const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
+      throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     const waitedMs = clock.monotonicMs() - beganMs;
     const isStuck =
@@ -65,14 +66,14 @@ export async function untilPersisted(
       status.persistence === "none" ||
       quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
     if (isStuck && waitedMs + pauseMs >= attemptTimeoutMs) {
-      const is = `it is still queued after ${String(Math.round(waitedMs / 1000))} s${said}`;
-      throw new WeirError("DeadlineExceeded", `${operation}: ${is}`, { outcome: "unknown" });
+      const reason = `it is still queued after ${String(Math.round(waitedMs / 1000))} s${detail}`;
+      throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     await sleepOn(clock, pauseMs, never);
   }
 }
 
-/** What was removed meanwhile needs no store. */
+/** A deleted file needs no write-back. */
 function ifGone(error: unknown): undefined {
   if (!hasCode(error, "NotFound")) throw error;
 }

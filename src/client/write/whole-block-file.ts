@@ -1,14 +1,13 @@
 /**
- * A block file that was written whole and closed when it was opened: for a small file that is one message to the worker, in the
- * place of four.
+ * The writer for a small block file that was written and closed in one RPC instead of four.
  *
- * Invariant: nothing more is written to it, and nobody has to be told that it is over.
+ * Invariant: it accepts no more data, and closing it needs no request.
  */
 import type { BlockFileWriter } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** All that a block file is ever to have; `sync`: on disk, where the tier is one. */
+/** The complete content of a block file. `sync` requests an fsync on disk tiers. */
 export interface Whole {
   readonly content: Uint8Array;
   readonly sync: boolean;
@@ -29,14 +28,14 @@ export class WholeBlockFile implements BlockFileWriter {
   }
 
   async flush(): Promise<void> {
-    // It was, before this existed.
+    // The single RPC already flushed the data.
   }
 
   async close(): Promise<void> {
-    // What no commit names the leader's sweep of orphans drops.
+    // The leader's orphan sweep removes the block file if no commit references it.
   }
 
   async abort(): Promise<void> {
-    // Nobody waits for anything.
+    // There is no stream to abort.
   }
 }

@@ -26,7 +26,7 @@ describe("a removal by the masters", () => {
     const done = { id, state: "done", failed: 3, failures };
     await assert.rejects(untilRemoved(id, "Cannot remove it", masters([done])), {
       code: "PermissionDenied",
-      message: 'Cannot remove it: 3 names below stay: "a/b": it is kept; and 2 more',
+      message: 'Cannot remove it: 3 entries were not removed: "a/b": it is kept; and 2 more',
     });
   });
 });

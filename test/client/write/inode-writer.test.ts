@@ -406,7 +406,7 @@ describe("the writer of a file", () => {
     const hurried = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
     await hurried.write(0, Buffer.from("y"));
     const late = hurried.flush({ release: true, sync: true });
-    await assert.rejects(late, /1 workers have it, wanted 2, no fewer/);
+    await assert.rejects(late, /1 workers have it, expected 2, no fewer/);
     assert.equal(file.content().toString(), "x");
   });
 

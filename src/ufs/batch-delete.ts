@@ -1,6 +1,7 @@
 /** Deletes many UFS files at once, with a separate result for each file. */
+import pMap from "p-map";
 import { type ErrorCode, toWeirError } from "../lib/errors.ts";
-import { inParallel } from "./in-parallel.ts";
+import { requestConcurrency } from "./retries.ts";
 import { cannot } from "./paths.ts";
 import type { FileEnd, FileToRemove, Going, UnderFileSystem } from "./types.ts";
 
@@ -17,8 +18,11 @@ export async function deleteEach(
   files: readonly FileToRemove[],
   control: Going,
 ): Promise<readonly FileEnd[]> {
-  const results = await inParallel(files, ({ path, ...what }) =>
-    endOf(ufs.delete(path, { of: "file", ...what, ...control }), cannot(ufs, "delete", path)),
+  const results = await pMap(
+    files,
+    ({ path, ...what }) =>
+      endOf(ufs.delete(path, { of: "file", ...what, ...control }), cannot(ufs, "delete", path)),
+    requestConcurrency,
   );
   return needAnswers(results);
 }

@@ -5,6 +5,9 @@
  * a throttling UFS is not mistaken for an unreachable one.
  */
 
+/** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
+export const requestConcurrency = { concurrency: 16 } as const;
+
 interface Kind {
   /** Upper bound of the first delay. The bound doubles with each retry. */
   readonly firstPauseMs: number;

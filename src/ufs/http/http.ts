@@ -8,12 +8,13 @@
  * 2. A file is never buffered whole, even if the server ignores ranges.
  */
 import type { IncomingHttpHeaders } from "node:http";
+import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
 import { authoritiesOf } from "./ca-certificates.ts";
 import { connectionError, refuseIfAborted, statusError } from "../errors.ts";
 import { discard, type HttpAnswer, HttpClient, readBody, redirectOf } from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
-import { inParallel } from "../in-parallel.ts";
+import { requestConcurrency } from "../retries.ts";
 import { cannot, placesOf } from "../paths.ts";
 import { readOnlyView } from "../read-only.ts";
 import type {
@@ -97,13 +98,17 @@ class HttpFiles implements Readable {
     const names = await this.#namesOf(path, after !== "", operation, signal);
     const rest = [...names.keys()].filter((name) => name > after).sort();
     const page = rest.slice(0, limit);
-    const found = await inParallel(page, async (name): Promise<UfsListEntry | undefined> => {
-      refuseIfAborted(signal, operation);
-      const below = path === "" ? name : `${path}/${name}`;
-      const stat = names.get(name) === true ? directory : await this.#head(below, operation);
-      onProgress?.();
-      return stat && { name, ...stat };
-    });
+    const found = await pMap(
+      page,
+      async (name): Promise<UfsListEntry | undefined> => {
+        refuseIfAborted(signal, operation);
+        const below = path === "" ? name : `${path}/${name}`;
+        const stat = names.get(name) === true ? directory : await this.#head(below, operation);
+        onProgress?.();
+        return stat && { name, ...stat };
+      },
+      requestConcurrency,
+    );
     const entries = found.filter((entry) => entry !== undefined);
     if (page.length === rest.length) return { entries, last: true };
     return { entries, last: false, after: page.at(-1) };

@@ -2,8 +2,9 @@
  * Deletes many S3 objects with few requests. A listing verifies their fingerprints, and one batch
  * request deletes those that match. All others fall back to `removeObject`.
  */
+import pMap from "p-map";
 import { endOf, needAnswers } from "../batch-delete.ts";
-import { inParallel } from "../in-parallel.ts";
+import { requestConcurrency } from "../retries.ts";
 import { isOf, listedPrintOf } from "./responses.ts";
 import { type Bucket, pageLimit } from "./bucket.ts";
 import { noteKey, replacedKey } from "./keys.ts";
@@ -31,12 +32,21 @@ export async function removeObjects(
     ...(await removeExpected(bucket, unconditional, control, operation)),
     ...(await removeKnown(bucket, plain, control, operation)),
   ]);
-  const results = await inParallel(objects, (object): Promise<FileEnd> => {
-    if (removed.has(object)) return Promise.resolve({ aside: false });
-    const { key, fingerprint, aside } = object;
-    const removal = removeObject(bucket, key, { fingerprint, aside, ...control }, object.operation);
-    return endOf(removal, object.operation);
-  });
+  const results = await pMap(
+    objects,
+    (object): Promise<FileEnd> => {
+      if (removed.has(object)) return Promise.resolve({ aside: false });
+      const { key, fingerprint, aside } = object;
+      const removal = removeObject(
+        bucket,
+        key,
+        { fingerprint, aside, ...control },
+        object.operation,
+      );
+      return endOf(removal, object.operation);
+    },
+    requestConcurrency,
+  );
   return needAnswers(results);
 }
 

@@ -5,6 +5,7 @@
 import type { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
 import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
+import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { needExpected } from "../conditions.ts";
@@ -21,7 +22,7 @@ import {
   untilToldApartMs,
   withMtime,
 } from "./responses.ts";
-import { inParallel } from "../in-parallel.ts";
+import { requestConcurrency } from "../retries.ts";
 import { QuickGet } from "./quick-get.ts";
 import type { Sdk } from "./client.ts";
 import { copyParts } from "./copy.ts";
@@ -348,13 +349,17 @@ export class Bucket {
     });
     // Ceph rejects batch deletes if the credentials are restricted to a prefix.
     if (response === undefined) {
-      const failures = await inParallel(objects, ({ key, fingerprint }) => {
-        needPermit(control, operation);
-        return this.delete(key, operation, fingerprint).then(
-          () => [],
-          (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
-        );
-      });
+      const failures = await pMap(
+        objects,
+        ({ key, fingerprint }) => {
+          needPermit(control, operation);
+          return this.delete(key, operation, fingerprint).then(
+            () => [],
+            (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
+          );
+        },
+        requestConcurrency,
+      );
       return failures.flat();
     }
     return (response.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {

@@ -2,7 +2,8 @@
  * Lists an S3 prefix as a directory, in name order. S3 sorts the directory `a` as `a/`, after
  * `a-b`, so extra requests probe for directories that belong in the current page.
  */
-import { inParallel } from "../in-parallel.ts";
+import pMap from "p-map";
+import { requestConcurrency } from "../retries.ts";
 import { directory, fileEntry, isHidden, type ListedObject, statOf, textOf } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
 import { below, linkBytes, nameOfText, possiblyHidden } from "./keys.ts";
@@ -33,10 +34,14 @@ export async function listBelow(
   const { objects, directories } = found;
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
-  const entries = await inParallel(entriesOf(page, found), async ({ entry, object }) => {
-    const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
-    return object === undefined ? listed : withTarget(bucket, listed, object, operation);
-  });
+  const entries = await pMap(
+    entriesOf(page, found),
+    async ({ entry, object }) => {
+      const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
+      return object === undefined ? listed : withTarget(bucket, listed, object, operation);
+    },
+    requestConcurrency,
+  );
   const isLast = found.last && page.length === parts.length;
   return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
 }

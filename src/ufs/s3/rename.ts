@@ -5,10 +5,11 @@
  * Readers use the source directory until its rename completes, so nothing is deleted before
  * everything is copied. Objects that are added to the source meanwhile are moved too.
  */
+import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, needExpected } from "../conditions.ts";
 import { needPermit } from "../errors.ts";
-import { inParallel } from "../in-parallel.ts";
+import { requestConcurrency } from "../retries.ts";
 import {
   fingerprintOf,
   isTelling,
@@ -152,10 +153,14 @@ class DirectoryRename {
       };
       if (takes) await this.#deleteCopied(page.filter(isCopied));
       const others = page.filter((each) => !isCopied(each));
-      await inParallel(others, async ({ key }) => {
-        const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-        await this.#move(key, { mayBeThere, takes });
-      });
+      await pMap(
+        others,
+        async ({ key }) => {
+          const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
+          await this.#move(key, { mayBeThere, takes });
+        },
+        requestConcurrency,
+      );
       startAfter = this.#targetOf(page.at(-1)!.key);
     }
   }

@@ -9,6 +9,7 @@
  * 3. Credentials never appear in messages or URIs.
  */
 import { Readable } from "node:stream";
+import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { markPassing } from "../../lib/passing-bytes.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
@@ -24,7 +25,7 @@ import {
   shown,
 } from "../paths.ts";
 import { maxHoleBytes, needFewHoles } from "../holes.ts";
-import { inParallel } from "../in-parallel.ts";
+import { requestConcurrency } from "../retries.ts";
 import { directory, printOf, statOf } from "./responses.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { Bucket } from "./bucket.ts";
@@ -325,10 +326,13 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   async deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
-    const found = await inParallel(files, (file) =>
-      this.#objectOf(file).catch((thrown: unknown) =>
-        toWeirError(thrown, cannot(this, "delete", file.path)),
-      ),
+    const found = await pMap(
+      files,
+      (file) =>
+        this.#objectOf(file).catch((thrown: unknown) =>
+          toWeirError(thrown, cannot(this, "delete", file.path)),
+        ),
+      requestConcurrency,
     );
     const objects = found.filter((each) => "key" in each);
     const results = await removeObjects(

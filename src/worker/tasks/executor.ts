@@ -1,10 +1,11 @@
 /** Executes what a leader asks of this worker. Every task ends in a result; none throws. */
+import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { freeBytesOf } from "../../ufs/free-space.ts";
-import { inParallel } from "../../ufs/in-parallel.ts";
+import { requestConcurrency } from "../../ufs/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
@@ -147,10 +148,14 @@ async function listIn(
   signal: AbortSignal,
 ): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after">> {
   if (paths !== undefined) {
-    const found = await inParallel(paths, async (name) => {
-      const stat = await ufs.stat(name);
-      return stat === undefined ? [] : [{ ...stat, name }];
-    });
+    const found = await pMap(
+      paths,
+      async (name) => {
+        const stat = await ufs.stat(name);
+        return stat === undefined ? [] : [{ ...stat, name }];
+      },
+      requestConcurrency,
+    );
     return { entries: found.flat(), last: true };
   }
   if (only === undefined) return ufs.list(path, { after, limit, signal });

@@ -49,6 +49,12 @@ const codeOfSystemError: Readonly<Record<string, ErrorCode>> = {
   ETIMEDOUT: "Unavailable",
   EPIPE: "Unavailable",
   ERR_STREAM_PREMATURE_CLOSE: "Unavailable",
+  UND_ERR_SOCKET: "Unavailable",
+  UND_ERR_DESTROYED: "Unavailable",
+  UND_ERR_CONNECT_TIMEOUT: "Unavailable",
+  UND_ERR_HEADERS_TIMEOUT: "Unavailable",
+  UND_ERR_BODY_TIMEOUT: "Unavailable",
+  UND_ERR_RES_CONTENT_LENGTH_MISMATCH: "Unavailable",
 };
 
 /** Explanations of TLS certificate errors, by code. */

@@ -12,7 +12,7 @@ import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
 import { authoritiesOf } from "./ca-certificates.ts";
 import { connectionError, refuseIfAborted, statusError } from "../errors.ts";
-import { discard, type HttpAnswer, HttpClient, readBody, redirectOf } from "./client.ts";
+import { discard, type HttpResponse, HttpClient, readBody, redirectOf } from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../retries.ts";
 import { cannot, placesOf } from "../paths.ts";
@@ -60,10 +60,9 @@ export async function openHttp(
   }
   const basic = `Basic ${Buffer.from(`${user ?? ""}:${password ?? ""}`).toString("base64")}`;
   const authorization = token === undefined ? basic : `Bearer ${token}`;
-  const client = new HttpClient({
-    ca: await authoritiesOf(caFile, refuse),
-    headers: user === undefined && token === undefined ? {} : { authorization },
-  });
+  const credentials =
+    (user ?? token) === undefined ? undefined : { origin: url.origin, authorization };
+  const client = await HttpClient.create(await authoritiesOf(caFile, refuse), credentials);
   const files = new HttpFiles(uri, url, client, index);
   return readOnlyView(files, "HTTP mounts are read-only");
 }
@@ -187,7 +186,7 @@ class HttpFiles implements Readable {
     if (lacksLength || response.status === 405 || response.status === 501) {
       const first = { method: "GET", url, headers: { ...headers, range: "bytes=0-0" } } as const;
       response = await this.#client.follow(first, operation, isDirectory);
-      response.body.on("error", () => undefined).destroy();
+      response.body.destroy();
     }
     const target = redirectOf(response, url);
     if (target !== undefined && isDirectory(target)) return directory;
@@ -271,7 +270,7 @@ function fingerprintOf(
 }
 
 /** Returns the total file size that a response reports. */
-function sizeIn({ status, headers }: HttpAnswer, operation: string): number {
+function sizeIn({ status, headers }: HttpResponse, operation: string): number {
   if (status !== 200 && status !== 206) throw statusError(status, operation);
   const total = status === 206 ? /\/(\d+)$/.exec(headers["content-range"] ?? "")?.[1] : undefined;
   const size = Number(total ?? (status === 200 ? headers["content-length"] : undefined));
@@ -281,7 +280,7 @@ function sizeIn({ status, headers }: HttpAnswer, operation: string): number {
 
 /** Returns the file size and the body bytes before `offset`, or undefined past end of file. */
 function rangeOf(
-  response: HttpAnswer,
+  response: HttpResponse,
   offset: number,
   operation: string,
 ): { size: number; skip: number } | undefined {
@@ -299,7 +298,11 @@ function rangeOf(
 }
 
 /** Yields the bytes [skip, skip + length) of a response body. */
-async function* cut({ body }: HttpAnswer, skip: number, length: number): AsyncIterable<Uint8Array> {
+async function* cut(
+  { body }: HttpResponse,
+  skip: number,
+  length: number,
+): AsyncIterable<Uint8Array> {
   let position = 0;
   const end = skip + length;
   if (length === 0) body.destroy();

@@ -6,7 +6,7 @@ import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus } from "../errors.ts";
 import {
   discard,
-  type HttpAnswer,
+  type HttpResponse,
   type HttpClient,
   type HttpRequest,
   readBody,
@@ -104,7 +104,7 @@ export class WebHdfs {
     range: { readonly offset: number; readonly length: number },
     operation: string,
     signal?: AbortSignal,
-  ): Promise<HttpAnswer> {
+  ): Promise<HttpResponse> {
     const url = this.#urlOf(path, { op: "OPEN", ...range });
     const response = await this.#http.follow({ method: "GET", url, signal }, operation);
     return requireSuccess(response, operation);
@@ -120,7 +120,7 @@ export class WebHdfs {
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
     const response = await requireSuccess(
-      await this.#http.ask({ method: "PUT", url, signal }, operation),
+      await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation),
       operation,
     );
     discard(response);
@@ -131,7 +131,7 @@ export class WebHdfs {
         `${operation}: the namenode did not redirect to a datanode`,
       );
     }
-    const headers = { "content-type": "application/octet-stream", "content-length": size };
+    const headers = { "content-type": "application/octet-stream", "content-length": String(size) };
     const request = { method: "PUT", url: datanode, headers, body, signal } as const;
     discard(await requireSuccess(await this.#http.send(request, operation), operation));
   }
@@ -183,7 +183,7 @@ export class WebHdfs {
   ): Promise<Record<string, unknown> | undefined> {
     const request = { method, url: this.#urlOf(path, query), signal };
     return jsonOf(
-      await requireSuccess(await this.#http.ask(request, operation), operation),
+      await requireSuccess(await this.#http.sendWithRetries(request, operation), operation),
       operation,
     );
   }
@@ -199,7 +199,7 @@ export class WebHdfs {
 }
 
 /** Returns a successful response. @throws WeirError converted from an error response */
-async function requireSuccess(response: HttpAnswer, operation: string): Promise<HttpAnswer> {
+async function requireSuccess(response: HttpResponse, operation: string): Promise<HttpResponse> {
   const { status } = response;
   if (status < 400) return response;
   const refusal = await jsonOf(response, operation).catch(() => undefined);
@@ -214,7 +214,7 @@ async function requireSuccess(response: HttpAnswer, operation: string): Promise<
 }
 
 async function jsonOf(
-  response: HttpAnswer,
+  response: HttpResponse,
   operation: string,
 ): Promise<Record<string, unknown> | undefined> {
   const text = (await readBody(response, maxResponseBytes, operation)).toString("utf8");

@@ -72,7 +72,7 @@ export async function openWebHdfs(
       "both user and delegation are set, expected only one: the token identifies the user",
     );
   }
-  const http = new HttpClient({ ca: await authoritiesOf(caFile, refuse), headers: {} });
+  const http = await HttpClient.create(await authoritiesOf(caFile, refuse));
   const caller =
     delegation === undefined ? { "user.name": user ?? userInfo().username } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);

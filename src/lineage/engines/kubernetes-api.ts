@@ -5,12 +5,9 @@
  * documentation.
  */
 import { readFile } from "node:fs/promises";
-import type { IncomingMessage } from "node:http";
-import { request } from "node:https";
 import { isIPv6 } from "node:net";
 import { join } from "node:path";
-import { text } from "node:stream/consumers";
-import type { TLSSocket } from "node:tls";
+import type { Dispatcher } from "undici";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
@@ -26,6 +23,11 @@ export interface ApiCall {
 }
 
 const groups = { jobs: "apis/batch/v1", pods: "api/v1" } as const;
+
+/** Connection pools, by trusted CA certificate. */
+const agents = new Map<string, Dispatcher>();
+/** Matches the X.509 verification error codes of Node's TLS module. */
+const certificateErrorCode = /CERT|^UNABLE_TO_|^INVALID_(CA|PURPOSE)$|^PATH_LENGTH_EXCEEDED$/;
 
 /** Hints for the HTTP statuses that a retry cannot fix. */
 const hints: Readonly<Record<number, string>> = {
@@ -50,12 +52,9 @@ export async function callApi(
   url.search = new URLSearchParams(query).toString();
   // Read the token each time, because the kubelet rotates it.
   const authorization = `Bearer ${await accountFile(settings, "token")}`;
-  const sent = request(url, {
-    method,
-    ca: await accountFile(settings, "ca.crt"),
-    headers: { authorization, accept: "application/json", "content-type": "application/json" },
-    signal: timeoutSignal(answerMs),
-  });
+  const ca = await accountFile(settings, "ca.crt");
+  const { Agent, request } = await import("undici");
+  if (!agents.has(ca)) agents.set(ca, new Agent({ connect: { ca } }));
   const failure = (code: ErrorCode, reason: string, cause?: unknown) =>
     new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${reason}`, {
       cause,
@@ -63,15 +62,18 @@ export async function callApi(
   let status: number;
   let parsed: { readonly message?: string };
   try {
-    const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      sent.on("response", resolve).on("error", reject).end(JSON.stringify(body));
+    const response = await request(url, {
+      method,
+      dispatcher: agents.get(ca)!,
+      headers: { authorization, accept: "application/json", "content-type": "application/json" },
+      body: JSON.stringify(body),
+      signal: timeoutSignal(answerMs),
     });
-    status = response.statusCode!;
-    parsed = JSON.parse(await text(response)) as typeof parsed;
+    status = response.statusCode;
+    parsed = (await response.body.json()) as typeof parsed;
   } catch (cause) {
-    const { message } = cause as Error;
-    if (!(sent.socket as TLSSocket | null)?.authorizationError)
-      throw failure("Unavailable", message, cause);
+    const { message, code = "" } = cause as NodeJS.ErrnoException;
+    if (!certificateErrorCode.test(code)) throw failure("Unavailable", message, cause);
     throw failure(
       "ConfigInvalid",
       `${message}; expected its ca.crt in worker.engine.accountDir`,

@@ -472,7 +472,7 @@ export class Weir {
    * @param options.cascade Persist the outputs first, and also delete jobs that depend on outputs
    *   that were deleted or never produced. Default: false.
    * @throws WeirError `NotFound`; `NotEmpty` without `cascade` if a file still needs the job;
-   *   `NotPermitted`, `Busy`
+   *   `NotPermitted`
    */
   deleteLineage(
     lineage: number,

@@ -63,7 +63,7 @@ describe("waiting for a store", () => {
       status: { persistence: seconds < 5 ? "pending" : "none" },
       error: "it is read-only",
     }));
-    await assert.rejects(refused, { code: "Unavailable", message: /refuses it.*read-only/ });
+    await assert.rejects(refused, { code: "Unavailable", message: /UFS rejected it.*read-only/ });
   });
 
   it("is content with a later version, and with a file that is gone", async () => {

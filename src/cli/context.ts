@@ -3,7 +3,7 @@ import type { Command } from "commander";
 import type { WeirClient } from "../client/client.ts";
 import type { Config } from "../lib/config/config.ts";
 import { actingAs } from "./users.ts";
-import { findConfig, readConfig } from "./find-config.ts";
+import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import { type Output, outputTo } from "./output.ts";
 
 export interface CliContext {

@@ -10,8 +10,8 @@
  * call with a path with `NotFound`, `NotDirectory`, `PermissionDenied`, `NameTooLong` or
  * `InvalidArgument`; and a modification with `ReadOnly` or `SessionExpired`.
  */
-import { readFile } from "node:fs/promises";
-import { type Config, loadConfig } from "../lib/config/config.ts";
+import { loadConfig } from "../lib/config/config.ts";
+import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import { silentLogger } from "../lib/logger.ts";
 import type {
   Caller,
@@ -118,7 +118,7 @@ export interface JobOptions {
  * The configuration is found as by the CLI: `configFile`, `$WEIR_CONFIG`, the file of a `weir
  * start` running in the working directory, `./weir.yaml`, then `./.weir/weir.yaml` (which is
  * preferred if `./weir.yaml` lists no masters). `WEIR_*` variables override the file, and
- * `settings` override both.
+ * `settings` override both. If either lists `masters`, the working directory is not searched.
  * @throws WeirError `ConfigInvalid` if no configuration is found or it is invalid
  * @example
  * ```ts
@@ -130,11 +130,12 @@ export interface JobOptions {
  */
 export async function connect(options: ConnectOptions = {}): Promise<Weir> {
   const { configFile, settings, name, user } = options;
-  const file =
-    configFile === undefined
-      ? undefined
-      : { path: configFile, text: await readFile(configFile, "utf8") };
-  const config: Config = loadConfig({ file, environment: process.env, flags: settings });
+  const place = { cwd: process.cwd(), environment: process.env };
+  const namesMasters = (settings?.["masters"] ?? process.env["WEIR_MASTERS"]) !== undefined;
+  const config =
+    namesMasters && !(configFile ?? process.env["WEIR_CONFIG"])
+      ? loadConfig({ environment: process.env, flags: settings })
+      : readConfig(place, findConfig(place, configFile), settings);
   return new Weir(
     await WeirClient.connect({
       config,

@@ -5,7 +5,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { parseReadiness, SupervisedChild } from "../../src/cli/start/child.ts";
-import { layoutOf } from "../../src/cli/start/layout.ts";
+import { layoutOf } from "../../src/lib/config/local-layout.ts";
 import { clearLeftovers, wipeState } from "../../src/cli/start/leftovers.ts";
 import { LocalCluster } from "../../src/cli/start/local-cluster.ts";
 import {
@@ -17,8 +17,8 @@ import {
   workerEnvironment,
   workerTiers,
 } from "../../src/cli/start/local-config.ts";
-import { lockHolder, takeLock } from "../../src/cli/start/lock.ts";
-import { readPidFiles, writePidFile } from "../../src/cli/start/pid-file.ts";
+import { lockHolder, takeLock } from "../../src/lib/os/pid-lock.ts";
+import { readPidFiles, writePidFile } from "../../src/lib/os/pid-file.ts";
 import { autoPorts, requireFree, usualPorts } from "../../src/cli/start/ports.ts";
 import { requireFuse, requireSpace } from "../../src/cli/start/preflight.ts";
 import { identify, isAlive, parseStat, signalProcess } from "../../src/lib/os/process-identity.ts";

@@ -10,8 +10,8 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, openSync, readSync } from "node:fs";
 import { sleep, systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { type Layout, logOf } from "./layout.ts";
-import { removePidFile, writePidFile } from "./pid-file.ts";
+import { type Layout, logOf } from "../../lib/config/local-layout.ts";
+import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
 
 export interface ChildSpec {
   readonly name: string;

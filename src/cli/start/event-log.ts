@@ -1,7 +1,7 @@
 /** Writes supervisor events to a log file and, except during the tour, to the terminal. */
 import { appendFileSync } from "node:fs";
 import { type Output, paint } from "../output.ts";
-import { type Layout, logOf } from "./layout.ts";
+import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 
 export class EventLog {
   /** If true, events are written only to the file. */

@@ -8,9 +8,9 @@ import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isOfWeir, mountAt } from "../../lib/os/mount-table.ts";
 import { isAlive, signalProcess } from "../../lib/os/process-identity.ts";
-import { type Layout, layoutOf } from "./layout.ts";
+import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { abortConnection, unmount } from "./mounts.ts";
-import { readPidFiles, removePidFile } from "./pid-file.ts";
+import { readPidFiles, removePidFile } from "../../lib/os/pid-file.ts";
 import { removeTree } from "./remove-tree.ts";
 import { stopS3 } from "./s3-server.ts";
 

@@ -15,7 +15,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import { type ClusterView, connectMasters, viewThrough } from "../../client/admin/cluster-view.ts";
 import { SupervisedChild } from "./child.ts";
-import { type Layout, layoutOf } from "./layout.ts";
+import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "./leftovers.ts";
 import {
   localConfig,
@@ -25,7 +25,7 @@ import {
   workerEnvironment,
   workerNames,
 } from "./local-config.ts";
-import { type Lock, takeLock } from "./lock.ts";
+import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
 import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";

@@ -2,7 +2,7 @@
 import { dirname, join } from "node:path";
 import { stringify } from "yaml";
 import { type Config, loadConfig, type TierConfig } from "../../lib/config/config.ts";
-import { fileUri, type Layout } from "./layout.ts";
+import { fileUri, type Layout } from "../../lib/config/local-layout.ts";
 import type { ClusterPorts } from "./ports.ts";
 import type { Settings, TierSetting } from "./settings.ts";
 

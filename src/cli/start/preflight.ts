@@ -4,7 +4,7 @@ import { delimiter, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 import type { Space } from "./local-config.ts";
 
 const mebibyte = 1024 ** 2;

@@ -9,7 +9,7 @@ import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { connectMasters } from "../../client/admin/cluster-view.ts";
-import { type Layout, layoutOf } from "./layout.ts";
+import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 
 const joinMs = 20_000;
 const pollMs = 50;

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import { WeirError } from "../../lib/errors.ts";
 import { packageRoot } from "../../lib/package.ts";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 import { freePorts } from "./ports.ts";
 
 export interface S3Access {

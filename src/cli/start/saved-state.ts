@@ -5,7 +5,7 @@ import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 import { localConfig, scratchDirOf, workerNames, workerTiers } from "./local-config.ts";
 import { removeTree } from "./remove-tree.ts";
 import type { ShutdownReport } from "./shutdown.ts";

@@ -10,7 +10,7 @@ import {
   parseConfigFile,
   type TierConfig,
 } from "../../lib/config/config.ts";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 
 /** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
 export type TierSetting = Omit<TierConfig, "directories"> & { directories?: readonly string[] };

@@ -17,7 +17,7 @@ import { connectMasters } from "../../client/admin/cluster-view.ts";
 import { bytesText, countOf } from "../output.ts";
 import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, unmount } from "./mounts.ts";
 

@@ -4,7 +4,7 @@
  */
 import { appendFileSync, closeSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import type { Layout } from "./layout.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
 import type { ShutdownReport } from "./shutdown.ts";
 
 export interface StopMessage {

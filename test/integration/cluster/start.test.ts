@@ -12,8 +12,8 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { layoutOf } from "../../../src/cli/start/layout.ts";
-import { readPidFiles } from "../../../src/cli/start/pid-file.ts";
+import { layoutOf } from "../../../src/lib/config/local-layout.ts";
+import { readPidFiles } from "../../../src/lib/os/pid-file.ts";
 import { isAlive, type ProcessIdentity } from "../../../src/lib/os/process-identity.ts";
 import { mountAt } from "../../../src/lib/os/mount-table.ts";
 import { eventually } from "../../support/eventually.ts";

@@ -12,7 +12,7 @@ import { writeBackup } from "../../../master/backup/write.ts";
 import { RpcClient } from "../../../rpc/transport/client.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { attempt } from "../../attempt.ts";
-import { findConfig, readConfig } from "../../find-config.ts";
+import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { layoutOfConfig, restoredDataDir } from "../../start/restored.ts";
 import { sourceOf } from "../../whole-state-source.ts";
 import {

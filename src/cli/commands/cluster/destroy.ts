@@ -4,10 +4,10 @@ import type { Command } from "commander";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { type CliContext, type CommonOptions, outputOf } from "../../context.ts";
 import { answer } from "../../output.ts";
-import { type Layout, layoutOf } from "../../start/layout.ts";
+import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "../../start/leftovers.ts";
 import { workerNames, workerTiers } from "../../start/local-config.ts";
-import { lockHolder, takeLock } from "../../start/lock.ts";
+import { lockHolder, takeLock } from "../../../lib/os/pid-lock.ts";
 import { removeTree } from "../../start/remove-tree.ts";
 import { savedConfig } from "../../start/saved-state.ts";
 

@@ -1,7 +1,7 @@
 /** `weir master` and `weir worker`: run a single server process in the foreground. */
 import type { Command } from "commander";
 import type { CliContext } from "../../context.ts";
-import { findConfig } from "../../find-config.ts";
+import { findConfig } from "../../../lib/config/find-config.ts";
 
 export function registerParts(program: Command, context: CliContext): void {
   const part = (name: "master" | "worker", description: string) =>

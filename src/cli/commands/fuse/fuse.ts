@@ -4,7 +4,7 @@ import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
-import { findConfig, readConfig } from "../../find-config.ts";
+import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { restartMount } from "../../fuse-mounts/restart.ts";
 import { pathInTable, type SeenMount, seenMounts } from "../../fuse-mounts/seen-mount.ts";

@@ -12,7 +12,7 @@ import {
   type commandsBelow,
   outputOf,
 } from "../../context.ts";
-import { findConfig } from "../../find-config.ts";
+import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { answer } from "../../output.ts";
 import { shellWord } from "../../shell-word.ts";

@@ -1,7 +1,7 @@
 /** Pid files. Each holds a full process identity as JSON, so that pid reuse is detected. */
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { identify, type ProcessIdentity } from "../../lib/os/process-identity.ts";
+import { identify, type ProcessIdentity } from "./process-identity.ts";
 
 /** Writes `directory/name.pid`. Returns false if the process has already exited. */
 export function writePidFile(directory: string, name: string, pid: number): boolean {

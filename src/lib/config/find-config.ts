@@ -5,10 +5,10 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { type Config, loadConfig, parseConfigFile } from "../lib/config/config.ts";
-import { toWeirError, WeirError } from "../lib/errors.ts";
-import { layoutOf } from "./start/layout.ts";
-import { lockHolder } from "./start/lock.ts";
+import { type Config, type ConfigSources, loadConfig, parseConfigFile } from "./config.ts";
+import { toWeirError, WeirError } from "../errors.ts";
+import { layoutOf } from "./local-layout.ts";
+import { lockHolder } from "../os/pid-lock.ts";
 
 export interface ConfigPlace {
   readonly cwd: string;
@@ -29,7 +29,7 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
-      "Hint: start one here (weir start), or name its file: --config FILE",
+      "Hint: start one here (weir start), or name its file: --config FILE or $WEIR_CONFIG",
   );
 }
 
@@ -39,13 +39,17 @@ function listsMasters(path: string): boolean {
   );
 }
 
-/** Reads a configuration file and applies overrides from environment variables. */
-export function readConfig(place: ConfigPlace, path: string): Config {
+/** Reads a configuration file and applies overrides from the environment, then `flags`. */
+export function readConfig(
+  place: ConfigPlace,
+  path: string,
+  flags?: ConfigSources["flags"],
+): Config {
   let text: string;
   try {
     text = readFileSync(path, "utf8");
   } catch (error) {
     throw toWeirError(error, `Cannot read the configuration "${path}"`);
   }
-  return loadConfig({ file: { path, text }, environment: place.environment });
+  return loadConfig({ file: { path, text }, environment: place.environment, flags });
 }

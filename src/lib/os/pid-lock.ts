@@ -4,8 +4,8 @@
  */
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import { WeirError } from "../../lib/errors.ts";
-import { identify, isAlive, type ProcessIdentity } from "../../lib/os/process-identity.ts";
+import { WeirError } from "../errors.ts";
+import { identify, isAlive, type ProcessIdentity } from "./process-identity.ts";
 import { readPidFile } from "./pid-file.ts";
 
 export interface Lock {

@@ -5,8 +5,8 @@ import { hasCode } from "../../src/lib/errors.ts";
 
 const options = { totalBytes: 1000, floorBytes: 50, streams: 8 };
 
-describe("credit", () => {
-  it("never grants more than the pool has, and every stream that holds nothing gets some", async () => {
+describe("credit-based flow control", () => {
+  it("never grants more than the pool holds, and starves no stream", async () => {
     const step = fc.record({
       stream: fc.nat(7),
       bytes: fc.integer({ min: 1, max: 600 }),
@@ -39,7 +39,7 @@ describe("credit", () => {
     );
   });
 
-  it("lets streams beyond the limit in when others end, in their order, or says Busy", async () => {
+  it("queues streams over the limit in FIFO order, or fails with Busy", async () => {
     const pool = new CreditPool({ ...options, streams: 1 });
     const first = await pool.open({ waitMs: 1 });
     await assert.rejects(pool.open({ waitMs: 1 }), (error) => hasCode(error, "Busy"));
@@ -55,7 +55,7 @@ describe("credit", () => {
     (await pool.open({ waitMs: 1 })).close();
   });
 
-  it("holds a sender until it has credit, and ends its waiting", async () => {
+  it("blocks a sender until it has credit or its wait is aborted", async () => {
     const window = new SendWindow(10);
     assert.equal(await window.take(5, 20), 10);
     const waiting = window.take(8, 100);
@@ -68,7 +68,7 @@ describe("credit", () => {
     await assert.rejects(window.take(1, 1), /over/);
   });
 
-  it("ends a sender's waiting also right after a grant that was not enough", async () => {
+  it("aborts a waiting sender even right after an insufficient grant", async () => {
     const window = new SendWindow(0);
     const waiting = window.take(10, 10);
     window.grant(1);

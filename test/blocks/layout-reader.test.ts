@@ -10,7 +10,7 @@ const writeId = 9 as WriteId;
 const w = (id: number): WorkerId => id as WorkerId;
 const content = Buffer.from(Array.from({ length: 1000 }, (_, i) => (i * 7) % 251));
 
-/** Workers that hold everything; those of `broken` stop with an error after so many bytes. */
+/** Fakes workers that hold every block. Those in `broken` fail after the given byte count. */
 function fakeClient(
   broken: Record<number, number>,
   code: "Unavailable" | "Corrupt" = "Unavailable",
@@ -65,8 +65,8 @@ async function read(
   return Buffer.concat(parts);
 }
 
-describe("reading by layout", () => {
-  it("returns exactly the asked range, holes as zeros, cut at the end of the file", async () => {
+describe("the layout reader", () => {
+  it("returns exactly the requested range, with zeros for holes, up to the end of the file", async () => {
     await fc.assert(
       fc.asyncProperty(
         fc.nat(900),
@@ -87,7 +87,7 @@ describe("reading by layout", () => {
     );
   });
 
-  it("goes on at the next copy at the byte where one failed", async () => {
+  it("resumes on the next replica at the offset of the failure", async () => {
     const { client, asked } = fakeClient({ 1: 30 });
     const layout = layoutOf(100, [w(1), w(2)], []);
     assert.ok(
@@ -102,7 +102,7 @@ describe("reading by layout", () => {
     );
   });
 
-  it("puts together what is good of copies that are damaged in different places", async () => {
+  it("combines the intact parts of replicas that are corrupt in different places", async () => {
     const damaged = new Map([
       [w(1), [20, 70]],
       [w(2), [50]],
@@ -123,7 +123,7 @@ describe("reading by layout", () => {
     await assert.rejects(read(layout, range, client), (error) => hasCode(error, "Corrupt"));
   });
 
-  it("asks any worker for the store's object when no copy is left", async () => {
+  it("reads from the UFS through any worker when no replica is left", async () => {
     const { client, asked } = fakeClient({ 1: 0 });
     const layout = layoutOf(250, [w(1)], [], true);
     assert.ok(
@@ -134,7 +134,7 @@ describe("reading by layout", () => {
     assert.ok(asked.some(({ worker, ufs }) => worker === w(7) && ufs));
   });
 
-  it("says Unavailable when nobody can serve, Corrupt when all copies are damaged", async () => {
+  it("fails with Unavailable if no worker can serve, and Corrupt if all replicas are corrupt", async () => {
     const layout = layoutOf(100, [w(1), w(2)], []);
     const range = { offset: 0, length: 100 };
     await assert.rejects(read(layout, range, fakeClient({ 1: 0, 2: 5 }).client), (error) =>

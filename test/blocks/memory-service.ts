@@ -1,4 +1,4 @@
-/** A worker's side in memory, for tests of the protocol: block files as growing byte arrays. */
+/** An in-memory block service for protocol tests. Block files are growing byte arrays. */
 import { WeirError } from "../../src/lib/errors.ts";
 import {
   type BlockRead,
@@ -10,14 +10,14 @@ import {
 } from "../../src/blocks/types.ts";
 
 export class MemoryBlockService implements BlockService {
-  /** Of a read. */
+  /** Size of the pieces that a read yields. */
   pieceBytes = 256 * 1024;
   readonly blockFiles = new Map<string, { bytes: Buffer; flushed: number }>();
-  /** Reads that run now. */
+  /** Number of reads in progress. */
   active = 0;
-  /** Bytes that were asked of this side so far. */
+  /** Total bytes that reads have yielded. */
   yieldedBytes = 0;
-  /** Signals of reads that were cancelled. */
+  /** Number of cancelled reads. */
   cancelled = 0;
   appendDelay: Promise<void> | undefined;
   readDelay: Promise<void> | undefined;

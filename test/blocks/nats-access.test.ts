@@ -24,7 +24,7 @@ const [caFile, certFile, keyFile] = ["authority", "local", "local-key"].map((nam
 const tlsOf = (verify: boolean) =>
   `tls { cert_file: "${certFile}", key_file: "${keyFile}", ca_file: "${caFile}", verify: ${String(verify)} }`;
 
-describe("access to NATS", () => {
+describe("a NATS connection", () => {
   const opened: { close(): Promise<void> }[] = [];
   const servers: TestNatsServer[] = [];
 
@@ -49,7 +49,7 @@ describe("access to NATS", () => {
     for (const each of servers.splice(0)) await each.stop();
   });
 
-  it("takes a user and a password, from the URL as well, and shows neither", async () => {
+  it("accepts a user and password, also in the URL, and reveals neither", async () => {
     const { port } = await server('authorization { user: "weir", password: "a/secret" }');
     const urls = [`nats://127.0.0.1:${port}`];
     await (await enter({ urls, user: "weir", password: "a/secret" })).ready(5000);
@@ -58,7 +58,7 @@ describe("access to NATS", () => {
     await isRefused({ urls: wrong }, /^NATS at nats:\/\/127\S+ cannot be reached: .*authoriz/i);
   });
 
-  it("takes an nkey, and says which file holds none", async () => {
+  it("accepts an nkey, and names the file if it contains none", async () => {
     const user = nkeys.createUser();
     const { url } = await server(`authorization { users: [{ nkey: ${user.getPublicKey()} }] }`);
     await withTempDir(async (directory) => {
@@ -72,7 +72,7 @@ describe("access to NATS", () => {
     await isRefused({ urls: [url] }, /authoriz/i);
   });
 
-  it("speaks TLS, with a certificate of its own where the server wants one", async () => {
+  it("uses TLS, with a client certificate if the server requires one", async () => {
     const { port } = await server(tlsOf(true));
     const urls = [`tls://127.0.0.1:${port}`];
     await (await enter({ urls, caFile, certFile, keyFile })).ready(5000);
@@ -80,12 +80,12 @@ describe("access to NATS", () => {
     await assert.rejects(enter({ urls, caFile, certFile }), /go together/);
   });
 
-  it("refuses a server without TLS where TLS was asked for", async () => {
+  it("rejects a server without TLS when TLS is required", async () => {
     const { port } = await server();
     await isRefused({ urls: [`tls://127.0.0.1:${port}`] }, /does not support 'tls'/);
   });
 
-  it("goes on over the others when one server of three dies", async () => {
+  it("fails over when one of three servers dies", async () => {
     const routePorts = await freePorts(3);
     const routes = routePorts.map((port) => `"nats://127.0.0.1:${port}"`).join(", ");
     const cluster = await Promise.all(
@@ -116,7 +116,8 @@ describe("access to NATS", () => {
             at += chunk.length;
           }
         } catch (error) {
-          // What a worker does not see of a server's end it tells by silence, and the reader goes on at its byte.
+          // If the worker misses the server's failure, the stream times out and the reader resumes
+          // at its offset.
           if (!hasCode(error, "Unavailable")) throw error;
         }
       }

@@ -8,7 +8,7 @@ import { connectInBulk, publishInPlace } from "../../src/blocks/nats-transport.t
 import { silentLogger } from "../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
 
-describe("the transport of NATS", () => {
+describe("the NATS transport", () => {
   let server: TestNatsServer;
   let nats: NatsConnection | undefined;
   const publish = (body: Uint8Array, reply?: string) =>
@@ -22,7 +22,7 @@ describe("the transport of NATS", () => {
     await nats?.close();
   });
 
-  it("keeps the order of what is published in either way, and its replies", async () => {
+  it("preserves message order and replies across both ways of publishing", async () => {
     nats = await connectInBulk({ servers: server.url, reconnect: false });
     const bodies = [10, 500_000, 0, 70_000, 3].map((length) => randomBytes(length));
     const subscription = nats.subscribe("a", { max: bodies.length });
@@ -38,19 +38,19 @@ describe("the transport of NATS", () => {
     );
   });
 
-  it("gives up a server that stands still, though it has not taken all that was written", async () => {
+  it("disconnects from a stalled server even with unsent data", async () => {
     const pings = { pingInterval: 200, maxPingOut: 2 };
     nats = await connectInBulk({ servers: server.url, reconnect: false, ...pings });
     server.pause();
     const body = Buffer.alloc(500_000);
-    // More than the buffers of two sockets hold.
+    // This is more than both socket buffers can hold.
     await Promise.all(Array.from({ length: 200 }, () => publish(body)));
     await nats.closed();
     await publish(body);
   });
 });
 
-describe("a server of NATS that fails while it is connected to", () => {
+describe("a NATS connection attempt", () => {
   let server: Server;
 
   async function listen(onConnection: (socket: Socket) => void): Promise<string> {
@@ -61,7 +61,7 @@ describe("a server of NATS that fails while it is connected to", () => {
 
   afterEach(() => void server.close());
 
-  it("is tried again, though it had said that all is well", async () => {
+  it("is retried if the server fails after accepting it", async () => {
     let connections = 0;
     const url = await listen((socket) => {
       const isFailing = ++connections === 1;
@@ -79,7 +79,7 @@ describe("a server of NATS that fails while it is connected to", () => {
     assert.equal(connections, 2);
   });
 
-  it("is left no socket when it says nothing", async () => {
+  it("leaks no socket if the server never responds", async () => {
     let closed: Promise<unknown> | undefined;
     const url = await listen((socket) => {
       closed = once(socket.resume(), "close");

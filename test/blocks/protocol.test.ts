@@ -40,7 +40,7 @@ async function until(condition: () => boolean, what: string): Promise<void> {
   }
 }
 
-/** Waits until a count stands still. */
+/** Waits until a counter stops changing. */
 async function settled(count: () => number): Promise<number> {
   for (let last = -1, same = 0; ; ) {
     const now = count();
@@ -54,7 +54,7 @@ async function settled(count: () => number): Promise<number> {
 const never = new AbortController().signal;
 setMaxListeners(0, never);
 
-describe("block streams over NATS", () => {
+describe("the block protocol over NATS", () => {
   let nats: TestNatsServer;
   const opened: { close(): Promise<void> }[] = [];
   let client: BlockClient;
@@ -100,7 +100,7 @@ describe("block streams over NATS", () => {
     await nats.stop();
   });
 
-  it("carries 40 MB to a worker and back without a wrong byte", async () => {
+  it("transfers 40 MB to a worker and back intact", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(40_000_000);
@@ -118,7 +118,7 @@ describe("block streams over NATS", () => {
     assert.equal(clientConnection.credit.heldBytes, 0);
   });
 
-  it("sends whole chunks to a consumer that is slower than the wire", async () => {
+  it("sends full chunks to a consumer that is slower than the network", async () => {
     const service = new MemoryBlockService();
     service.pieceBytes = clientConnection.maxChunkBytes;
     const length = 48 * service.pieceBytes;
@@ -130,7 +130,7 @@ describe("block streams over NATS", () => {
     }
   });
 
-  it("sends a slow consumer no more than the credit it gave", async () => {
+  it("sends a slow consumer no more than its credit allows", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     service.put(blockFile, Buffer.alloc(64 * 1024 * 1024, 7));
@@ -147,7 +147,7 @@ describe("block streams over NATS", () => {
     assert.ok(received > 63 * 1024 * 1024);
   });
 
-  it("has nothing read that cannot leave, for a consumer that stalled", async () => {
+  it("reads no more from storage than it can send to a stalled consumer", async () => {
     const service = new MemoryBlockService();
     service.pieceBytes = 32 * 1024;
     await serve(w1, service);
@@ -160,7 +160,7 @@ describe("block streams over NATS", () => {
     await iterator.return!();
   });
 
-  it("A1: serves 64 readers at once, and they all end while others stall", async () => {
+  it("A1: completes 64 concurrent reads while other readers stall", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(1_000_000);
@@ -179,14 +179,14 @@ describe("block streams over NATS", () => {
     await until(() => service.active === 0, "the worker lets go of stalled streams");
   });
 
-  it("never leaves a sender with less credit than its next chunk, whatever its pieces", async () => {
+  it("always grants a sender enough credit for its next chunk, for any piece size", async () => {
     const service = new MemoryBlockService();
     service.pieceBytes = 100_000;
     await serve(w1, service);
     const bytes = randomBytes(2_000_000);
     service.put(blockFile, bytes);
     const read = () => client.read(w1, readOf(bytes.length), { signal: never });
-    // They hold all credit but the floors of the others.
+    // These readers hold all credit except the minimum reserved for other streams.
     const stalled = Array.from({ length: 16 }, () => read()[Symbol.asyncIterator]());
     await Promise.all(stalled.map((each) => each.next()));
     const all = await Promise.all(Array.from({ length: 8 }, () => collect(read())));
@@ -194,7 +194,7 @@ describe("block streams over NATS", () => {
     for (const each of stalled) await each.return!();
   });
 
-  it("opens chains that cross each other, however many there are", async () => {
+  it("opens any number of crossing write chains without deadlock", async () => {
     const [first, second] = [new MemoryBlockService(), new MemoryBlockService()];
     const credit = { streams: 4 };
     await serve(w1, first, credit);
@@ -211,7 +211,7 @@ describe("block streams over NATS", () => {
     await Promise.all(written);
   });
 
-  it("tells of a flipped byte instead of handing it on", async () => {
+  it("reports a corrupt byte instead of delivering it", async () => {
     const raw = await connect({ servers: nats.url });
     raw.subscribe(`weir.${clusterName}.w.${w1}.read`, {
       callback: (_, message) => {
@@ -229,7 +229,7 @@ describe("block streams over NATS", () => {
     await raw.close();
   });
 
-  it("says at once that a worker is not there", async () => {
+  it("fails immediately if the worker does not exist", async () => {
     await assert.rejects(collect(client.read(w2, readOf(10), { signal: never })), (error) => {
       assert.ok(hasCode(error, "Unavailable"));
       assert.match(error.message, /worker 2/);
@@ -241,14 +241,14 @@ describe("block streams over NATS", () => {
     );
   });
 
-  it("passes on the worker's own error", async () => {
+  it("propagates the worker's error", async () => {
     await serve(w1, new MemoryBlockService());
     await assert.rejects(collect(client.read(w1, readOf(10), { signal: never })), (error) =>
       hasCode(error, "NotFound"),
     );
   });
 
-  it("ends with Unavailable when a worker dies in the middle, and what came before is right", async () => {
+  it("delivers a correct prefix, then Unavailable, when a worker dies mid-stream", async () => {
     const service = new MemoryBlockService();
     const own = await serve(w1, service);
     const bytes = randomBytes(40_000_000);
@@ -274,7 +274,7 @@ describe("block streams over NATS", () => {
     );
   });
 
-  it("notices a worker that hangs by its silence", async () => {
+  it("detects a hung worker by timeout", async () => {
     const raw = await connect({ servers: nats.url });
     raw.subscribe(`weir.${clusterName}.w.${w1}.>`, { callback: () => undefined });
     await raw.flush();
@@ -286,7 +286,7 @@ describe("block streams over NATS", () => {
     await raw.close();
   });
 
-  it("waits for no disk that hangs, in a worker that lives", async () => {
+  it("times out on a hung disk in a live worker", async () => {
     const service = new MemoryBlockService();
     service.put(blockFile, Buffer.alloc(100));
     await serve(w1, service, undefined, 300);
@@ -303,7 +303,7 @@ describe("block streams over NATS", () => {
     release();
   });
 
-  it("does not take its own standing still for a worker's silence", async () => {
+  it("does not mistake a pause of its own process for a worker timeout", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const bytes = randomBytes(20_000_000);
@@ -335,7 +335,7 @@ describe("block streams over NATS", () => {
     assert.equal(clientConnection.credit.heldBytes, 0);
   });
 
-  it("writes to a chain of two, both hold all after a flush", async () => {
+  it("stores all data on both workers of a chain after a flush", async () => {
     const [first, second] = [new MemoryBlockService(), new MemoryBlockService()];
     await serve(w1, first);
     await serve(w2, second);
@@ -351,7 +351,7 @@ describe("block streams over NATS", () => {
     await assert.rejects(writer.write(bytes), (error) => hasCode(error, "InvalidArgument"));
   });
 
-  it("takes other bytes from the same buffer as soon as it has those before", async () => {
+  it("lets the caller reuse a buffer as soon as its write is accepted", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     const writer = await client.openBlockFile([w1], blockFile, { resumeAt: 0, signal: never });
@@ -362,7 +362,7 @@ describe("block streams over NATS", () => {
     assert.ok(service.blockFiles.get("5.77")!.bytes.equals(wanted));
   });
 
-  it("names the worker of the chain that died", async () => {
+  it("reports which worker of a chain died", async () => {
     const [first, second] = [new MemoryBlockService(), new MemoryBlockService()];
     await serve(w1, first);
     const own = await serve(w2, second);
@@ -384,7 +384,7 @@ describe("block streams over NATS", () => {
     await writer.close({ keep: false });
   });
 
-  it("goes on with the rest of the chain when that was asked", async () => {
+  it("continues with the rest of the chain if requested", async () => {
     const [first, second] = [new MemoryBlockService(), new MemoryBlockService()];
     await serve(w1, first);
     const own = await serve(w2, second);
@@ -400,7 +400,7 @@ describe("block streams over NATS", () => {
     await writer.close({ keep: true });
   });
 
-  it("gives a slow writer's peer no more than its window", async () => {
+  it("sends a slow worker no more than its write window", async () => {
     const service = new MemoryBlockService();
     await serve(w1, service);
     let release = (): void => undefined;
@@ -420,7 +420,7 @@ describe("block streams over NATS", () => {
     assert.equal(service.blockFiles.get("5.77")!.bytes.length, 40 * chunk.length);
   });
 
-  it("does not call a message without a subject an outage, and answers none that wants no answer", async () => {
+  it("does not treat a missing subject as an outage, and replies only if a reply is expected", async () => {
     const warned: unknown[] = [];
     const logger = { ...silentLogger, warn: (...of: unknown[]) => warned.push(of) };
     const own = await connection(`worker-${w1}`);

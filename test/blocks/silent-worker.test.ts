@@ -13,8 +13,8 @@ const clusterName = "test";
 const [first, hanging] = [1 as WorkerId, 2 as WorkerId];
 const blockFile = { inode: 5 as InodeId, writeId: 77 as WriteId };
 
-describe("a chain with a worker that hangs", () => {
-  it("goes on without it before its writer, who is in more of a hurry than workers are, gives up", async () => {
+describe("a write chain with a hung worker", () => {
+  it("drops that worker before the writer's shorter timeout expires", async () => {
     const nats = await startNatsServer();
     const logger = silentLogger;
     const connection = await connectBlocks({ urls: [nats.url], name: "both", logger });

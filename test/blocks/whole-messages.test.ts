@@ -4,7 +4,7 @@ import { WholeMessages } from "../../src/blocks/whole-messages.ts";
 
 const line = (text: string) => Buffer.from(`${text}\r\n`);
 
-/** What a server sends at once. Payloads look like lines, which must not count. */
+/** One unit of server output. Payloads resemble protocol lines but must not be parsed as such. */
 const sent = fc.oneof(
   fc.constantFrom("PING", "+OK", 'INFO {"max_payload":1048576}', "-ERR 'MSG a 1 99'").map(line),
   fc
@@ -16,7 +16,7 @@ const sent = fc.oneof(
       Buffer.concat([line(`${head} ${length}`), Buffer.alloc(length, "MSG x 1 5\r\n"), line("")]),
     ),
 );
-/** The lengths of reads, taken in turn. */
+/** Socket read sizes, used in rotation. */
 const reads = fc.array(
   fc.oneof(fc.integer({ min: 7, max: 30 }), fc.integer({ min: 1, max: 1e6 })),
   {
@@ -42,8 +42,8 @@ function endsOf(pieces: readonly Uint8Array[]): number[] {
   return pieces.map(({ length }) => (at += length));
 }
 
-describe("whole messages of NATS", () => {
-  it("hands on all that came, cut between messages alone, however it was read", () => {
+describe("NATS message framing", () => {
+  it("delivers all bytes, split only at message boundaries, for any read sizes", () => {
     fc.assert(
       fc.property(fc.array(sent, { maxLength: 8 }), reads, (all, lengths) => {
         const pieces = piecesOf(Buffer.concat(all), lengths);
@@ -53,7 +53,7 @@ describe("whole messages of NATS", () => {
     );
   });
 
-  it("holds back no line that is longer than a read, and makes no room for a payload that cannot be", () => {
+  it("passes on a line longer than a read, and allocates nothing for an impossible payload size", () => {
     const all = Buffer.concat([line(`INFO ${"x".repeat(200_000)}`), line("MSG a 1 99999999999")]);
     assert.ok(Buffer.concat(piecesOf(all, [50_000])).equals(all));
   });

@@ -1,4 +1,4 @@
-/** Access control lists as people write and read them. */
+/** Tests parsing and formatting of access control lists (ACLs). */
 import { deepEqual, equal, throws } from "node:assert/strict";
 import fc from "fast-check";
 import { aclLines, parseAclText, withEntries, withoutEntries } from "../../src/cli/acl-text.ts";
@@ -10,8 +10,8 @@ function access(text: string): Acl {
   return parseAclText(text, plain).access;
 }
 
-describe("access entries as text", () => {
-  it("may be short or long, in letters or a digit, of both lists", () => {
+describe("ACL entries as text", () => {
+  it("may be short or long, symbolic or octal, and for the access or default ACL", () => {
     deepEqual(
       parseAclText("u::rw-,user:10:r, g:20:5\nm:rx # all\no::-,d:u:10:rwx,default:o:r", plain),
       {
@@ -37,7 +37,7 @@ describe("access entries as text", () => {
     deepEqual(parseAclText("u:1:r", { ...plain, isDefault: true }).access, []);
   });
 
-  it("are refused with the entry and what is wrong with it", () => {
+  it("are rejected with the invalid entry and the reason", () => {
     for (const [text, wanted] of [
       ["u:me:r", /"u:me:r": "me" is not a numeric/],
       ["u:4294967295:r", /not a numeric/],
@@ -55,12 +55,12 @@ describe("access entries as text", () => {
     throws(() => parseAclText("u:10:r", { ...plain, isRemoval: true }), /without permissions/);
   });
 
-  it("read as they were written", () => {
+  it("round-trip through formatting and parsing", () => {
     const entries = "user::rwx,user:5:r-x,group::r--,group:7:-w-,mask::rwx,other::---";
     equal(aclLines(access(entries)).join(","), entries);
   });
 
-  it("say what the mask takes away", () => {
+  it("show the effective permissions under the mask", () => {
     deepEqual(aclLines(access("u::rwx,u:5:rwx,g::rx,m::r,o::x")).slice(1, 3), [
       "user:5:rwx\t#effective:r--",
       "group::r-x\t#effective:r--",
@@ -68,8 +68,8 @@ describe("access entries as text", () => {
   });
 });
 
-describe("changes of access control lists", () => {
-  it("bring a mask that grants all that is granted, unless it is said or kept", () => {
+describe("ACL edits", () => {
+  it("recalculate the mask unless it is given or preserved", () => {
     const list = withEntries(aclOfMode(0o741), access("u:5:rw"), false);
     equal(aclLines(list).join(","), "user::rwx,user:5:rw-,group::r--,mask::rw-,other::--x");
     const said = withEntries(list, access("u:6:rwx,m::r"), false);
@@ -78,7 +78,7 @@ describe("changes of access control lists", () => {
     equal(aclLines(withoutEntries(said, access("u:6:-"), false))[3], "mask::rw-");
   });
 
-  it("keep lists valid, whatever is added", () => {
+  it("keep the ACL valid for any added entries", () => {
     const entry = fc.record({
       tag: fc.constantFrom("u", "g"),
       id: fc.nat(5),
@@ -102,7 +102,7 @@ describe("changes of access control lists", () => {
     );
   });
 
-  it("refuse to remove what is not there, or what must be", () => {
+  it("refuse to remove missing or mandatory entries", () => {
     throws(() => withoutEntries(aclOfMode(0o640), access("u:5:r"), false), /no such entry/);
     throws(() => withoutEntries(aclOfMode(0o640), access("o::r"), false), /no entry "other"/);
   });

@@ -5,7 +5,7 @@ import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 type Copier = Parameters<typeof copyTree>[0];
 
-/** A namespace of files by path, where two paths may lead to one. */
+/** A fake namespace in which two paths may refer to the same file. */
 class Files {
   readonly #inodes = new Map<string, { readonly inode: number; text: string }>();
 
@@ -55,8 +55,8 @@ class Files {
   }
 }
 
-describe("a copy of a tree", () => {
-  it("empties no file that is a hard link of its target, says so, and copies the others", async () => {
+describe("a recursive copy", () => {
+  it("reports and skips a source that is a hard link to its target, and copies the rest", async () => {
     const shared = { inode: 2, text: "unchanged" };
     const files = new Files({
       "/snap/kept": shared,

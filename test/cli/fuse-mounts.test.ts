@@ -3,7 +3,7 @@ import { mountsText } from "../../src/cli/commands/fuse/fuse.ts";
 import { complaintIn, readinessIn } from "../../src/cli/fuse-mounts/background.ts";
 import { shellWord } from "../../src/cli/shell-word.ts";
 
-describe("a mount in the background", () => {
+describe("a background mount", () => {
   const log = [
     '{"level":30,"msg":"mounted"}',
     'READY {"mountPoint":"/a","transport":"kernel","pid":8,"supervisorPid":7}',
@@ -13,13 +13,13 @@ describe("a mount in the background", () => {
     "",
   ].join("\n");
 
-  it("is ready when its own process says so, whoever else writes to the log", () => {
+  it("is ready only when its own process logs readiness", () => {
     assert.equal(readinessIn(log, 7)!.mountPoint, "/a");
     assert.equal(readinessIn(log, 8), undefined);
     assert.equal(readinessIn(log.slice(0, 60), 7), undefined);
   });
 
-  it("that failed says why in all lines of its last words, and no others", () => {
+  it("reports its complete final error message on failure, and no other log lines", () => {
     assert.equal(
       complaintIn(log),
       'Cannot use "weir.yaml":\n  "fuse.uid" is "ann": wanted a number',
@@ -28,8 +28,8 @@ describe("a mount in the background", () => {
   });
 });
 
-describe("the mounts of a machine", () => {
-  it("are shown with what cleans up those that do not answer", () => {
+describe("the list of local mounts", () => {
+  it("shows the cleanup command for unresponsive mounts", () => {
     const text = mountsText([
       {
         ...{ directory: "/mnt/a", source: "weir", state: "running", pid: 12 },
@@ -45,7 +45,7 @@ describe("the mounts of a machine", () => {
     ]);
   });
 
-  it("have paths that a shell takes as they are", () => {
+  it("quotes paths for the shell", () => {
     assert.equal(shellWord("/mnt/it's"), "'/mnt/it'\\''s'");
     assert.equal(shellWord("/mnt/a-b"), "/mnt/a-b");
   });

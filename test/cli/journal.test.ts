@@ -52,7 +52,7 @@ function commandEntry(index: number): Entry {
 
 describe("weir journal", () => {
   let directory: JournalDirectory;
-  /** The first segment. */
+  /** Path of the first segment. */
   let path: string;
   beforeEach(async () => {
     directory = await JournalDirectory.make();
@@ -73,7 +73,7 @@ describe("weir journal", () => {
   });
   afterEach(() => directory.remove());
 
-  /** Flips a bit of the write that brought entries 1 and 2. */
+  /** Flips a bit in the frame that contains entries 1 and 2. */
   async function damage(): Promise<number> {
     const bytes = await readFile(path);
     const at = bytes.indexOf("node-b", 1536) + 2;
@@ -82,7 +82,7 @@ describe("weir journal", () => {
     return Math.floor(at / 512) * 512;
   }
 
-  it("shows who it belongs to, its term and vote, its segments and what they hold", async () => {
+  it("shows the journal's identity, term, vote and segments", async () => {
     const { status, stdout } = await weir("inspect", directory.path);
     assert.equal(status, 0);
     assert.match(
@@ -97,7 +97,7 @@ describe("weir journal", () => {
     assert.deepEqual(summary["problems"], []);
   });
 
-  it("lists the entries, and what they carry", async () => {
+  it("lists entries with their payloads", async () => {
     const { stdout } = await weir("inspect", directory.path, "--entries", "--decode", "--json");
     const { entries } = JSON.parse(stdout) as { entries: Record<string, unknown>[] };
     assert.deepEqual(
@@ -108,13 +108,13 @@ describe("weir journal", () => {
         [3, "command", ["openSession", "touchSessions"]],
       ],
     );
-    // What is no command is said, not thrown.
+    // An undecodable payload is reported in the output instead of throwing.
     assert.match(String(entries[3]!["content"]), /^Cannot decode/);
     const { stdout: text } = await weir("inspect", directory.path, "--entries");
     assert.match(text, /INDEX +TERM +KIND +BYTES\n +1 +2 +noop +0\n/);
   });
 
-  it("takes the data directory of a master for the journal in it", async () => {
+  it("accepts a master's data directory in place of the journal directory", async () => {
     const dataDir = `${dirname(directory.path)}/data`;
     await mkdir(dataDir);
     await rename(directory.path, join(dataDir, "journal"));
@@ -123,7 +123,7 @@ describe("weir journal", () => {
     assert.match(stdout, /^intact: 1 segment, 6 frames, entries 1 to 4\n$/);
   });
 
-  it("says that the torn tail of a write will be cut", async () => {
+  it("reports that a torn tail will be truncated", async () => {
     const bytes = await readFile(path);
     bytes.fill(1, 6144, 6200);
     await writeFile(path, bytes);
@@ -133,11 +133,11 @@ describe("weir journal", () => {
       stdout,
       /torn tail: ".*000000000000\.wal", bytes 3584 to 6656: .*truncated at the next start/,
     );
-    // Looking changed nothing.
+    // The inspection did not modify the file.
     assert.ok(bytes.equals(await readFile(path)));
   });
 
-  it("A6: tells of damage the file, the offset, what was wanted and the two ways back, and fails", async () => {
+  it("A6: fails on corruption with the file, offset, expected value and both recovery options", async () => {
     const at = await damage();
     for (const args of [["verify"], ["verify", "--json"]]) {
       const { status, stderr, stdout } = await weir(...args, directory.path);
@@ -149,14 +149,11 @@ describe("weir journal", () => {
     }
   });
 
-  it("A6: shows of a damaged journal what lies before the damage and behind it", async () => {
+  it("A6: shows the contents before and after a corrupt region", async () => {
     const at = await damage();
     const { status, stdout } = await weir("inspect", directory.path, "--entries");
     assert.equal(status, 65);
-    assert.match(
-      stdout,
-      new RegExp(`000000000000\\.wal, byte ${at}: the frame body is corrupt`),
-    );
+    assert.match(stdout, new RegExp(`000000000000\\.wal, byte ${at}: the frame body is corrupt`));
     assert.match(stdout, /\n +3 +2 +command/);
     assert.doesNotMatch(stdout, /configuration/);
     const exported = await weir("export", directory.path);
@@ -188,7 +185,7 @@ describe("weir journal", () => {
     assert.equal(wrong.status, 64);
   });
 
-  it("refuses a journal that a running master has open, and a directory without one", async () => {
+  it("rejects a journal in use by a master, and a directory without a journal", async () => {
     const journal = await directory.open();
     for (const verb of ["inspect", "verify", "export"]) {
       const { status, stderr } = await weir(verb, directory.path);

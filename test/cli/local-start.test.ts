@@ -63,7 +63,7 @@ describe("the configuration of a local cluster", () => {
     assert.equal(new Set([...directories, ...dataDirs]).size, 9);
   });
 
-  it("takes at most half of what the memory file system has free, and none where there is little", () => {
+  it("uses at most half of the free tmpfs space, and none if little is free", () => {
     const small = sizesFor({ ...space, memoryBytes: 200 * mebibyte });
     assert.deepEqual(workerTiers(configOf(small), "worker-1")[0], {
       medium: "MEM",
@@ -77,7 +77,7 @@ describe("the configuration of a local cluster", () => {
     );
   });
 
-  it("has a block size that is a power of two, whatever is free", () => {
+  it("has a power-of-two block size for any amount of free space", () => {
     for (const memoryBytes of [0, 1, 64 * mebibyte, 200 * mebibyte, 3e9, 8 * gibibyte]) {
       const { blockSizeBytes } = sizesFor({ ...space, memoryBytes });
       assert.ok(Number.isInteger(Math.log2(blockSizeBytes)), String(blockSizeBytes));
@@ -87,7 +87,7 @@ describe("the configuration of a local cluster", () => {
 });
 
 describe("the identity of a process", () => {
-  it("is read past a command name with blanks and brackets", () => {
+  it("is parsed even if the command name contains spaces and parentheses", () => {
     const fields = ["S", ...Array.from({ length: 18 }, () => "0"), "4242", "0"].join(" ");
     assert.equal(parseStat(7, `7 (a) b (c)) ${fields}`, "boot")?.startTicks, 4242);
     assert.equal(parseStat(7, `7 (x) ${fields.replace("S", "Z")}`, "boot"), undefined);
@@ -104,7 +104,7 @@ describe("the identity of a process", () => {
 });
 
 describe("the lock of a local cluster", () => {
-  it("refuses a second start with the holder and the cure", () =>
+  it("rejects a second start, naming the lock owner and giving a hint", () =>
     withTempDir((directory) => {
       const path = join(directory, "run", "supervisor.pid");
       const lock = takeLock(path);
@@ -119,7 +119,7 @@ describe("the lock of a local cluster", () => {
       return Promise.resolve();
     }));
 
-  it("of a killed supervisor is taken over, whole or cut short", () =>
+  it("is taken over from a killed supervisor, even if the lock file is truncated", () =>
     withTempDir((directory) => {
       const path = join(directory, "supervisor.pid");
       for (const left of [
@@ -135,8 +135,8 @@ describe("the lock of a local cluster", () => {
     }));
 });
 
-describe("ports", () => {
-  it("that are taken are named with the process that has them and the cure", async () => {
+describe("the port check", () => {
+  it("names a busy port and the process that uses it, with a hint", async () => {
     const server = createServer().listen(0, "127.0.0.1");
     await once(server, "listening");
     const { port } = server.address() as { port: number };
@@ -155,15 +155,15 @@ describe("ports", () => {
   });
 });
 
-describe("what must hold before a start", () => {
-  it("a missing FUSE device is one line with the cure and the way without", () => {
+describe("preflight checks", () => {
+  it("report a missing FUSE device in one line, with a fix and a way to run without it", () => {
     assert.throws(
       () => requireFuse(layoutOf("/nonexistent"), "/nonexistent/fuse"),
       /^WeirError: Cannot mount: \/nonexistent\/fuse is missing\. Hint: .*modprobe fuse.*--no-fuse$/,
     );
   });
 
-  it("a mount point with files in it is not hidden by a mount", () =>
+  it("reject a mount point that contains files", () =>
     withTempDir((directory) => {
       mkdirSync(join(directory, "mnt"));
       writeFileSync(join(directory, "mnt", "precious"), "");
@@ -174,7 +174,7 @@ describe("what must hold before a start", () => {
       return Promise.resolve();
     }));
 
-  it("a full disk is told in mebibytes with the cure", () =>
+  it("report a full disk in MiB, with a hint", () =>
     withTempDir((directory) => {
       assert.throws(
         () => requireSpace(layoutOf(directory), 1e18),
@@ -185,7 +185,7 @@ describe("what must hold before a start", () => {
     }));
 });
 
-describe("the table of mounts", () => {});
+describe("the mount table", () => {});
 
 describe("a supervised process", () => {
   async function withChild(
@@ -215,13 +215,13 @@ describe("a supervised process", () => {
     });
   }
 
-  it("is ready when its log says so, and tells its port", () =>
+  it("is ready once it logs readiness, and reports its port", () =>
     withChild('echo "READY {\\"port\\":4711}"; exec sleep 60', async (child) => {
       await child.start();
       assert.deepEqual(await child.ready(10_000), { port: 4711 });
     }));
 
-  it("is started again when it crashes, and not while suspended", () =>
+  it("is restarted after a crash, unless it is suspended", () =>
     withChild("echo READY {}; exec sleep 60", async (child, directory) => {
       await child.start();
       await child.ready(10_000);
@@ -237,7 +237,7 @@ describe("a supervised process", () => {
       await child.ready(10_000);
     }));
 
-  it("that keeps ending fails its start with its own words", () =>
+  it("fails to start with its own error message if it keeps exiting", () =>
     withChild('echo "Cannot listen on port 1: permission denied" >&2; exit 3', async (child) => {
       await child.start();
       await assert.rejects(
@@ -246,7 +246,7 @@ describe("a supervised process", () => {
       );
     }));
 
-  it("that ignores SIGTERM is killed after its grace", () =>
+  it("is killed after the grace period if it ignores SIGTERM", () =>
     withChild(
       "trap '' TERM; echo READY {}; while :; do sleep 0.1; done",
       async (child, _, events) => {
@@ -258,14 +258,14 @@ describe("a supervised process", () => {
       },
     ));
 
-  it("takes a line for ready only when it is whole", () => {
+  it("is not ready until its readiness line is complete", () => {
     assert.equal(parseReadiness('READY {"por', /^READY (\{.*\})$/m), undefined);
     assert.deepEqual(parseReadiness("[1] Server is ready", /Server is ready/), { port: undefined });
   });
 });
 
-describe("what a killed start left behind", () => {
-  it("its processes are ended, strangers with a recycled pid are not", () =>
+describe("cleanup after a killed weir start", () => {
+  it("stops its processes, but not unrelated ones with a recycled pid", () =>
     withTempDir(async (directory) => {
       const layout = layoutOf(directory);
       mkdirSync(layout.run, { recursive: true });
@@ -285,7 +285,7 @@ describe("what a killed start left behind", () => {
       }
     }));
 
-  it("its state is wiped but for the lock and what is asked to stay", () =>
+  it("wipes its state except for the lock and the entries to preserve", () =>
     withTempDir((directory) => {
       const layout = layoutOf(directory);
       for (const each of ["logs", "root", "master-1", "run"]) {

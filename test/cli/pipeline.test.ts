@@ -16,8 +16,8 @@ const refusal = (text: string): string => {
   return assert.fail("it was accepted");
 };
 
-describe("a pipeline in a file", () => {
-  it("becomes jobs, each behind those that make its inputs", () => {
+describe("a pipeline file", () => {
+  it("is parsed into jobs in dependency order", () => {
     const jobs = parse(`
 defaults: { timeout: 2min, env: { LC_ALL: C, N: 1 }, labels: { of: logs } }
 jobs:
@@ -58,7 +58,7 @@ jobs:
     );
   });
 
-  it("is refused with the line of each mistake, and what would be right", () => {
+  it("is rejected with the line and the expected value of each error", () => {
     const said = refusal(`jobs:
   a:
     out: relative
@@ -77,7 +77,7 @@ jobs:
     assert.match(refusal("jobs: {}"), /line 1: .*expected at least one named job/);
   });
 
-  it("is refused where it cannot be run as a whole", () => {
+  it("is rejected if it cannot run as a whole", () => {
     const job = (name: string, from: string, to: string, run = '"true"') =>
       `  ${name}: { in: ${from}, out: ${to}, run: ${run} }\n`;
     assert.match(
@@ -105,7 +105,7 @@ jobs:
 `);
   const lostAnswer = new WeirError("DeadlineExceeded", "No answer came", { outcome: "unknown" });
 
-  /** Masters whose answer to the second job is lost, unless they refuse it. */
+  /** Fakes masters that either reject the second job or lose the response to it. */
   function masters(
     recording: () => void = () => undefined,
     deleting: () => void = () => undefined,
@@ -136,13 +136,13 @@ jobs:
     return { recorded, client: { stat, lineages } };
   }
 
-  it("are all recorded though an answer was lost", async () => {
+  it("are all recorded even if a response is lost", async () => {
     const { client, recorded } = masters();
     const applied = await recordAll(client, jobs);
     assert.deepEqual([applied.map(({ id }) => id), recorded.size], [[1, 2], 2]);
   });
 
-  it("are taken back where one cannot be recorded, or named where they stay", async () => {
+  it("are rolled back if one cannot be recorded, and any that remain are reported", async () => {
     const refuse = () => {
       throw new WeirError("QuotaExceeded", "No more of them");
     };

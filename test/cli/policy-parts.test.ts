@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { merged } from "../../src/cli/commands/policy/policy-parts.ts";
 import { noPolicy } from "../../src/rpc/protocol/path-policy.ts";
 
-describe("a policy of several parts", () => {
+describe("a policy with several fields", () => {
   const own = {
     ...noPolicy,
     quota: { bytes: 10, inodes: 1000 },
@@ -10,7 +10,7 @@ describe("a policy of several parts", () => {
     owner: { uid: undefined, gid: 100, mode: undefined, umask: 0o007 },
   };
 
-  it("keeps those that are not named, and loses those that are to be none", () => {
+  it("keeps unspecified fields and drops those set to none", () => {
     const changed = merged(own, {
       quota: { bytes: 20, inodes: undefined },
       replication: { min: 2 },
@@ -26,7 +26,7 @@ describe("a policy of several parts", () => {
     });
   });
 
-  it("goes with its last part, and is left alone when none is named", () => {
+  it("is removed with its last field, and is unchanged if no field is given", () => {
     const { quota } = own;
     assert.deepEqual(merged({ ...noPolicy, quota }, { quota: { bytes: "none", inodes: "none" } }), {
       values: {},

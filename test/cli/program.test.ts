@@ -12,7 +12,7 @@ interface Ended {
   readonly stderr: string;
 }
 
-/** Runs the CLI in this process; `connect` rejects unless a test gives another. */
+/** Runs the CLI in this process. `connect` rejects unless the test overrides it. */
 async function weir(args: readonly string[], more: Partial<CliContext> = {}): Promise<Ended> {
   let stdout = "";
   let stderr = "";
@@ -32,7 +32,7 @@ async function weir(args: readonly string[], more: Partial<CliContext> = {}): Pr
 }
 
 describe("the weir command", () => {
-  it("takes wrong words for wrong use, and says what was wanted", async () => {
+  it("reports invalid arguments as usage errors, with the expected values", async () => {
     const connect = () => Promise.resolve({ close: () => Promise.resolve() } as never);
     const wrong: readonly (readonly [string[], RegExp])[] = [
       [
@@ -53,7 +53,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("gives a mount write and read types of its own", async () => {
+  it("sets write and read types per mount", async () => {
     const ran: string[][] = [];
     const runPart = (_: string, args: readonly string[]) =>
       Promise.resolve(void ran.push([...args]));
@@ -63,7 +63,7 @@ describe("the weir command", () => {
     assert.equal((await weir(["fuse", "--read-type", "NEVER"], { runPart })).status, 64);
   });
 
-  it("says of a file that is not there no more than that, and of none what was wanted", async () => {
+  it("reports missing files and files of the wrong kind concisely", async () => {
     await withTempDir(async (directory) => {
       await writeFile(join(directory, "weir.yaml"), "");
       await writeFile(join(directory, "text.md"), "# Title\n\n```\nno key\n```\nmore: 1\n");
@@ -198,7 +198,7 @@ describe("the weir command", () => {
     [["run", "--", "ls"], /^Cannot record a job without outputs: expected --out PATH\n$/],
     [["lineage", "graph", "/a", "--format", "svg"], /^Cannot run weir: .* table, json, dot/],
   ] as const) {
-    it(`refuses "${args.join(" ")}" in one line with the exit status of wrong use`, async () => {
+    it(`rejects "${args.join(" ")}" in one line with the usage exit status`, async () => {
       const { status, stderr } = await weir(args);
       assert.match(stderr, wanted);
       assert.equal(stderr.split("\n").length, 2);
@@ -206,13 +206,13 @@ describe("the weir command", () => {
     });
   }
 
-  it("says how to name a cluster where there is none", async () => {
+  it("explains how to specify a cluster if none is configured", async () => {
     const { status, stderr } = await weir(["fs", "ls", "/"]);
     assert.equal(status, 78);
     assert.match(stderr, /^Cannot find a cluster: .*Hint: .*--config FILE\n$/);
   });
 
-  it("refuses a configuration with a wrong key, naming it", async () => {
+  it("rejects an unknown configuration key by name", async () => {
     await withTempDir(async (directory) => {
       await writeFile(join(directory, "weir.yaml"), "masterz: []\n");
       const { status, stderr } = await weir(["fs", "ls", "/"], { cwd: directory });
@@ -221,7 +221,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("takes the configuration of a running local cluster, and prefers ./weir.yaml and the flag", async () => {
+  it("uses a running local cluster's configuration unless ./weir.yaml or the flag is present", async () => {
     await withTempDir(async (directory) => {
       const used: number[] = [];
       const connect: CliContext["connect"] = (config) => {
@@ -246,7 +246,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("ends with the exit status of the error's code", async () => {
+  it("exits with the status that corresponds to the error code", async () => {
     await withTempDir(async (directory) => {
       await writeFile(join(directory, "weir.yaml"), "");
       for (const [code, status] of [
@@ -262,7 +262,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("refuses a relative path before it asks the cluster", async () => {
+  it("rejects a relative path before contacting the cluster", async () => {
     await withTempDir(async (directory) => {
       await writeFile(join(directory, "weir.yaml"), "");
       const connect = () => Promise.resolve({ close: () => Promise.resolve() } as never);
@@ -283,7 +283,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("names what was typed where the cluster speaks of inodes", async () => {
+  it("replaces inode numbers in errors with the paths that were typed", async () => {
     const failing = (message: string) => () =>
       Promise.reject(new WeirError("AlreadyExists", message));
     const client = {
@@ -302,7 +302,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("puts several names into a directory, as POSIX's tools do, and goes on behind one that fails", async () => {
+  it("accepts several sources for a target directory, and continues after one fails", async () => {
     const done: string[][] = [];
     const time = { sec: 0, nsec: 0 };
     const status = { kind: "file", atime: time, mtime: time, ctime: time };
@@ -381,7 +381,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("writes no half of a JSON array for a directory that does not exist", async () => {
+  it("prints no partial JSON array for a missing directory", async () => {
     const client = {
       stat: () => Promise.reject(new WeirError("NotFound", 'Cannot find "/nope": no such file')),
       close: () => Promise.resolve(),
@@ -447,7 +447,7 @@ describe("the weir command", () => {
     });
   });
 
-  it("says that nothing runs here when there is nothing to stop", async () => {
+  it("reports that no cluster is running when there is nothing to stop", async () => {
     const { status, stderr } = await weir(["stop"]);
     assert.equal(status, 2);
     assert.match(stderr, /^Cannot stop: no cluster runs here/);

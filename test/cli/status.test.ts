@@ -24,7 +24,7 @@ describe("weir status", () => {
     return text.split("\n").filter((line) => line.startsWith("Worker "));
   };
 
-  it("names disks that fail, what is still to be moved off them, and damage that was found", () => {
+  it("shows failing disks, the data still to be moved off them, and detected corruption", () => {
     assert.deepEqual(linesOf(undefined), []);
     const [first, second] = ["/a", "/b"].map((path) => ({ path, reason: "i/o error" }));
     const failing = [

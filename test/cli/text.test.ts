@@ -21,8 +21,8 @@ import type { LineageInfo, LineageNode } from "../../src/rpc/protocol/namespace.
 
 const plain: Output = { json: false, colour: false, write: () => undefined };
 
-describe("paths at the edge", () => {
-  it("keep every text through the namespace and back", () => {
+describe("command-line paths", () => {
+  it("round-trip through the namespace encoding", () => {
     fc.assert(
       fc.property(fc.array(fc.string({ minLength: 1, unit: "grapheme" })), (names) => {
         const clean = names.filter((name) => !/[/\0]|^\.{1,2}$/.test(name));
@@ -32,19 +32,19 @@ describe("paths at the edge", () => {
     );
   });
 
-  it("are one character per byte inside", () => {
+  it("use one character per byte internally", () => {
     assert.equal(parsePath("/ü").length, 3);
     assert.equal(parsePath("//a/./b/"), "/a/b");
     assert.throws(() => parsePath("/a/../b"), /contains "\.\."/);
   });
 
-  it("show bytes that are no text as escapes", () => {
+  it("show invalid UTF-8 as escapes", () => {
     assert.equal(showPath("/a\u00ff"), "/a\\xff");
     assert.equal(showMessage("Cannot read “x”…"), "Cannot read “x”…");
   });
 });
 
-describe("figures for people", () => {
+describe("human-readable values", () => {
   it("have three digits and a unit", () => {
     assert.deepEqual([0, 999, 1000, 98_932_688, 104_857_600, 1e12].map(bytesText), [
       "0 B",
@@ -67,7 +67,7 @@ describe("figures for people", () => {
     );
   });
 
-  it("stand in columns, numbers to the right", () => {
+  it("are aligned in columns, with numbers on the right", () => {
     assert.equal(
       table(
         ["NAME", "SIZE"],
@@ -80,13 +80,13 @@ describe("figures for people", () => {
     );
   });
 
-  it("modes look as in ls", () => {
+  it("show modes as ls does", () => {
     assert.equal(modeText({ kind: "directory", mode: 0o1777 }), "drwxrwxrwt");
     assert.equal(modeText({ kind: "file", mode: 0o4755 }), "-rwsr-xr-x");
     assert.equal(modeText({ kind: "symlink", mode: 0o2640 }), "lrw-r-S---");
   });
 
-  it("are coloured only for a terminal whose user did not refuse", () => {
+  it("are coloured only on a terminal, unless colour is disabled", () => {
     const write = () => undefined;
     const options = (environment: Record<string, string>) => ({ json: false, environment });
     assert.equal(outputTo({ write, isTTY: true }, options({})).colour, true);
@@ -95,7 +95,7 @@ describe("figures for people", () => {
   });
 });
 
-describe("a failure in the words of the command", () => {
+describe("an error reworded for a command", () => {
   const operation = { verb: "make", subjects: ["/a/dir"] };
   for (const [message, wanted] of [
     ['Cannot create "dir" in directory 1: it exists', "it exists"],
@@ -107,7 +107,7 @@ describe("a failure in the words of the command", () => {
     ["Cannot go on", "cannot go on"],
     ['Cannot set attribute "user.x" of inode 4: "user.x" is absent', '"user.x" is absent'],
   ] as const) {
-    it(`says for '${message}': ${wanted}`, () => {
+    it(`turns '${message}' into: ${wanted}`, () => {
       const before = new WeirError("Busy", message, { outcome: "unknown" });
       const { message: shown, code, outcome, cause } = inWordsOf(operation, before);
       assert.equal(shown, `Cannot make "/a/dir": ${wanted}`);
@@ -120,7 +120,7 @@ describe("a failure in the words of the command", () => {
     ["Cannot find operation 99: there is none", "there is none"],
     ["Cannot find operation 9: there is none", "cannot find operation 9: there is none"],
   ] as const) {
-    it(`knows a number that was typed in '${message}'`, () => {
+    it(`recognizes the numeric argument in '${message}'`, () => {
       const { message: shown } = inWordsOf(
         { verb: "wait for operation", subjects: ["99"] },
         new WeirError("NotFound", message),
@@ -129,7 +129,7 @@ describe("a failure in the words of the command", () => {
     });
   }
 
-  it("is left alone when it begins so already", () => {
+  it("is unchanged if it already has the right prefix", () => {
     const before = new WeirError("Busy", 'Cannot make "/a/dir": it is there');
     assert.equal(inWordsOf(operation, before), before);
   });
@@ -148,21 +148,21 @@ describe("a lineage", () => {
     ],
   } as unknown as LineageInfo;
 
-  it("numbers its attempts, and tells their start as the cluster's own time", () => {
+  it("numbers its attempts and shows their start in cluster time", () => {
     const text = lineageSheet(lineage);
     assert.match(text, /\n +1 +4711 +1 +114 s after the cluster began +5\.0 ms +1 +bad\n/);
     assert.match(text, /\n +2 +4800 +2 +2,000 s after the cluster began/);
     assert.doesNotMatch(text, /1970/);
   });
 
-  it("keeps that time in JSON under a name that promises no date", () => {
+  it("gives cluster time a JSON key that does not suggest a date", () => {
     const [first] = lineageValue(lineage)["attempts"] as Record<string, unknown>[];
     assert.equal(first?.["startedClusterTimeMs"], 114_200);
     assert.equal("startedMs" in first, false);
   });
 });
 
-describe("a graph of lineages", () => {
+describe("a lineage graph", () => {
   const node = (id: number, parents: number[], durationMs?: number) =>
     ({ id, parents, durationMs, state: "done", path: `/f\xc3\xbcr ${id}`, outputs: id }) as never;
   const nodes: LineageNode[] = [
@@ -172,14 +172,14 @@ describe("a graph of lineages", () => {
     node(4, [2, 3], 5),
   ];
 
-  it("takes as long as its longest chain, where there is a worker for each job", () => {
+  it("takes as long as its critical path, given one worker per job", () => {
     assert.deepEqual(estimateOf(nodes), { totalMs: 35, longestChainMs: 35, unknown: 1 });
     const wide = [nodes[0]!, nodes[1]!, node(3, [1], 30)];
     assert.deepEqual(estimateOf(wide), { totalMs: 60, longestChainMs: 40, unknown: 0 });
     assert.deepEqual(estimateOf([]), { totalMs: 0, longestChainMs: 0, unknown: 0 });
   });
 
-  it("is drawn by Graphviz: a box for each job that is shown, an arrow to each that reads what it makes", () => {
+  it("renders for Graphviz with a box per job and an arrow per dependency", () => {
     const dot = dotOf(nodes.slice(1));
     assert.match(dot, /^digraph lineage \{\n/);
     assert.match(dot, /\n {2}2 \[label="2: \/für 2 and 1 more", tooltip="done"\];\n/);
@@ -187,10 +187,10 @@ describe("a graph of lineages", () => {
   });
 });
 
-describe("a line of the tour", () => {
+describe("the tour's output", () => {
   const step = { number: 2, title: "A real tree, read back", durationMs: 8420 };
 
-  it("has the number, a mark, the title, the time and the figures", () => {
+  it("shows each step's number, status, title, duration and measurements", () => {
     const record = { ...step, passed: true, figures: ["4,367 files", "no difference"] };
     assert.equal(
       stepText(record, plain),
@@ -198,7 +198,7 @@ describe("a line of the tour", () => {
     );
   });
 
-  it("of a failed step says what was expected, what came, and the log", () => {
+  it("shows the expected value, actual value and log of a failed step", () => {
     const text = stepText(
       failedRecord(step, new StepFailure("a", "b", "/logs/x.log"), "/logs"),
       plain,
@@ -207,12 +207,12 @@ describe("a line of the tour", () => {
     assert.match(text, /\n {5}expected {2}a\n {5}got {7}b\n {5}log {7}\/logs\/x\.log\n$/);
   });
 
-  it("of a step that threw anything else says what was thrown", () => {
+  it("shows any other error that a step throws", () => {
     const text = stepText(failedRecord(step, new Error("no such thing"), "/logs"), plain);
     assert.match(text, /expected {2}no error\n {5}got {7}no such thing\n {5}log {7}\/logs\n/);
   });
 
-  it("sums up which steps failed, and gives advice only while the cluster stays", () => {
+  it("summarizes failed steps, and gives advice only if the cluster keeps running", () => {
     const good = { ...step, passed: true, figures: [] };
     const bad = failedRecord({ ...step, title: "Leader killed" }, new Error("x"), "/logs");
     const about = { number: 3, logs: "/logs", mount: "/mnt", leftOut: [] as string[] };

@@ -3,7 +3,7 @@ import { touch } from "../../src/cli/commands/fs/files.ts";
 import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 describe("weir fs touch", () => {
-  it("asks for the present time, which who may write the file may set, and names none", async () => {
+  it("requests the current time instead of a timestamp, so that write permission suffices", async () => {
     const asked: unknown[] = [];
     const status = { kind: "file" } as FileStatus;
     const client = {

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { parseDuration, parseMode, parseNumber, parseSize, spanText } from "../../src/cli/units.ts";
 
-describe("figures that people type", () => {
-  it("are read with their units", () => {
+describe("numeric arguments", () => {
+  it("are parsed with their units", () => {
     assert.equal(parseSize("10GiB"), 10 * 2 ** 30);
     assert.equal(parseSize("1.5 kB"), 1500);
     assert.equal(parseSize("4096"), 4096);
@@ -13,7 +13,7 @@ describe("figures that people type", () => {
     assert.equal(parseMode("0750"), 0o750);
   });
 
-  it("are refused where a unit is not known, or where they are no figures", () => {
+  it("are rejected if the unit is unknown or the number is invalid", () => {
     const bad = ["", "GiB", "-1", "1e3", "10gib", "1 2", "0x10", "9999999PiB", "NaN"];
     for (const text of bad) assert.throws(() => parseSize(text), /expected a size/, text);
     assert.throws(() => parseDuration("5 m"), /expected a duration/);
@@ -21,7 +21,7 @@ describe("figures that people type", () => {
     for (const text of ["8", "", "-7", "7777777"]) assert.throws(() => parseMode(text), /octal/);
   });
 
-  it("are shown in a unit that reads as the same duration", () => {
+  it("round-trip through formatting and parsing as durations", () => {
     fc.assert(
       fc.property(fc.nat(), (durationMs) => {
         assert.equal(parseDuration(spanText(durationMs)), durationMs);

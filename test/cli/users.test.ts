@@ -8,8 +8,8 @@ const users = usersOf({
   group: "root:x:0:\nusers:x:100:\nsudo:x:27:ann\n42:x:9:\n",
 });
 
-describe("users as people type them", () => {
-  it("are owners by name or number, with a group, without one, or with their own", () => {
+describe("user arguments", () => {
+  it("specify an owner by name or id, with an explicit group, the login group or none", () => {
     assert.deepEqual(parseOwnership("ann", users), { uid: 1000, gid: undefined });
     assert.deepEqual(parseOwnership("1001", users), { uid: 1001, gid: undefined });
     assert.deepEqual(parseOwnership("ann:sudo", users), { uid: 1000, gid: 27 });
@@ -19,12 +19,12 @@ describe("users as people type them", () => {
     assert.deepEqual(parseOwnership("42", users), { uid: 7, gid: undefined });
   });
 
-  it("act with the groups that are known of them, or that are said", () => {
+  it("use the user's known groups unless groups are given", () => {
     assert.deepEqual(parseCaller("ann", users), { uid: 1000, gid: 100, groups: [27] });
     assert.deepEqual(parseCaller("5:6,sudo", users), { uid: 5, gid: 6, groups: [27] });
   });
 
-  it("are refused with what was typed when they mean nobody", () => {
+  it("are quoted in the error if the user is unknown", () => {
     const typed: [string, () => unknown][] = [
       ["eve", () => parseOwnership("eve", users)],
       ["", () => parseOwnership("", users)],

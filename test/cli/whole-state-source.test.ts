@@ -11,7 +11,7 @@ function master(
   return { ...unknown, name, address: `${name}:1`, role, appliedIndex };
 }
 
-describe("the source of a whole state", () => {
+describe("the master chosen for reading the full state", () => {
   for (const [what, masters, wanted] of [
     [
       "a follower that is not behind",

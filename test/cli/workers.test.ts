@@ -1,4 +1,7 @@
-/** What `weir workers` says and when it ends; with real workers: test/integration/cluster/drain.test.ts. */
+/**
+ * Tests the output and waiting behaviour of `weir workers`. For tests with real workers, see
+ * test/integration/cluster/drain.test.ts.
+ */
 import assert from "node:assert/strict";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -16,7 +19,7 @@ interface Worker {
 describe("weir workers", () => {
   let interruption: AbortController;
   let workers: Worker[];
-  /** Block files that a worker keeps, those first that are found at the next look; the last stays. */
+  /** Dirty block file counts that successive polls return. The last value repeats. */
   let kept: number[];
   let alone: number;
   beforeEach(() => {
@@ -55,7 +58,7 @@ describe("weir workers", () => {
       return await weirIn(given, ["workers", ...args, "--config", config]);
     });
 
-  it("know a worker by number, by address, and by a host that is its own", async () => {
+  it("identifies a worker by id, address or unambiguous host", async () => {
     for (const [name, id] of [
       ["1", 1],
       ["b:2", 2],
@@ -72,7 +75,7 @@ describe("weir workers", () => {
     assert.equal((await run("forget", "c")).stderr, `Cannot forget "c": ${none}\n`);
   });
 
-  it("wait until others keep all that a drained worker keeps, or not at all", async () => {
+  it("optionally waits until a draining worker's dirty data has moved", async () => {
     kept = [2, 1, 0];
     assert.match((await run("drain", "1")).stdout, /^Worker 1 holds no needed data/);
     assert.deepEqual(kept, [0]);
@@ -85,7 +88,7 @@ describe("weir workers", () => {
     assert.equal(workers[0]!.draining, false);
   });
 
-  it("say so when waiting is in vain, or was interrupted", async () => {
+  it("reports a wait that cannot finish or was interrupted", async () => {
     [kept, alone] = [[2], 1];
     assert.match(
       (await run("drain", "3")).stderr,
@@ -97,7 +100,7 @@ describe("weir workers", () => {
     assert.equal(status, 130);
   });
 
-  it("forget no worker that is live, nor what it alone keeps unless that is said", async () => {
+  it("refuses to forget a live worker, or the only holder of data unless forced", async () => {
     assert.match(
       (await run("forget", "1")).stderr,
       /^Cannot forget "1": it is live; run weir work/,

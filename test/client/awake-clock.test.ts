@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { AwakeClock } from "../../src/client/awake-clock.ts";
 
 describe("awake clock", () => {
-  it("stands still with the process, and counts neither its ticks nor a little delay", () => {
+  it("stops while the process is suspended, but not for normal ticks or short delays", () => {
     let nowMs = 1000;
     let tick = (): void => undefined;
     const machine = {
@@ -21,7 +21,7 @@ describe("awake clock", () => {
     nowMs += 800;
     tick();
     assert.equal(passed(), 1300);
-    // SIGSTOP for a minute; others are called before the timer that is late.
+    // Simulate a one-minute SIGSTOP. Other callbacks run before the overdue timer.
     nowMs += 60_500;
     assert.equal(passed(), 1800);
     tick();

@@ -1,4 +1,4 @@
-/** One client in the name of several callers, against a master that checks them. */
+/** Tests one client acting for several callers, against a master that checks permissions. */
 import assert from "node:assert/strict";
 import { callerToMasters, processCaller } from "../../src/client/caller.ts";
 import { InodeClient } from "../../src/client/inode-client.ts";
@@ -30,7 +30,7 @@ function configOf(flags: Record<string, unknown> = {}): Config {
   return loadConfig({ flags });
 }
 
-describe("a client of several callers", () => {
+describe("a client shared by several callers", () => {
   let master: StateMaster;
   let connection: MasterConnection;
   let session: Session;
@@ -75,7 +75,7 @@ describe("a client of several callers", () => {
 
   const asked = (method: string) => master.calls.filter((each) => each === method).length;
 
-  it("asks two things of the masters to make and write a file, and nothing to look at it and its directory", async () => {
+  it("needs two requests to create and write a file, and none to stat it and its parent", async () => {
     cache.onLive(true, 0);
     cache.onConfirmed(systemClock.monotonicMs());
     await session.ensure();
@@ -90,11 +90,11 @@ describe("a client of several callers", () => {
     hear(inode);
     assert.equal((await client.lookup(rootInodeId, "new")).size, 7);
     assert.equal((await client.getStatus(rootInodeId)).kind, "directory");
-    // How large blocks are is asked once.
+    // The block size is fetched only once.
     assert.deepEqual(master.calls, ["mutate", "layout", "mutate"]);
   });
 
-  /** A directory of ann's, with a file in it that all may read. */
+  /** Creates a directory owned by ann that contains a world-readable file. */
   async function makeDirectory(mode: number): Promise<{ directory: InodeId; file: InodeId }> {
     const { inode: directory } = await client.mkdir(rootInodeId, "d", { mode, uid: 1, gid: 10 });
     const own = { mode: 0o644, uid: 1, gid: 10 };
@@ -102,7 +102,7 @@ describe("a client of several callers", () => {
     return { directory, file };
   }
 
-  it("tells no caller a cached name of a directory that he may not search", async () => {
+  it("hides cached names from a caller without search permission", async () => {
     const { directory, file } = await makeDirectory(0o700);
     const [forAnn, forBob] = [client.as(ann), client.as(bob)];
     assert.equal((await forAnn.lookup(directory, "f")).inode, file);
@@ -112,7 +112,7 @@ describe("a client of several callers", () => {
     assert.equal((await client.lookup(directory, "f")).inode, file);
   });
 
-  it("answers from its cache who may search, whoever asked before", async () => {
+  it("serves cached names to any caller with search permission", async () => {
     const { directory } = await makeDirectory(0o711);
     const [forAnn, forBob] = [client.as(ann), client.as(bob)];
     await forAnn.lookup(directory, "f");
@@ -122,7 +122,7 @@ describe("a client of several callers", () => {
     assert.equal(asked("lookup"), before);
   });
 
-  it("finds its way by names that it knows, whatever has become of the directories on it", async () => {
+  it("resolves a path from cached names even if directory attributes were invalidated", async () => {
     const { directory, file } = await makeDirectory(0o755);
     assert.equal((await client.walk([])).inode, rootInodeId);
     assert.equal((await client.walk(["d", "f"])).inode, file);
@@ -133,7 +133,7 @@ describe("a client of several callers", () => {
     await refused("NotFound", client.walk(["none", "f"]));
   });
 
-  it("leads nobody by known names through a directory that he may not search", async () => {
+  it("checks search permission on every directory of a cached path", async () => {
     const { directory } = await makeDirectory(0o700);
     const open = { mode: 0o755, uid: 0, gid: 0 };
     const below = await client.mkdir(directory, "e", open);
@@ -144,7 +144,7 @@ describe("a client of several callers", () => {
     await refused("PermissionDenied", client.as(bob).walk(["d", "e", "f"]));
   });
 
-  it("shuts a directory to others with the answer to the change of its mode", async () => {
+  it("enforces a directory's new mode as soon as chmod returns", async () => {
     const { directory } = await makeDirectory(0o755);
     const [forAnn, forBob] = [client.as(ann), client.as(bob)];
     await forBob.lookup(directory, "f");
@@ -154,7 +154,7 @@ describe("a client of several callers", () => {
     await forBob.lookup(directory, "f");
   });
 
-  it("asks the masters where a list decides, which may say more or less than the mode", async () => {
+  it("defers to the masters when an ACL may override the mode", async () => {
     const { directory } = await makeDirectory(0o700);
     const acl: Acl = [
       { tag: "userObj", permissions: 7 },
@@ -177,7 +177,7 @@ describe("a client of several callers", () => {
     await client.as({ ...bob, uid: 3 }).lookup(directory, "f");
   });
 
-  it("asks the masters who a caller is where they do not go by his own word", async () => {
+  it("asks the masters for a caller's identity if they do not trust the claimed one", async () => {
     await stop();
     await start({ "security.groupMapping": "static", "security.staticGroups": { "2": [10] } });
     const { directory } = await makeDirectory(0o710);
@@ -187,7 +187,7 @@ describe("a client of several callers", () => {
     await refused("PermissionDenied", client.as(liar).lookup(directory, "f"));
   });
 
-  it("makes what a caller makes his own, and sends no two callers' commands in one request", async () => {
+  it("makes the caller the owner of new files, and never batches commands of two callers", async () => {
     await client.setAttributes(rootInodeId, { mode: 0o777 });
     const own = (of: Caller) => ({ mode: 0o755, uid: of.uid, gid: of.gid });
     const made = await Promise.all([
@@ -204,7 +204,7 @@ describe("a client of several callers", () => {
     assert.deepEqual(sent.map(({ caller }) => caller?.uid).sort(), [1, 2, 2, undefined]);
   });
 
-  it("opens a file only to who may read or write it, whatever is cached or open", async () => {
+  it("checks permissions at open even if the file is cached or already open", async () => {
     const { file } = await makeDirectory(0o755);
     const [forAnn, forBob] = [client.as(ann), client.as(bob)];
     await (await forBob.open(file, toRead)).close();
@@ -222,7 +222,7 @@ describe("a client of several callers", () => {
     await writing.close();
   });
 
-  it("lets who has opened a file to write go on when it has become read-only", async () => {
+  it("keeps an open handle writable after the file becomes read-only", async () => {
     await client.setAttributes(rootInodeId, { mode: 0o777 });
     const forAnn = client.as(ann);
     const own = { mode: 0o444, uid: 1, gid: 10, exclusive: true };
@@ -243,14 +243,14 @@ describe("a client of several callers", () => {
   });
 });
 
-describe("a caller, to a client", () => {
-  it("is the user of the process", () => {
+describe("a client's caller", () => {
+  it("defaults to the user of the process", () => {
     const { uid, gid, groups } = processCaller();
     assert.deepEqual([uid, gid], [process.geteuid!(), process.getegid!()]);
     assert.ok(!groups.includes(gid));
   });
 
-  it("is the superuser only where the masters say so by what is known here", () => {
+  it("is the superuser only if the masters' settings establish that locally", () => {
     const security = (flags: Record<string, unknown>) => configOf(flags).security;
     assert.equal(callerToMasters(undefined, security({})), undefined);
     assert.equal(callerToMasters(root, security({})), undefined);

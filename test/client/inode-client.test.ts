@@ -27,7 +27,7 @@ const blockSizeBytes = 1000;
 const holders = [1, 2] as WorkerId[];
 const epoch = { sec: 1, nsec: 0 };
 
-/** One file of a master in the heap, behind a real wire. */
+/** An in-memory master with a single file, served over real RPC. */
 class OneFileMaster {
   status = {
     ...{ inode, kind: "file", mode: 0o644, uid: 0, gid: 0, size: 0, nlink: 1 },
@@ -36,7 +36,7 @@ class OneFileMaster {
   } as FileStatus;
   extents: Extent[] = [];
   lease: WriteId | undefined;
-  /** What questions for the places of bytes meet. */
+  /** If set, layout requests fail with this error. */
   layoutFailure: WeirError | undefined;
   #index = 10;
   #rpc!: RpcServer;
@@ -99,7 +99,7 @@ class OneFileMaster {
         }
         if (command.release) this.lease = undefined;
         if (command.extents.length === 0) return { ok: true, status: this.status };
-        // Nothing is overwritten in part here.
+        // These tests never overwrite part of an extent.
         this.extents = [
           ...this.extents.filter(
             ({ fileOffset, length }) => fileOffset + length <= command.extents[0]!.fileOffset,
@@ -137,7 +137,7 @@ function isOfContent(command: ClientCommand): command is OfContent {
 
 const common = { clock: systemClock, logger: silentLogger };
 
-describe("the client of a cluster", () => {
+describe("the inode client", () => {
   let master: OneFileMaster;
   let blocks: MemoryBlocks;
   let masters: MasterConnection;
@@ -200,13 +200,13 @@ describe("the client of a cluster", () => {
     await handle.close();
   }
 
-  it("loses no write to an emptied file while readers of the same file come and go", async () => {
+  it("loses no write to a truncated file while readers open and close it", async () => {
     await writeAnew("first");
     let writing = true;
     const readers = [1, 2, 3].map(async () => {
       while (writing) {
         await readAll();
-        // What is read from the writer alone waits for nothing.
+        // Reads served from the writer's buffer never yield to the event loop.
         await new Promise((resolve) => setImmediate(resolve));
       }
     });
@@ -223,7 +223,7 @@ describe("the client of a cluster", () => {
     assert.equal(client.openFiles, 0);
   });
 
-  it("empties a file for several writers at once, and none of them fails", async () => {
+  it("lets several writers truncate a file concurrently", async () => {
     await writeAnew("first");
     for (let i = 0; i < 50; i++) {
       const texts = ["a", "b", "c"].map((name) => `${name}${String(i).padStart(4, "0")}`);
@@ -244,7 +244,7 @@ describe("the client of a cluster", () => {
     assert.equal(client.openFiles, 0);
   });
 
-  it("shows what others appended beside what it has written itself and not published", async () => {
+  it("shows other clients' appends together with its own uncommitted writes", async () => {
     await writeAnew("first ");
     const reader = await client.open(inode, { read: true, write: false });
     const log = await client.open(inode, { read: true, write: true, append: true });
@@ -255,12 +255,12 @@ describe("the client of a cluster", () => {
     for (const each of [reader, log, other]) await each.close();
   });
 
-  it("reads on behind what it knows once the file is seen to be longer, unless it was written anew", async () => {
+  it("reads past the old end once the file has grown, unless it was rewritten", async () => {
     await writeAnew("first ");
     const cache = new MetadataCache(systemClock);
     const other = connect(cache);
     const reader = await other.open(inode, { read: true, write: false });
-    // As the kernel does it for `tail -f`: it looks at the size, and reads the page with the end.
+    // Mimic the kernel under `tail -f`: check the size, then read the last page.
     const look = async () => {
       cache.onGap(0);
       const { size } = await other.getStatus(inode);
@@ -282,7 +282,7 @@ describe("the client of a cluster", () => {
     for (const each of [reader, other]) await each.close();
   });
 
-  it("says Lost at once when the masters know that the bytes are gone for good", async () => {
+  it("fails with Lost immediately if the masters know that the data is unrecoverable", async () => {
     await writeAnew("first");
     const handle = await client.open(inode, { read: true, write: false });
     blocks.blockFiles.clear();
@@ -291,13 +291,13 @@ describe("the client of a cluster", () => {
     await handle.close();
   });
 
-  it("does not let a lost file be changed in part that a job may make anew one day", async () => {
+  it("rejects partial writes to a lost file that a job may recompute", async () => {
     master.status = { ...master.status, size: 5, lineageId: 3 as LineageId };
     master.layoutFailure = new WeirError("Lost", "Cannot rebuild: what its job needs is lost");
     await assert.rejects(client.open(inode, { read: true, write: true }), { code: "Lost" });
   });
 
-  it("opens a lost file for who writes to it, and refuses only reading", async () => {
+  it("opens a lost file for writing, and fails only reads", async () => {
     master.status = { ...master.status, size: 5 };
     master.layoutFailure = new WeirError("Lost", "Cannot rebuild: no lineage makes it");
     await assert.rejects(client.open(inode, { read: true, write: false }), { code: "Lost" });

@@ -1,4 +1,4 @@
-/** What a client's own read and write types mean beside those of the policies of paths. */
+/** Tests the precedence of path policies over a client's read and write types. */
 import assert from "node:assert/strict";
 import { InodeClient } from "../../src/client/inode-client.ts";
 import { Layouts } from "../../src/client/read/layouts.ts";
@@ -18,7 +18,7 @@ import { StateMaster } from "./state-master.ts";
 
 const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
 
-/** What a reader has workers do with its copies, when the masters told this of a policy. */
+/** Returns the caching mode that a reader requests from workers under the given policy. */
 async function replicasOf(readType: ReadType, told: Partial<FileLayout>): Promise<string> {
   const answer = { appliedIndex: 1, layout: { ...file, ...told } };
   const layouts = new Layouts({
@@ -32,13 +32,13 @@ async function replicasOf(readType: ReadType, told: Partial<FileLayout>): Promis
 }
 
 describe("The read type of a client", () => {
-  it("holds where no policy says one", async () => {
+  it("applies if no policy sets one", async () => {
     assert.equal(await replicasOf("CACHE", {}), "kept");
     assert.equal(await replicasOf("NO_CACHE", {}), "none");
     assert.equal(await replicasOf("CACHE_PROMOTE", {}), "promoted");
   });
 
-  it("gives way to that of a policy", async () => {
+  it("is overridden by a policy", async () => {
     for (const own of ["CACHE", "NO_CACHE", "CACHE_PROMOTE"] as const) {
       assert.equal(await replicasOf(own, { cache: true }), "kept");
       assert.equal(await replicasOf(own, { cache: false }), "none");
@@ -48,7 +48,7 @@ describe("The read type of a client", () => {
 });
 
 describe("The write type of a client", () => {
-  it("gives way to that of a policy, and to what is asked for a file", async () => {
+  it("is overridden by a policy and by a per-file option", async () => {
     const config = loadConfig({ flags: { "client.writeType": "THROUGH" } });
     const master = await StateMaster.start();
     const common = { clock: systemClock, logger: silentLogger };

@@ -1,4 +1,7 @@
-/** A reader of one file whose layout is given, over any block client: no masters, and nothing shared unless it is said. */
+/**
+ * Builds a file reader from a fixed layout and a block client. It needs no masters, and shares no
+ * storage by default.
+ */
 import type { BlockClient } from "../../src/blocks/types.ts";
 import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
 import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
@@ -9,7 +12,7 @@ import type { FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts
 
 export const writeId = 100 as WriteId;
 
-/** A file in a store, in one write; `locations` have all of its blocks. */
+/** Returns the layout of a persisted file with one write id, fully cached on `locations`. */
 export function layoutInStore(file: {
   readonly size: number;
   readonly blockSizeBytes: number;

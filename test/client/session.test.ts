@@ -16,7 +16,7 @@ import { RpcServer } from "../../src/rpc/transport/server.ts";
 const inode = 3 as InodeId;
 const release: ClientCommand = { kind: "release", inode };
 
-/** A master with sessions that are exact about sequences, behind a wire that can be cut. */
+/** A fake master that checks session sequence numbers strictly. Its connection can be cut. */
 class FakeMaster {
   readonly executed: { session: number; sequence: number }[] = [];
   readonly acknowledged: number[] = [];
@@ -115,7 +115,7 @@ describe("a client session", () => {
     await master.stop();
   });
 
-  it("R12: executes a command once although its answer is lost", async () => {
+  it("R12: executes a command once even if its response is lost", async () => {
     let cuts = 2;
     master.beforeAnswer = () => {
       if (cuts-- > 0) master.cut();
@@ -130,7 +130,7 @@ describe("a client session", () => {
     );
   });
 
-  it("tells the masters below which sequence it has all answers, also while several are open", async () => {
+  it("acknowledges only sequence numbers below its oldest request in flight", async () => {
     let open: () => void = () => undefined;
     const gate = new Promise<void>((resolve) => {
       open = resolve;
@@ -145,7 +145,7 @@ describe("a client session", () => {
     assert.deepEqual(master.acknowledged, [1, 1, 1, 4]);
   });
 
-  it("opens anew after it expired, and runs the command that found out", async () => {
+  it("reopens after expiry and retries the command that detected it", async () => {
     await session.mutate([release]);
     const before = session.current;
     master.expireAll();
@@ -154,7 +154,7 @@ describe("a client session", () => {
     assert.equal(master.executed.length, 2);
   });
 
-  it("refuses what belongs to a session that expired", async () => {
+  it("rejects commands bound to an expired session", async () => {
     const before = await session.ensure();
     master.expireAll();
     await assert.rejects(session.mutate([release], { session: before }), {
@@ -177,7 +177,7 @@ describe("a client session", () => {
     assert.equal(master.executed.length, 2);
   });
 
-  it("asks after a long silence whether it still lives, before it sends a command", async () => {
+  it("checks that it is still alive before sending a command after a long silence", async () => {
     master.timeoutMs = 40;
     await session.mutate([release]);
     master.expireAll();

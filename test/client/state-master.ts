@@ -1,6 +1,6 @@
 /**
- * A master in this process on a real state machine, behind a real wire: its sessions and its namespace are served by the
- * masters' own handlers, its workers are memory.
+ * An in-process master with the real state machine, RPC server, and session and namespace handlers.
+ * Its workers are in-memory fakes.
  */
 import { loadConfig, type SecurityConfig } from "../../src/lib/config/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
@@ -23,12 +23,12 @@ import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixt
 export class StateMaster {
   readonly machine: Machine;
   readonly holders: readonly WorkerId[];
-  /** What was asked and applied, in order. */
+  /** Requests received and commands applied, in order. */
   readonly calls: string[] = [];
   readonly requests: Request[] = [];
-  /** A method that fails. */
+  /** Name of an RPC method that should fail. */
   refuses: string | undefined;
-  /** Hears of what was applied, as the change feed does. */
+  /** Called for each applied entry, in place of the change feed. */
   onApplied: (applied: AppliedEntry) => void = () => undefined;
   readonly #rpc: RpcServer;
 

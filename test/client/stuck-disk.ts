@@ -1,4 +1,4 @@
-/** A worker on this machine whose file is written by clients themselves, on a disk that can be made to hang. */
+/** A fake co-located worker for short-circuit writes, whose disk can be made to hang. */
 import { stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { BlockFileOpener } from "../../src/client/write/block-file-opener.ts";
@@ -14,7 +14,7 @@ import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
 import type { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { StuckDisk } from "../support/stuck-disk.ts";
 
-/** Block files of `worker` lie on that disk, those of all others in `blocks`. */
+/** Stores the block files of `worker` on that disk, and those of other workers in `blocks`. */
 export async function openStuckDisk(
   directory: string,
   worker: WorkerId,

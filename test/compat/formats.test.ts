@@ -1,4 +1,4 @@
-/** The format does not change by accident, and other versions of it are refused. */
+/** Tests that formats do not change by accident, and that other format versions are rejected. */
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { readdir, writeFile } from "node:fs/promises";
@@ -23,7 +23,7 @@ import { fixtures, golden } from "./golden.ts";
 
 const goldenBackup = join(fixtures, "small.weirbackup");
 
-/** Drops undefined fields, and the differences between kinds of buffers. */
+/** Drops undefined fields and normalizes buffer types. */
 function plain(value: unknown): unknown {
   if (value instanceof Uint8Array) return `bytes ${Buffer.from(value).toString("hex")}`;
   if (value instanceof WeirError) return [value.code, value.message, value.outcome];
@@ -47,7 +47,7 @@ describe("the golden fixtures (`npm run fixtures` rewrites them)", () => {
   >;
 
   for (const { name, value, write, read } of golden) {
-    it(`hold the bytes of the ${name}`, () => {
+    it(`match the encoding of the ${name}`, () => {
       assert.equal(Buffer.from(write()).toString("hex"), encoded[name]);
       assert.deepEqual(plain(read(Buffer.from(encoded[name]!, "hex"))), plain(value));
     });
@@ -79,7 +79,7 @@ for (const version of [2, formatVersion + 1]) {
         assert.deepEqual(await readdir(base), ["other"]);
       }));
 
-    it("is refused in a state", () =>
+    it("is refused in a metastore", () =>
       withTempDir(async (base) => {
         const directory = await restore(goldenBackup, base);
         const name = readFileSync(join(directory, "CURRENT"), "utf8").trim();

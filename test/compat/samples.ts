@@ -1,4 +1,4 @@
-/** Sample values of what Weir stores and sends, for the golden fixtures. */
+/** Sample values of Weir's disk and wire formats, for the golden fixtures. */
 import { WeirError } from "../../src/lib/errors.ts";
 import type { Entry, Index, Message, MessageBody, Term } from "../../src/raft/types.ts";
 import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
@@ -48,7 +48,7 @@ const bodies: Readonly<Record<string, MessageBody>> = {
   timeoutNow: { kind: "timeoutNow" },
 };
 
-/** Of Raft, by the name of the fixture. */
+/** Raft messages by fixture name. */
 export const messages: Readonly<Record<string, Message>> = Object.fromEntries(
   Object.entries(bodies).map(([name, body]) => [
     name,
@@ -58,7 +58,7 @@ export const messages: Readonly<Record<string, Message>> = Object.fromEntries(
 
 const time = { sec: 1_700_000_000, nsec: 123_000_000 };
 const early = { sec: -5, nsec: 1 };
-/** A name that is no UTF-8: bytes, as characters of latin1. */
+/** A name that is not valid UTF-8, with one Latin-1 character per byte. */
 const name = "gr\xc3\xbcn \xff";
 const extent = { fileOffset: 0, length: 4096, writeId: 9217, blockIndex: 0, offset: 2 ** 33 };
 const job = {
@@ -68,7 +68,7 @@ const job = {
   captureStdout: false,
 };
 
-/** Every command, those of clients first. */
+/** One sample of every command, client commands first. */
 export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromEntries(
   (
     [
@@ -146,7 +146,7 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
   ).map((command) => [command.kind, command]),
 ) as Record<Command["kind"], Command>;
 
-/** What log entries carry: all commands, in requests of two sessions. */
+/** Log entry payloads that contain all commands, in requests from two sessions. */
 export const payloads = {
   all: {
     clusterTimeMs: 2 ** 35,
@@ -176,7 +176,7 @@ export const results = {
   refused: { ok: false, code: "NotEmpty", detail: "it has names" },
 } as unknown as Readonly<Record<string, CommandResult>>;
 
-/** Calls with their bodies in the heap's form; `method` and `part` say which schema is theirs. */
+/** Decoded RPC bodies. `method` and `part` select the schema. */
 export const bodiesOfCalls = {
   mutate: {
     ...{ session: 1024, sequence: 3, acknowledgedBelow: 2, atomic: true },
@@ -203,13 +203,13 @@ export const error = new WeirError("NotLeader", "Cannot serve this call: here is
   outcome: "notApplied",
 });
 
-/** Rows of a chunk of a snapshot. */
+/** Rows of a snapshot chunk. */
 export const rows: readonly (readonly [string, Uint8Array])[] = [
   ["edge/\x00\x01/gr\xc3\xbcn", bytes("0102")],
   ["inode/\xff", bytes("")],
 ];
 
-/** What masters say to each other before anything else. */
+/** The handshake message between masters. */
 export const hello = {
   ...{
     version: formatVersion,

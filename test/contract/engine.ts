@@ -1,4 +1,4 @@
-/** What a runner does on every engine, beyond what all runners do. */
+/** Contract tests for all job engines, in addition to the runner contract. */
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { tmpdir } from "node:os";
@@ -12,11 +12,16 @@ import { engineOf } from "../../src/worker/jobs/engine.ts";
 import { eventually } from "../support/eventually.ts";
 import { AttemptDirectory, type AttemptOptions, testRunner } from "./runner.ts";
 
-/** Its user is `nobody`: Slurm takes none that the machine does not know. */
+/** Jobs run as `nobody`, because Slurm rejects users that the host does not know. */
 export const owner: EngineOwner = { name: "weir-test", user: { uid: 65_534, gid: 65_534 } };
-export const times = { beatMs: 100, killGraceMs: 300, heartbeatTimeoutMs: 60_000, queueTimeoutMs: 60_000 };
+export const times = {
+  beatMs: 100,
+  killGraceMs: 300,
+  heartbeatTimeoutMs: 60_000,
+  queueTimeoutMs: 60_000,
+};
 
-/** `settings`: as in `worker.engine`. */
+/** Creates an engine from `settings`, which has the format of `worker.engine`. */
 export function engineWith(settings: object, name = owner.name): Engine {
   return engineOf(engineSchema.parse(settings), { ...owner, name }, tmpdir());
 }
@@ -25,7 +30,7 @@ export function runnerOn(engine: Engine, options: Partial<EngineRunnerOptions> =
   return new EngineRunner({ engine, owner, times, logger: silentLogger, ...options });
 }
 
-/** A test with a directory for one attempt. */
+/** Runs a test with a temporary directory for one job attempt. */
 export function withAttempt(
   test: (attempt: AttemptDirectory) => Promise<void>,
 ): () => Promise<void> {
@@ -35,7 +40,10 @@ export function withAttempt(
   };
 }
 
-/** Resolves when a job runs that has written half of its output, and ends with 0 when it is told to end, or finds the file `go`. */
+/**
+ * Starts a job and resolves once it has written half its output. The job exits with 0 when it is
+ * asked to terminate or finds the file `go`.
+ */
 export async function startLongJob(
   attempt: AttemptDirectory,
   runner: JobRunner,
@@ -53,7 +61,7 @@ export async function startLongJob(
   return { outcome };
 }
 
-/** Waits until no process of a job holds its file `lock`: their pids mean nothing outside of their node. */
+/** Waits until no job process holds the file `lock`. Pids are only valid on the job's node. */
 export async function untilGone({ path }: AttemptDirectory): Promise<void> {
   const isFree = () => spawnSync("flock", ["-n", join(path, "work/lock"), "true"]).status === 0;
   await eventually("the processes of the job to end", isFree);
@@ -63,7 +71,7 @@ export function testEngine(name: string, engine: () => Engine): void {
   testRunner(name, () => runnerOn(engine()));
 
   it(
-    "runs a job as its user, with no variable of the worker or the engine, and ends what it leaves",
+    "runs a job as its user in a clean environment, and kills leftover processes",
     withAttempt(async (attempt) => {
       const text =
         "exec 9>lock; flock 9; trap '' TERM; sleep 99 & echo $(id -u; id -G; env | cut -d= -f1 | sort)";

@@ -1,12 +1,12 @@
-/** What every `Journal` keeps to; run by the one on files and by the one in memory. */
+/** Contract tests that both the file and the in-memory `Journal` must pass. */
 import assert from "node:assert/strict";
 import type { Journal } from "../../src/journal/types.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
 
-/** One journal's place, which outlives the journals opened on it. */
+/** A storage location that outlives the journals opened on it. */
 export interface JournalPlace {
   open(): Promise<Journal>;
-  /** Ends `journal` without closing it and opens what is left. */
+  /** Simulates a crash of `journal` and reopens it. */
   crash(journal: Journal): Promise<Journal>;
   dispose(): Promise<void>;
 }
@@ -20,7 +20,7 @@ export const identity = {
   ],
 };
 
-/** A command entry whose payload is told by its place. */
+/** Returns a command entry whose payload is derived from its index and term. */
 export function entryAt(index: number, term = 1, text = `${index}@${term}`): Entry {
   const payload = new Uint8Array(Buffer.from(text));
   return { index: index as Index, term: term as Term, kind: "command", payload };
@@ -96,7 +96,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       );
     });
 
-    it("replaces the suffix from the first entry of a later batch on", async () => {
+    it("replaces the log suffix that a later batch overlaps", async () => {
       await journal.initialize(identity);
       await journal.append({ entries: entriesOf(1, 9) });
       await journal.append({ entries: entriesOf(4, 6, 2) });
@@ -119,7 +119,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       await assert.rejects(journal.append({ entries: [entryAt(4)] }), /gap/);
     });
 
-    it("forgets entries behind a compaction, and goes on behind it", async () => {
+    it("drops compacted entries and continues appending", async () => {
       await journal.initialize(identity);
       await journal.append({ entries: entriesOf(1, 10) });
       await journal.compact(6 as Index, 1 as Term);
@@ -133,7 +133,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       );
     });
 
-    it("keeps an empty log behind a compaction of all of it", async () => {
+    it("has an empty log after all entries are compacted", async () => {
       await journal.initialize(identity);
       await journal.append({ entries: entriesOf(1, 4) });
       await journal.compact(3 as Index, 1 as Term);
@@ -143,7 +143,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       await journal.append({ entries: [entryAt(4)] });
     });
 
-    it("R16: begins anew behind a snapshot, before and after the last entry", async () => {
+    it("R16: resets to a snapshot, whether it is before or after the last entry", async () => {
       await journal.initialize(identity);
       await journal.append({
         hardState: { term: 4 as Term, vote: undefined },
@@ -168,7 +168,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       );
     });
 
-    it("takes entries behind a snapshot before that is on disk", async () => {
+    it("accepts entries after a snapshot that is not yet on disk", async () => {
       await journal.initialize(identity);
       await journal.append({ entries: entriesOf(1, 10) });
       await journal.compact(6 as Index, 1 as Term);
@@ -185,7 +185,7 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       );
     });
 
-    it("R3: keeps term and vote together, in one record with the entries they came with", async () => {
+    it("R3: writes term, vote and the accompanying entries in one record", async () => {
       await journal.initialize(identity);
       await journal.append({ hardState: { term: 5 as Term, vote: "node-b" }, entries: [] });
       await journal.append({ hardState: { term: 6 as Term, vote: undefined }, entries: [] });
@@ -193,13 +193,13 @@ export function describeJournal(name: string, makePlace: () => Promise<JournalPl
       assert.deepEqual(journal.state.hardState, { term: 6, vote: undefined });
     });
 
-    it("rejects what comes after it was closed", async () => {
+    it("rejects operations after close", async () => {
       await journal.initialize(identity);
       await journal.close();
       await assert.rejects(journal.append({ entries: [entryAt(1)] }), { code: "Unavailable" });
     });
 
-    it("tells no write age when nothing is in flight", async () => {
+    it("reports no write age when no write is in flight", async () => {
       await journal.initialize(identity);
       assert.equal(journal.oldestWriteAgeMs(), 0);
     });

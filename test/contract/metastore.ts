@@ -1,4 +1,4 @@
-/** What every `Metastore` keeps to; run by the one on LevelDB and by the one in memory. */
+/** Contract tests that both the LevelDB and the in-memory `Metastore` must pass. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
@@ -9,10 +9,10 @@ import {
   type Metastore,
 } from "../../src/master/metastore/types.ts";
 
-/** One store's place, which outlives the stores opened on it. */
+/** A storage location that outlives the metastores opened on it. */
 export interface StatePlace {
   open(): Promise<Metastore>;
-  /** Ends `store` without flushing it and opens what is left. */
+  /** Simulates a crash of `metastore` without a flush, and reopens it. */
   crash(metastore: Metastore): Promise<Metastore>;
   dispose(): Promise<void>;
 }
@@ -21,12 +21,12 @@ export function bytes(text: string): Uint8Array {
   return new Uint8Array(Buffer.from(text));
 }
 
-/** Rows with values as text, for comparing. */
+/** Converts row values to text for comparison. */
 export function texts(rows: readonly KeyValue[]): [string, string][] {
   return rows.map(([key, value]) => [key, Buffer.from(value).toString()]);
 }
 
-/** The rows of a range that is loaded for this. */
+/** Loads a range and returns its rows. */
 export async function scanned(metastore: Metastore, range: ScanRange): Promise<[string, string][]> {
   await metastore.load([range]);
   const rows = metastore.scan(range);
@@ -37,7 +37,7 @@ export async function scanned(metastore: Metastore, range: ScanRange): Promise<[
 const everything: KeyRange = { from: "", to: "\xff" };
 
 export function describeStateStore(name: string, makePlace: () => Promise<StatePlace>): void {
-  describe(`state store contract: ${name}`, () => {
+  describe(`metastore contract: ${name}`, () => {
     let place: StatePlace;
     let metastore: Metastore;
 
@@ -75,7 +75,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.deepEqual(await metastore.iterate(everything, 10), []);
     });
 
-    it("keeps keys of all bytes and in their order", async () => {
+    it("stores arbitrary binary keys in byte order", async () => {
       const keys = ["a/\x00", "a/\x00\x01", "a/\x7f", "a/\x80", "a/\xff", "b"];
       for (const key of keys.toReversed()) metastore.put(key, bytes(key));
       metastore.applied(1, 1);
@@ -90,7 +90,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       );
     });
 
-    it("iterates as of the call, whatever is applied meanwhile, and within its limit", async () => {
+    it("iterates over a point-in-time view, up to the limit", async () => {
       for (let i = 0; i < 50; i++)
         metastore.put(`edge/${String(i).padStart(3, "0")}`, bytes("old"));
       metastore.applied(1, 1);
@@ -116,7 +116,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.deepEqual(await metastore.iterate(prefixRange("edge/"), 0), []);
     });
 
-    it("refuses to scan what was not loaded", async () => {
+    it("refuses to scan a range that was not loaded", async () => {
       await metastore.load([prefixRange("edge/1/")]);
       assert.throws(() => metastore.scan(prefixRange("edge/2/")), /not loaded/);
       assert.deepEqual(metastore.scan({ from: "edge/1/a", to: "edge/1/b" }), []);
@@ -124,7 +124,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.throws(() => metastore.scan(prefixRange("edge/1/")), /not loaded/);
     });
 
-    it("scans loaded ranges rightly while flushes complete in between", async () => {
+    it("scans loaded ranges correctly across concurrent flushes", async () => {
       metastore.put("edge/1/a", bytes("1"));
       metastore.put("edge/1/b", bytes("1"));
       metastore.put("edge/2/x", bytes("1"));
@@ -150,7 +150,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       metastore.applied(4, 1);
     });
 
-    it("loads the row before a range, and the first rows of one, whatever else there is", async () => {
+    it("loads the row before a range and the first rows of a range, regardless of other rows", async () => {
       for (let i = 0; i < 50; i++) metastore.put(`edge/1/${String(i + 10)}`, bytes("1"));
       metastore.applied(1, 1);
       await metastore.flush();
@@ -167,7 +167,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.throws(() => metastore.scan(reaching), /not loaded/);
     });
 
-    it("takes back what came after a savepoint, nested ones too", async () => {
+    it("rolls back to a savepoint, including nested ones", async () => {
       metastore.put("inode/1", bytes("a"));
       metastore.put("inode/2", bytes("b"));
       metastore.applied(1, 1);
@@ -198,7 +198,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.equal(Buffer.from(metastore.get("inode/3")!).toString(), "c");
     });
 
-    it("loses at a crash what was not flushed, and nothing else", async () => {
+    it("loses only unflushed changes in a crash", async () => {
       metastore.put("inode/1", bytes("a"));
       metastore.applied(7, 2);
       await metastore.flush();
@@ -214,7 +214,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.deepEqual(texts(await metastore.iterate(everything, 9)), [["inode/1", "a"]]);
     });
 
-    it("moves its position with entries that write nothing", async () => {
+    it("advances its position for entries that write nothing", async () => {
       metastore.applied(1, 1);
       metastore.applied(2, 3);
       assert.deepEqual(await metastore.flush(), { index: 2, term: 3 });
@@ -242,7 +242,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       metastore.applied(2, 1);
     });
 
-    it("knows the hash of what is flushed while more is applied, and after a crash", async () => {
+    it("reports the hash of the flushed state during later writes and after a crash", async () => {
       assert.equal(metastore.flushedHash, "0000000000000000");
       metastore.put("inode/1", bytes("a"));
       metastore.applied(1, 1);
@@ -261,7 +261,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.equal(metastore.flushedHash, hash);
     });
 
-    it("gives a snapshot of one index, undisturbed by what follows, that another store installs", async () => {
+    it("produces a point-in-time snapshot that another metastore can install", async () => {
       for (let i = 0; i < 500; i++) metastore.put(`inode/${i}`, bytes(`v${i}`));
       metastore.applied(5, 2);
       const hash = metastore.hash();
@@ -304,7 +304,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       }
     });
 
-    it("keeps what it had when the chunks of a snapshot end in an error", async () => {
+    it("keeps its state if a snapshot stream fails", async () => {
       metastore.put("inode/1", bytes("a"));
       metastore.applied(1, 1);
       async function* broken(): AsyncGenerator<readonly KeyValue[]> {

@@ -1,4 +1,4 @@
-/** What every runner of jobs does, wherever it has them run. */
+/** Contract tests that every job runner must pass. */
 import assert from "node:assert/strict";
 import { chmod, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -8,14 +8,14 @@ import type { JobOutcome, JobRunner } from "../../src/lineage/runner.ts";
 import type { Job } from "../../src/rpc/protocol/namespace.ts";
 
 export interface AttemptOptions extends Partial<Job> {
-  /** What the inputs have in them. */
+  /** Contents of the input files. */
   readonly inputs?: readonly string[];
-  /** How many there are. */
+  /** Number of output files. */
   readonly outputs?: number;
   readonly signal?: AbortSignal;
 }
 
-/** A directory as a worker makes it for an attempt. */
+/** A directory laid out as a worker prepares it for a job attempt. */
 export class AttemptDirectory {
   readonly path: string;
 
@@ -25,7 +25,7 @@ export class AttemptDirectory {
 
   static async make(): Promise<AttemptDirectory> {
     const path = await mkdtemp(join(tmpdir(), "weir-job-"));
-    // Its job may have a user of its own.
+    // The job may run as a different user.
     await chmod(path, 0o711);
     return new AttemptDirectory(path);
   }
@@ -55,7 +55,7 @@ export class AttemptDirectory {
     return readdir(join(this.path, "out"));
   }
 
-  /** What the job has written where it starts, once it ends with a new line. */
+  /** Reads a file from the job's working directory once it ends with a newline. */
   async note(name: string): Promise<string> {
     for (let tries = 0; tries < 6000; tries++) {
       const content = await readFile(join(this.path, "work", name), "utf8").catch(() => "");
@@ -73,7 +73,7 @@ export class AttemptDirectory {
 const shell = (script: string) => ["/bin/sh", "-c", script];
 
 export function testRunner(name: string, make: () => JobRunner): void {
-  describe(`${name} as a runner of jobs`, () => {
+  describe(`${name} as a job runner`, () => {
     let attempt: AttemptDirectory;
     let runner: JobRunner;
     beforeEach(async () => {
@@ -84,7 +84,7 @@ export function testRunner(name: string, make: () => JobRunner): void {
     const run = (argv: readonly string[], options?: AttemptOptions) =>
       attempt.run(runner, argv, options);
 
-    it("gives a job its files by placeholder, and takes what it writes", async () => {
+    it("substitutes file paths for placeholders and collects the outputs", async () => {
       const options = { inputs: ["c\nb\n", "a\n"], outputs: 1 };
       const outcome = await run(["sort", "-o", "{out:0}", "{in:0}", "{in:1}"], options);
       assert.equal(outcome.exitCode, 0, outcome.stderrTail);
@@ -92,7 +92,7 @@ export function testRunner(name: string, make: () => JobRunner): void {
       assert.equal(await attempt.output(0), "a\nb\nc\n");
     });
 
-    it("gives it the paths and its own variables, whatever is in them, and a directory that it can write", async () => {
+    it("passes paths and variables verbatim, and provides a writable directory", async () => {
       const script =
         'pwd > here; printf "%s %s %s" "$(cat "$WEIR_IN_0")" "$ODD" "$(cat here)" > "$WEIR_OUT_0"';
       const odd = 'it\'s $(id) "`x`"\n;';
@@ -101,12 +101,12 @@ export function testRunner(name: string, make: () => JobRunner): void {
       assert.equal(await attempt.output(0), `x ${odd} ${join(attempt.path, "work")}`);
     });
 
-    it("gives arguments to the program as they are", async () => {
+    it("passes arguments to the program unchanged", async () => {
       await run(["printf", "%s", "$(id) ; `x` * {y}"], { outputs: 1, captureStdout: true });
       assert.equal(await attempt.output(0), "$(id) ; `x` * {y}");
     });
 
-    it("gives a text to a shell where that is asked for, with further words as its arguments", async () => {
+    it("runs a shell script on request, with the remaining words as its arguments", async () => {
       const text = 'sort "$WEIR_IN_0" | tr a "$1" > "$WEIR_OUT_0"; pwd >> "$WEIR_OUT_0"';
       const options = { inputs: ["c\na\n"], outputs: 1, shell: true, directory: "build/parts" };
       const outcome = await run([text, "x"], options);
@@ -127,7 +127,7 @@ export function testRunner(name: string, make: () => JobRunner): void {
       assert.deepEqual(await attempt.outputs(), []);
     });
 
-    it("L1: takes a missing output after exit 0 for a failure", async () => {
+    it("L1: treats a missing output after exit 0 as a failure", async () => {
       const script = 'echo only one > "$WEIR_OUT_0"; echo hm >&2';
       await assert.rejects(run(shell(script), { outputs: 2 }), (thrown) => {
         assert(thrown instanceof WeirError);
@@ -136,7 +136,7 @@ export function testRunner(name: string, make: () => JobRunner): void {
       });
     });
 
-    it("L2: is not blocked by what a job says, of which the end is kept", async () => {
+    it("L2: does not block on verbose output, and keeps its tail", async () => {
       const chatter = "head -c 3000000 /dev/zero | tr '\\0' x";
       const outcome = await run(
         shell(`${chatter} >&2; ${chatter}; echo done; echo the end >&2; exit 1`),
@@ -147,14 +147,14 @@ export function testRunner(name: string, make: () => JobRunner): void {
       assert(outcome.stderrTail.length < 10_000 && outcome.stdoutTail.length < 10_000);
     });
 
-    it("L2: ends a job at its timeout, also one that ignores that", async () => {
+    it("L2: kills a job at its timeout, even if it ignores the termination signal", async () => {
       const script = 'trap "" TERM; echo busy >&2; while :; do sleep 0.1; done';
       const outcome = await run(shell(script), { timeoutMs: 1000 });
       assert.equal(outcome.exitCode, 124);
       assert.match(outcome.stderrTail, /busy\n[^]*Ended after 1000 ms, its timeout/);
     });
 
-    it("ends a job that is cancelled, which has failed whatever status it ends with", async () => {
+    it("stops a cancelled job and fails it regardless of its exit status", async () => {
       const controller = new AbortController();
       const script = 'trap "exit 0" TERM; echo half > "$WEIR_OUT_0"; echo > ready; sleep 60 & wait';
       const running = run(shell(script), { outputs: 1, signal: controller.signal });
@@ -167,15 +167,15 @@ export function testRunner(name: string, make: () => JobRunner): void {
       );
     });
 
-    it("does not wait for what a job leaves running", async () => {
+    it("does not wait for a job's background processes", async () => {
       assert.equal((await run(shell("sleep 60 & exit 0"))).exitCode, 0);
     });
 
-    it("shows the signal that ended a job as a status", async () => {
+    it("reports a fatal signal as an exit status", async () => {
       assert.equal((await run(shell("sh -c 'kill -9 $$'; exit $?"))).exitCode, 137);
     });
 
-    it("says clearly what cannot be run", async () => {
+    it("gives a clear error for a command that cannot be run", async () => {
       await assert.rejects(run(["no-such-program-here"]), (thrown) => {
         assert(thrown instanceof WeirError);
         assert.match(thrown.message, /Cannot run "no-such-program-here": there is no such program/);

@@ -1,6 +1,6 @@
 /**
- * What every under file system must do; each implementation runs this suite with its own way to open an empty store, and one that
- * is only read the first part of it.
+ * Contract tests that every UFS must pass. Each implementation supplies a way to open an empty UFS.
+ * Read-only implementations run only the read tests.
  */
 import assert from "node:assert/strict";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
@@ -9,9 +9,9 @@ import { exchangePath, unlinkedPath } from "../../src/lib/reserved-names.ts";
 import type { FileToRemove, UfsListEntry, UnderFileSystem } from "../../src/ufs/types.ts";
 
 export interface UfsUnderTest {
-  /** A store with nothing in it. */
+  /** Opens an empty UFS. */
   open(): Promise<UnderFileSystem>;
-  /** False: there are no symbolic links, and they are refused. */
+  /** False if the UFS does not support symbolic links and rejects them. */
   readonly makesLinks?: false;
 }
 
@@ -61,10 +61,10 @@ export async function removeTree(ufs: UnderFileSystem, path: string): Promise<vo
 const namesOf = (entries: readonly UfsListEntry[]) => entries.map((entry) => entry.name);
 const rejectsWith = (code: Parameters<typeof hasCode>[1]) => (thrown: unknown) =>
   hasCode(thrown, code) && thrown.message.startsWith("Cannot ");
-/** Bytes of a UTF-8 text, one character each. */
+/** Encodes text as UTF-8, with one character per byte. */
 const bytes = (text: string) => Buffer.from(text).toString("latin1");
 
-/** Of a store that may be changed only by somebody else, the writer. */
+/** Defines the read tests. A separate writer creates the data, so the UFS may be read-only. */
 export function describeReadingContract(
   open: () => Promise<{ ufs: UnderFileSystem; writer: UnderFileSystem }>,
 ): void {
@@ -85,7 +85,7 @@ export function describeReadingContract(
     assert.equal(await ufs.stat("nothing/below"), undefined);
   });
 
-  it("reads ranges, and less where the file ends", async () => {
+  it("reads ranges, with a short read at the end of the file", async () => {
     await put(writer, "f", "0123456789");
     const { fingerprint, size } = (await ufs.stat("f"))!;
     assert.equal(size, 10);
@@ -111,11 +111,11 @@ export function describeReadingContract(
     assert.equal((await readWhole(ufs, "f", { fingerprint: second })).toString(), "other");
   });
 
-  it("says NotFound for a read of what is not there", async () => {
+  it("fails with NotFound when reading a missing file", async () => {
     await assert.rejects(readWhole(ufs, "nothing"), rejectsWith("NotFound"));
   });
 
-  it("lists names in byte order, a directory by its name, in pages of any size", async () => {
+  it("lists files and directories in byte order of their names, with any page size", async () => {
     const files = [
       "a-b",
       "a.txt",
@@ -155,7 +155,7 @@ export function describeReadingContract(
     assert.deepEqual(namesOf(await listAll(ufs, "empty", 1)), []);
   });
 
-  it("says for a limit of 0 only whether there is such a directory", async () => {
+  it("only checks that the directory exists if the limit is 0", async () => {
     await put(writer, "d/f", "x");
     for (const path of ["", "d"]) {
       assert.deepEqual((await ufs.list(path, { limit: 0 })).entries, [], path);
@@ -163,17 +163,17 @@ export function describeReadingContract(
     await assert.rejects(ufs.list("nothing", { limit: 0 }), rejectsWith("NotFound"));
   });
 
-  it("starts a page behind a name that is not there any more", async () => {
+  it("resumes a listing after a name that no longer exists", async () => {
     for (const name of ["a", "b", "d"]) await put(writer, name, name);
     const page = await ufs.list("", { after: "c", limit: 9 });
     assert.deepEqual(namesOf(page.entries), ["d"]);
   });
 
-  it("says NotFound for the listing of what is not there", async () => {
+  it("fails with NotFound when listing a missing directory", async () => {
     await assert.rejects(ufs.list("nothing", { limit: 1 }), rejectsWith("NotFound"));
   });
 
-  it("reads names with spaces, signs and control characters, and bytes that are no text", async () => {
+  it("reads names with spaces, punctuation, control characters and invalid UTF-8", async () => {
     const names = [
       "a b",
       "a+b",
@@ -186,7 +186,7 @@ export function describeReadingContract(
       "caf\xe9-\xff",
     ];
     for (const name of names) await put(writer, `odd/${name}`, name);
-    // What lies in a store under another name may come where that sorts, and in two pages of a union.
+    // An escaped name may sort by its stored form, and may appear on two pages of a union.
     const listed = new Set(namesOf(await listAll(ufs, "odd", 2)));
     assert.deepEqual([...listed].sort(), [...names].sort());
     for (const name of names) {
@@ -202,7 +202,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
   });
   afterEach(() => ufs.close());
 
-  describe("as one that is only read", () => {
+  describe("as a read-only UFS", () => {
     describeReadingContract(async () => {
       const opened = await underTest.open();
       return { ufs: opened, writer: opened };
@@ -241,7 +241,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await readWhole(ufs, "b")).toString(), "ours");
   });
 
-  it("gives back what was written, with its size and the fingerprint that write resolved with", async () => {
+  it("reads back written data, with the size and fingerprint that the write returned", async () => {
     const fingerprint = await put(ufs, "a/b/c.txt", "hello world");
     const stat = await ufs.stat("a/b/c.txt");
     assert.equal(stat?.kind, "file");
@@ -280,7 +280,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.deepEqual(namesOf((await ufs.list("", { limit: 9 })).entries), ["f"]);
   });
 
-  it("leaves nothing behind when the source fails or the writer gives up", async () => {
+  it("leaves nothing behind when the source fails or the write is aborted", async () => {
     async function* failing() {
       yield Buffer.from("part");
       throw new Error("the source broke");
@@ -300,7 +300,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(await ufs.stat("f"), undefined);
   });
 
-  it("keeps names with spaces, signs and control characters", async () => {
+  it("preserves names with spaces, punctuation and control characters", async () => {
     const names = [
       "a b",
       "a+b",
@@ -323,7 +323,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(await ufs.stat("odd"), undefined);
   });
 
-  it("keeps names that are no UTF-8", async () => {
+  it("preserves names that are not valid UTF-8", async () => {
     const name = "caf\xe9-\xff";
     await put(ufs, `d\xfe/${name}`, "bytes");
     await put(ufs, "%B%", "begins like one");
@@ -332,7 +332,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await readWhole(ufs, `d\xfe/${name}`)).toString(), "bytes");
   });
 
-  it("refuses paths that do not lead down", async () => {
+  it("rejects paths that do not descend from the root", async () => {
     for (const path of ["..", "a/../../b", "/etc", "a//b", ".", "a/.", "x\0y"]) {
       await assert.rejects(put(ufs, path, "x"), rejectsWith("InvalidArgument"), path);
       await assert.rejects(ufs.delete(path, { of: "file" }), rejectsWith("InvalidArgument"), path);
@@ -340,7 +340,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await assert.rejects(ufs.delete("", { of: "file" }), rejectsWith("InvalidArgument"));
   });
 
-  it("keeps what a write replaced readable by its fingerprint, hidden, until it is forgotten", async () => {
+  it("keeps an overwritten object hidden but readable by fingerprint until it is released", async () => {
     const before = await put(ufs, "d/f", "old content");
     const write = (content: string, keeps: string | undefined) =>
       ufs.write("d/f", chunksOf(content), { size: content.length, keeps });
@@ -371,7 +371,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     );
   });
 
-  it("deletes files and whole trees, and calls a missing one done", async () => {
+  it("deletes files and trees, and succeeds if they are already missing", async () => {
     await put(ufs, "t/a", "1");
     await put(ufs, "t/b/c", "2");
     await put(ufs, "t-not/a", "3");
@@ -386,7 +386,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await readWhole(ufs, "t-not/a")).toString(), "3");
   });
 
-  it("takes no directory for a file, and no file for a directory", async () => {
+  it("does not confuse files and directories", async () => {
     await put(ufs, "d/a", "1");
     await put(ufs, "f", "2");
     await ufs.delete("d", { of: "file" });
@@ -395,7 +395,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await readWhole(ufs, "f")).toString(), "2");
   });
 
-  it("removes a directory as an empty one only while nothing lies below it", async () => {
+  it("removes a directory non-recursively only if it is empty", async () => {
     await ufs.mkdir("d");
     await put(ufs, "d/from outside", "1");
     await ufs.delete("d", { of: "emptyDirectory" });
@@ -407,7 +407,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await ufs.delete("d", { of: "emptyDirectory" });
   });
 
-  it("deletes only the object that has the fingerprint", async () => {
+  it("deletes an object only if its fingerprint matches", async () => {
     const fingerprint = await put(ufs, "f", "known");
     await put(ufs, "f", "from outside");
     await ufs.delete("f", { of: "file", fingerprint });
@@ -417,7 +417,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(await ufs.stat("f"), undefined);
   });
 
-  it("deletes many files as each by itself: others stay, and one that cannot go holds up none", async () => {
+  it("deletes only the files in a batch, and continues past one that fails", async () => {
     const known = async (path: string) => ({ path, fingerprint: await put(ufs, path, path) });
     const names = ["1", "2 \u{1f600}", "2 \u{1f601}", "3", "é", "~"].map(bytes);
     const files: FileToRemove[] = [];
@@ -447,7 +447,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.deepEqual(await ufs.deleteFiles([read], {}), [{ aside: true }], "it was done before");
   });
 
-  it("puts what it removes aside where it must, readable by its fingerprint, hidden, until that is deleted", async () => {
+  it("retains a removed object if required, hidden but readable by fingerprint until deleted", async () => {
     const aside = { path: unlinkedPath(7 as InodeId), must: true };
     const fingerprint = await put(ufs, "d/f", "still read");
     for (let attempt = 0; attempt < 2; attempt++) {
@@ -465,7 +465,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await assert.rejects(readWhole(ufs, aside.path, { fingerprint }), rejectsWith("NotFound"));
   });
 
-  it("puts what a rename replaces aside where it must, and at no time the name is without an object", async () => {
+  it("retains the object that a rename replaces if required, and the target always exists", async () => {
     const aside = { path: unlinkedPath(8 as InodeId), must: true };
     const old = await put(ufs, "to", "replaced");
     const fingerprint = await put(ufs, "from", "content");
@@ -477,7 +477,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(kept.toString(), "replaced");
   });
 
-  it("does nothing more once it is not permitted", async () => {
+  it("makes no further changes once its permit is revoked", async () => {
     await put(ufs, "f", "1");
     await put(ufs, "d/g", "2");
     const permit = () => {
@@ -493,7 +493,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await assert.rejects(ufs.rename("f", "h", { of: "file", permit }), refused);
     await assert.rejects(ufs.rename("d", "e", { of: "directory", permit }), refused);
     await assert.rejects(ufs.write("f", chunksOf("3"), { size: 1, permit }), refused);
-    // Parents that it makes on the way are changes as well.
+    // Creating parent directories also counts as a change.
     await assert.rejects(ufs.write("new/f", chunksOf("3"), { size: 1, permit }), refused);
     await assert.rejects(ufs.rename("f", "new/f", { of: "file", permit }), refused);
     await assert.rejects(ufs.symlink("new/l", "f", { permit }), refused);
@@ -503,7 +503,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.deepEqual(namesOf(await listAll(ufs, "", 9)), ["d", "f"]);
   });
 
-  it("renames files over existing ones, keeping fingerprints, and can be asked twice", async () => {
+  it("renames over existing files idempotently, preserving fingerprints", async () => {
     const fingerprint = await put(ufs, "from", "content");
     await put(ufs, "to", "replaced");
     await ufs.rename("from", "to", { of: "file" });
@@ -533,7 +533,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     );
   });
 
-  it("has two objects change places by way of a hidden name, which nothing else can have", async () => {
+  it("exchanges two objects through a reserved hidden name", async () => {
     const prints = [await put(ufs, "d/a", "1"), await put(ufs, "b", "2")] as const;
     await put(ufs, "e/f", "3");
     const between = exchangePath("d/a", 5 as WritebackOpId);
@@ -560,7 +560,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     await assert.rejects(ufs.symlink(apart, "x"), rejectsWith("InvalidArgument"));
   });
 
-  it("makes directories with parents and mode, and calls an existing one done", async () => {
+  it("creates directories with parents and mode, and succeeds if they already exist", async () => {
     await ufs.mkdir("x/y/z", { mode: 0o750 });
     await ufs.mkdir("x/y/z", { mode: 0o750 });
     const stat = await ufs.stat("x/y/z");
@@ -594,7 +594,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal((await ufs.stat("link"))?.target, "elsewhere");
   });
 
-  it("changes mode and mtime, and says the fingerprint afterwards", async () => {
+  it("changes mode and mtime, and returns the new fingerprint", async () => {
     const before = await put(ufs, "f", "x");
     const mtime = { sec: 1_000_000_000, nsec: 0 };
     const after = await ufs.setAttributes("f", { mode: 0o600, mtime });

@@ -1,4 +1,4 @@
-/** What a mount tells of itself, without a mount. */
+/** Tests a mount's virtual control files without mounting. */
 import assert from "node:assert/strict";
 import { Activity } from "../../src/fuse/activity.ts";
 import { OwnFiles } from "../../src/fuse/control-files.ts";
@@ -8,7 +8,7 @@ import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
 
 const readOnly = { read: true, write: false };
 
-describe("the files of a mount itself", () => {
+describe("a mount's control files", () => {
   let below: MemoryFileSystem;
   let activity: Activity;
   let files: OwnFiles;
@@ -31,7 +31,7 @@ describe("the files of a mount itself", () => {
     files = make(true);
   });
 
-  it("are found by name, and in no list of the root", async () => {
+  it("can be looked up, but are not listed in the root", async () => {
     const { inode } = await files.walk([".weir", "stats"]);
     assert.equal((await files.getStatus(inode)).mode, 0o444);
     for await (const { name } of files.list(rootInodeId)) assert.fail(name);
@@ -41,13 +41,13 @@ describe("the files of a mount itself", () => {
     await assert.rejects(make(false).walk([".weir", "accesslog"]), { code: "NotFound" });
   });
 
-  it("give way to what the namespace has by that name", async () => {
+  it("are shadowed by a real entry of the same name", async () => {
     await below.mkdir(rootInodeId, ".weir", { mode: 0o700, uid: 1, gid: 1 });
     assert.equal((await files.lookup(rootInodeId, ".weir")).mode, 0o700);
     await assert.rejects(files.walk([".weir", "stats"]), { code: "NotFound" });
   });
 
-  it("are changed by nobody", async () => {
+  it("are read-only", async () => {
     const { inode } = await files.walk([".weir", "stats"]);
     const parent = (await files.walk([".weir"])).inode;
     for (const change of [
@@ -78,7 +78,7 @@ describe("the files of a mount itself", () => {
     );
   });
 
-  it("log what is done from the opening on, bounded, with the number of lines that were lost", async () => {
+  it("log operations since open in a bounded buffer, and count dropped lines", async () => {
     done("open");
     const log = await files.open((await files.walk([".weir", "accesslog"])).inode, readOnly);
     const waiting = log.read(0, 65_536);

@@ -5,7 +5,7 @@ import { type ErrorCode, errnoOf, WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 
 describe("a failure on a mount", () => {
-  it("is never an errno that programs take for a close that went well", () => {
+  it("never maps to an errno that programs treat as a successful close", () => {
     const { EINTR, EINPROGRESS } = constants.errno;
     for (const code of Object.keys(errnoOf) as ErrorCode[]) {
       const errno = -errnoFor(new WeirError(code, "Cannot"), "flush", silentLogger);

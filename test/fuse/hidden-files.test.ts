@@ -12,7 +12,7 @@ describe("a file that libfuse hides", () => {
     hidden.hide({ parent: rootInodeId, name }, inode);
   });
 
-  it("is known to who was opening it while its name was removed, until he closes it", async () => {
+  it("stays accessible until close if it was unlinked while being opened", async () => {
     const opening = hidden.open(name, () => nextTurn(61));
     assert.equal(hidden.forget(name), true);
     const handle = await opening;
@@ -21,7 +21,7 @@ describe("a file that libfuse hides", () => {
     assert(hidden.isEmpty);
   });
 
-  it("is not kept by an open that failed", async () => {
+  it("is not retained by a failed open", async () => {
     await assert.rejects(hidden.open(name, () => Promise.reject(new Error("no"))));
     hidden.forget(name);
     assert(hidden.isEmpty);

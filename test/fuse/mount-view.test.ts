@@ -6,7 +6,7 @@ import { rootInodeId } from "../../src/lib/ids.ts";
 import type { Caller } from "../../src/rpc/protocol/namespace.ts";
 import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
 
-/** Keeps who asked. */
+/** A file system that records its callers. */
 class AskedFileSystem extends MemoryFileSystem {
   readonly callers: (Caller | undefined)[] = [];
 
@@ -20,7 +20,7 @@ const ann: Caller = { uid: 1000, gid: 1000, groups: [4] };
 const root: Caller = { uid: 0, gid: 0, groups: [] };
 const mine = { mode: 0o755, uid: 7, gid: 8 };
 
-describe("what a mount shows", () => {
+describe("a mount view", () => {
   let files: AskedFileSystem;
   let self: Caller;
   const show = (settings: object): Promise<FileSystem> =>
@@ -40,11 +40,11 @@ describe("what a mount shows", () => {
     await files.create(rootInodeId, "file", { ...mine, exclusive: true });
   });
 
-  it("is the file system itself where no option says otherwise", async () => {
+  it("is the unchanged file system by default", async () => {
     assert.equal(await show({}), files);
   });
 
-  it("has a directory as its root, from which no way leads up", async () => {
+  it("can be rooted at a subdirectory that cannot be escaped", async () => {
     const shown = await show({ "fuse.subdirectory": "/above/top/" });
     assert.deepEqual(await namesIn(shown), ["below"]);
     assert.equal((await shown.getStatus(rootInodeId)).inode, rootInodeId);
@@ -60,7 +60,7 @@ describe("what a mount shows", () => {
     await assert.rejects(show({ "fuse.subdirectory": "/file" }), /it is a file/);
   });
 
-  it("belongs to one user, as whom all ask, where that is said", async () => {
+  it("can map all owners and callers to one user", async () => {
     const shown = (await show({ "fuse.uid": 1234, "fuse.gid": 55 })).as(ann);
     assert.deepEqual(files.callers, [{ uid: 1234, gid: 55, groups: [] }]);
     const seen = await shown.walk(["above"]);
@@ -68,12 +68,12 @@ describe("what a mount shows", () => {
     const file = await shown.create(rootInodeId, "made", { ...mine, exclusive: true });
     assert.deepEqual([file.status.uid, file.status.gid], [1234, 55]);
     assert.equal((await files.walk(["made"])).uid, 1234);
-    // cp -a gives a file to whom it belongs already.
+    // cp -a calls chown with the file's current owner.
     await shown.setAttributes(seen.inode, { uid: 1234, gid: 55 });
     assert.equal((await files.walk(["above"])).uid, 7);
   });
 
-  it("shows to others than root what they may reach, as themselves", async () => {
+  it("applies the caller's own permissions for users other than root", async () => {
     self = ann;
     await show({ "fuse.subdirectory": "/above/top", "fuse.uid": 1000, "fuse.gid": 4 });
     assert.deepEqual(files.callers, [ann]);
@@ -81,7 +81,7 @@ describe("what a mount shows", () => {
     await assert.rejects(show({ "fuse.gid": 5 }), { code: "NotPermitted" });
   });
 
-  it("has no power for root where he is squashed, and his files are nobody's", async () => {
+  it("maps root to the user nobody under root squash", async () => {
     const shown = await show({ "fuse.rootSquash": true });
     const byRoot = shown.as(root);
     shown.as(ann);

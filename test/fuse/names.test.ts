@@ -5,8 +5,8 @@ import { nameOf, textOf } from "../../src/fuse/names.ts";
 
 const latin1 = (bytes: Uint8Array) => Buffer.from(bytes).toString("latin1");
 
-describe("names at the mount", () => {
-  it("survive the way out and back, whatever their bytes", () => {
+describe("file names on a mount", () => {
+  it("round-trip for arbitrary bytes", () => {
     const bytes = fc.oneof(
       fc.uint8Array({ minLength: 1, maxLength: 20 }),
       fc
@@ -24,17 +24,17 @@ describe("names at the mount", () => {
     );
   });
 
-  it("are plain text where they are UTF-8", () => {
+  it("are plain text if they are valid UTF-8", () => {
     assert.equal(textOf(latin1(Buffer.from("größe ✓"))), "größe ✓");
     assert.equal(nameOf("größe ✓"), latin1(Buffer.from("größe ✓")));
   });
 
-  it("are refused where their bytes were lost on the way in", () => {
+  it("are rejected if decoding lost some of their bytes", () => {
     assert.throws(() => nameOf("a\uFFFDb"), { code: "InvalidArgument" });
   });
 });
 
-describe("the kernel's table of mounts", () => {
+describe("the kernel's mount table", () => {
   it("is read with spaces in paths and any number of optional fields", () => {
     const table =
       "36 35 0:52 / /mnt/with\\040space rw,nosuid shared:1 master:2 - fuse.weir weir rw,user_id=0\n" +
@@ -45,7 +45,7 @@ describe("the kernel's table of mounts", () => {
     ]);
   });
 
-  it("has names beyond ASCII as they are, beside blanks that are escaped", () => {
+  it("is parsed with non-ASCII names next to escaped spaces", () => {
     const line = "36 35 0:52 / /home/a\\040b/mnüt rw - fuse.weir größe rw\n";
     const [mounted] = parseMountInfo(Buffer.from(line, "utf8").toString("latin1"));
     assert.deepEqual([mounted!.mountPoint, mounted!.source], ["/home/a b/mnüt", "größe"]);

@@ -1,4 +1,4 @@
-/** Opening by a path, as libfuse does, with a client that hears nothing of what others change. */
+/** Tests opening by path, as libfuse does, with a client that gets no change notifications. */
 import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { WeirClient } from "../../src/client/client.ts";
@@ -7,7 +7,7 @@ import { loadConfig } from "../../src/lib/config/config.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { StateMaster } from "../client/state-master.ts";
 
-describe("a path that is opened when another client has replaced its file", () => {
+describe("opening a path that another client has replaced", () => {
   const root = { uid: 0, gid: 0, groups: [] };
   let master: StateMaster;
   let clients: WeirClient[];
@@ -34,13 +34,13 @@ describe("a path that is opened when another client has replaced its file", () =
 
   const opened = async () => operations.opened(await operations.openAt(["a"], 0)).inode;
 
-  it("is the new one, though the former is still kept", async () => {
+  it("opens the new file while the old one still exists", async () => {
     await opened();
     await other.rename("/a.new", "/a");
     assert.equal(await opened(), (await other.stat("/a")).inode);
   });
 
-  it("is the new one when the former is gone", async () => {
+  it("opens the new file after the old one is gone", async () => {
     await operations.walk(["a"]);
     await other.rename("/a.new", "/a");
     const keys = master.machine.state.entries("garbage/").map(([key]) => key);
@@ -48,7 +48,7 @@ describe("a path that is opened when another client has replaced its file", () =
     assert.equal(await opened(), (await other.stat("/a")).inode);
   });
 
-  it("is emptied, and not the former", async () => {
+  it("truncates the new file, not the old one", async () => {
     const former = await other.stat("/a");
     await other.inodes.truncate(former.inode, 5);
     await operations.walk(["a"]);
@@ -57,7 +57,7 @@ describe("a path that is opened when another client has replaced its file", () =
     assert.equal(master.machine.inode(former.inode).size, 5);
   });
 
-  it("is none when it was removed, and leaves nothing open", async () => {
+  it("fails without leaking a handle if the path was removed", async () => {
     await operations.walk(["a"]);
     await other.remove("/a");
     await assert.rejects(opened(), { code: "NotFound" });

@@ -1,4 +1,7 @@
-/** Files that the kernel reads by itself: a real mount, whose file system says that large files lie in a directory beside it. */
+/**
+ * Tests FUSE passthrough, where the kernel reads a backing file directly. The mount tests keep the
+ * backing files in a directory next to the mount.
+ */
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -19,8 +22,8 @@ import { hasPassthrough } from "../support/kernel-release.ts";
 const inode = 5 as InodeId;
 const first = { inode, generation: 0 };
 
-describe("which way the kernel reads an open file", () => {
-  /** Ids that the kernel has, and local files that are held. */
+describe("FUSE passthrough", () => {
+  /** Backing ids registered with the kernel, and the number of local files held. */
   let given: number[];
   let held: number;
   let isWritten: boolean;
@@ -60,7 +63,7 @@ describe("which way the kernel reads an open file", () => {
     });
   });
 
-  it("is one for all who have the same node open, until the last of them closes it", () => {
+  it("uses one mode for all handles of a node until the last one closes", () => {
     assert.equal(read(1), 1);
     assert.equal(read(2), 1);
     assert.deepEqual([given, held], [[1], 1]);
@@ -70,7 +73,7 @@ describe("which way the kernel reads an open file", () => {
     assert.deepEqual([given, held, passthrough.isOpen(inode)], [[], 0, false]);
   });
 
-  it("is the usual one where somebody may write to the local file, has the node open so, or has another version", () => {
+  it("is off if the backing file may change or is another version, or the node is open cached", () => {
     isWritten = true;
     assert.equal(read(1), "cached");
     isWritten = false;
@@ -80,13 +83,13 @@ describe("which way the kernel reads an open file", () => {
     assert.deepEqual([given, held], [[], 0]);
   });
 
-  it("is another one by another node: for who writes, makes the file anew, or opens a later version", () => {
+  it("uses a new node for a write, a rewrite or a later version", () => {
     const second = { inode, generation: 1 };
     read(1);
     assert.throws(() => write(2), { code: "Stale" });
     assert.equal(passthrough.generationOf(inode), 1);
     assert.equal(write(2, second), "cached");
-    // A name that the kernel knows from before leads to the former node yet.
+    // A dentry that the kernel cached earlier still refers to the old node.
     assert.throws(() => write(3), { code: "Stale" });
     assert.throws(() => read(3), { code: "Stale" });
     assert.equal(passthrough.generationOf(inode), 1);
@@ -98,7 +101,7 @@ describe("which way the kernel reads an open file", () => {
     assert.deepEqual([given, held], [[1, 2], 2]);
   });
 
-  it("is that of the former node for who has it open, and opens it again by /proc when no name leads there any more", () => {
+  it("keeps the old node for an unlinked file that is reopened through /proc", () => {
     const status = { ...statusOfFile(inode), size: 2 ** 20 };
     read(1);
     assert.throws(() => write(2), { code: "Stale" });
@@ -113,7 +116,7 @@ describe("which way the kernel reads an open file", () => {
     assert.deepEqual([given, held], [[], 0]);
   });
 
-  it("gives nobody a lock who would read what was there before it, and is the usual one for that file from then on", () => {
+  it("refuses a lock on a stale handle, and is then disabled for that file", () => {
     const status = { ...statusOfFile(inode), size: 2 ** 20 };
     assert.equal(passthrough.suits(status), true);
     read(1);
@@ -122,7 +125,7 @@ describe("which way the kernel reads an open file", () => {
     assert.equal(passthrough.suits(status), false);
   });
 
-  it("goes into the number by which the kernel knows a node, beside any inode", () => {
+  it("encodes a generation in the node id together with any inode number", () => {
     const bytes = Buffer.alloc(8);
     for (const each of [1, 2 ** 32 + 7, Number.MAX_SAFE_INTEGER] as InodeId[]) {
       for (const generation of [0, 1, generations - 1]) {
@@ -133,7 +136,7 @@ describe("which way the kernel reads an open file", () => {
   });
 });
 
-describe("large files on a mount that lie on this machine [needs: fuse] [needs: root]", function () {
+describe("large, locally cached files on a mount [needs: fuse] [needs: root]", function () {
   this.timeout(60_000);
   let scratch: string;
   let server: ChildProcess;
@@ -155,7 +158,7 @@ describe("large files on a mount that lie on this machine [needs: fuse] [needs: 
     await rm(scratch, { recursive: true, force: true });
   });
 
-  it("are read there by the kernel, as they were when they were opened, whatever others do to them", async () => {
+  it("are read by passthrough as of their open, despite concurrent changes", async () => {
     const script = `
     head -c 300000 /dev/zero | tr '\\0' a > big
     exec 3<big

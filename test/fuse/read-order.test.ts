@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ReadOrder } from "../../src/fuse/read-order.ts";
 
-describe("a read of the kernel's pages", () => {
+describe("a page cache read", () => {
   const range = (from: number, to: number, file = "/f") => ({ file, from, to });
   const page = range(0, 4096);
   let order: ReadOrder;
@@ -13,7 +13,7 @@ describe("a read of the kernel's pages", () => {
     content = "old";
   });
 
-  /** Both take a turn: a write before it has an effect, a read after it has looked. */
+  /** Both yield once: a write before it takes effect, a read after it has read the data. */
   const write = (to: ReturnType<typeof range>, text: string) =>
     order.write(to, async () => {
       await nextTurn();
@@ -21,18 +21,18 @@ describe("a read of the kernel's pages", () => {
     });
   const read = () => order.read(page, () => nextTurn(content));
 
-  it("waits for a write to them that came before", async () => {
+  it("waits for an earlier overlapping write", async () => {
     void write(range(4095, 5000), "new");
     assert.equal(await read(), "new");
   });
 
-  it("is done again when a write to them comes before its answer", async () => {
+  it("is retried if an overlapping write arrives before the reply", async () => {
     const reading = read();
     void write(range(100, 200), "new");
     assert.equal(await reading, "new");
   });
 
-  it("waits for no write to other bytes or other files, and does not fail with one", async () => {
+  it("does not wait for unrelated writes, or fail when a write fails", async () => {
     for (const other of [range(4096, 5000), range(0, 10, "/other")]) {
       void order.write(other, () => new Promise(() => undefined));
     }
@@ -42,7 +42,7 @@ describe("a read of the kernel's pages", () => {
     assert.equal(await reading, "old");
   });
 
-  it("is answered though writes never end", async () => {
+  it("is not starved by continuous writes", async () => {
     let times = 0;
     const overtaken = async () => {
       await order.write(page, () => nextTurn());

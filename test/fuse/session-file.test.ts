@@ -10,7 +10,7 @@ import type { SessionId } from "../../src/lib/ids.ts";
 const run = promisify(execFile);
 const named = { session: 7 as SessionId, clientName: "fuse /mnt x" };
 
-describe("the note of a mount's session", () => {
+describe("a mount's session file", () => {
   let directory: string;
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-note-"));
@@ -24,7 +24,7 @@ describe("the note of a mount's session", () => {
     await writeFile(file, JSON.stringify({ ...note, ...changes }));
   };
 
-  it("tells of a session whose process is gone, and of none that lives or ended by itself", async () => {
+  it("reports the session of a dead process, but not a live or cleanly closed one", async () => {
     const note = new SessionNote("/mnt/a", directory);
     assert.equal(note.former(), undefined);
     note.write(named);
@@ -38,7 +38,7 @@ describe("the note of a mount's session", () => {
     assert.equal(note.former(), undefined);
   });
 
-  it("goes a day after a mount that was killed and never came again", async () => {
+  it("is removed after a day if the killed mount never restarts", async () => {
     const other = new SessionNote("/mnt/b", directory);
     for (const [pid, count] of [
       [process.pid, 2],
@@ -54,7 +54,7 @@ describe("the note of a mount's session", () => {
     }
   });
 
-  it("takes nobody for gone who ran on another machine, or where pids mean others", async () => {
+  it("does not presume a process dead on another host or in another pid namespace", async () => {
     const note = new SessionNote("/mnt/a", directory);
     for (const elsewhere of [{ bootId: "another" }, { processes: "pid:[1]" }]) {
       note.write(named);

@@ -1,4 +1,4 @@
-/** The status of a file as masters tell it, for tests of what is made of it. */
+/** Builds a sample file status, as the masters would return it. */
 import { type InodeId, rootMountId } from "../../src/lib/ids.ts";
 import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
 

@@ -1,4 +1,7 @@
-/** Real programs on a real mount. The file system is in the heap; test/integration runs them on a whole cluster. */
+/**
+ * Runs real programs on a real mount of an in-memory file system. test/integration runs them on a
+ * full cluster.
+ */
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -16,12 +19,12 @@ const sh = (script: string, cwd: string) =>
 
 const transports = [
   { transport: "native", needs: "[needs: fuse]" },
-  // It mounts as root alone.
+  // Only root can mount with this transport.
   { transport: "kernel", needs: "[needs: fuse] [needs: root]" },
 ] as const;
 type Transport = (typeof transports)[number]["transport"];
 
-/** A mount in a process of its own: this one may then touch it. */
+/** Starts a mount in a child process, so that this process can access it without deadlock. */
 async function startMount(
   directory: string,
   transport: Transport,
@@ -50,7 +53,7 @@ async function end(child: ChildProcess, signal: NodeJS.Signals): Promise<number 
 }
 
 for (const { transport, needs } of transports) {
-  describe(`a mount by the ${transport} transport ${needs}`, function () {
+  describe(`a mount with the ${transport} transport ${needs}`, function () {
     this.timeout(60_000);
     let scratch: string;
     let mnt: string;
@@ -81,7 +84,7 @@ for (const { transport, needs } of transports) {
       await rm(scratch, { recursive: true, force: true });
     });
 
-    it("keeps a tree with links that cp -a brings, times, modes and hard links included", async () => {
+    it("preserves times, modes, symbolic links and hard links under cp -a", async () => {
       await sh("cp -a tree mnt/copy; diff -r --no-dereference tree mnt/copy", scratch);
       const shown = (directory: string) =>
         sh(
@@ -96,7 +99,7 @@ for (const { transport, needs } of transports) {
       assert.equal(stdout.trim(), "981173106 946684799.250");
     });
 
-    it("is dead as soon as its process is killed, though the kernel still knows its root", async () => {
+    it("is detected as dead once its process is killed, even if its root is still cached", async () => {
       const directory = join(scratch, "killed");
       const killed = await startMount(directory, transport);
       await stat(directory);
@@ -108,7 +111,7 @@ for (const { transport, needs } of transports) {
       }
     });
 
-    it("unpacks what tar packed, and packs the same again", async () => {
+    it("round-trips a tar archive", async () => {
       await sh(
         "tar -C tree -cf tree.tar . ; mkdir mnt/tar; tar -C mnt/tar -xf tree.tar; diff -r --no-dereference tree mnt/tar",
         scratch,
@@ -135,7 +138,7 @@ for (const { transport, needs } of transports) {
       assert.equal(mounted.stdout, local.stdout);
     });
 
-    it("answers the errors that programs look for", async () => {
+    it("returns the errors that programs expect", async () => {
       const script = `
       mkdir e; cd e; mkdir dir; echo x > file
       for command in 'cat missing' 'mkdir dir' 'rmdir file' 'cat file/below' 'ln file file' 'rmdir .'; do
@@ -153,7 +156,7 @@ for (const { transport, needs } of transports) {
       ]);
     });
 
-    it("has fifos, sockets and devices", async () => {
+    it("supports FIFOs, sockets and devices", async () => {
       const script = `
       mkdir nodes; cd nodes; mkfifo p; mknod c c 240 70000; mknod b b 7 3; stat -c '%F %t %T' p c b
       perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(Local => "s", Listen => 1) or die'; stat -c %F s`;
@@ -163,7 +166,7 @@ for (const { transport, needs } of transports) {
       assert.equal(mounted.stdout, local.stdout);
     });
 
-    it("has extended attributes, and tells how much room one needs", async () => {
+    it("supports extended attributes and queries for their size", async () => {
       const script = String.raw`
       use strict; use Errno;
       my %call = $ENV{ARCH} eq "arm64" ? (set => 5, get => 8, list => 11, remove => 14)
@@ -200,7 +203,7 @@ for (const { transport, needs } of transports) {
       ]);
     });
 
-    it("A1: serves 64 readers at once, and answers others meanwhile", async () => {
+    it("A1: serves 64 concurrent readers and stays responsive", async () => {
       await sh("cp tree/large mnt/shared", scratch);
       const script =
         'for i in $(seq 64); do cmp ../tree/large shared & pids="$pids $!"; done; for p in $pids; do wait $p; done';
@@ -209,7 +212,7 @@ for (const { transport, needs } of transports) {
       await readers;
     });
 
-    it("tells what was done on it to who asks by name", async () => {
+    it("reports its activity through control files", async () => {
       await sh("echo 12345 > told; cat told", mnt);
       const { stdout } = await sh("ls -A | grep weir || true; cat .weir/stats", mnt);
       const [mount, ...operations] = stdout
@@ -236,7 +239,7 @@ for (const { transport, needs } of transports) {
 }
 
 for (const { transport, needs } of transports) {
-  describe(`the life of a mount by the ${transport} transport ${needs}`, function () {
+  describe(`mount lifecycle: the ${transport} transport ${needs}`, function () {
     this.timeout(60_000);
     let scratch: string;
     let mnt: string;
@@ -268,14 +271,14 @@ for (const { transport, needs } of transports) {
       await sh("echo y > mnt/file; cat mnt/file", scratch);
     });
 
-    it("goes away at SIGTERM and exits 0", async () => {
+    it("unmounts on SIGTERM and exits 0", async () => {
       const child = await start();
       await sh("echo x > mnt/file", scratch);
       assert.equal(await end(child, "SIGTERM"), 0);
       assert.equal(await mountedAt(mnt), undefined);
     });
 
-    it("goes away at SIGTERM from under a program that uses it", async () => {
+    it("unmounts on SIGTERM even while in use", async () => {
       const child = await start();
       const user = spawn("sh", ["-c", "echo up; exec sleep 60"], { cwd: mnt });
       children.push(user);
@@ -284,10 +287,10 @@ for (const { transport, needs } of transports) {
       assert.equal(await mountedAt(mnt), undefined);
     });
 
-    it("goes on where it is mounted by another name, and ends with the last one [needs: root]", async () => {
+    it("keeps serving a bind mount, and exits after the last unmount [needs: root]", async () => {
       const child = await start();
       const exit = once(child, "exit");
-      // The native transport looks once a second whether it has ended.
+      // The native transport checks for an unmount once per second.
       const script = `
         echo kept > mnt/file; mkdir other; mount --bind mnt other; trap 'umount other' EXIT
         umount mnt; sleep 1.2; cat other/file`;
@@ -296,7 +299,7 @@ for (const { transport, needs } of transports) {
     });
 
     if (transport === "native")
-      it("refuses a place in use or not empty in one line with the cure", async () => {
+      it("rejects a busy or non-empty mount point in one line with a hint", async () => {
         const refused = (directory: string) =>
           run(process.execPath, [
             "--import=tsx",
@@ -326,7 +329,7 @@ for (const { transport, needs } of transports) {
   });
 }
 
-describe("programs on a mount by the kernel transport [needs: fuse] [needs: root]", function () {
+describe("programs on a mount with the kernel transport [needs: fuse] [needs: root]", function () {
   this.timeout(60_000);
   let scratch: string;
   let mnt: string;
@@ -335,7 +338,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
   beforeEach(async () => {
     scratch = await mkdtemp(join(tmpdir(), "weir-fuse-"));
     mnt = join(scratch, "mnt");
-    // What another user wrote shows at once.
+    // Disable kernel caching so that other users' writes are visible immediately.
     const settings = { WEIR_FUSE_ALLOW_OTHER: "true", WEIR_FUSE_KERNEL_CACHE_MS: "0" };
     server = await startMount(mnt, "kernel", { stderr: "ignore", settings });
   });
@@ -346,7 +349,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     await rm(scratch, { recursive: true, force: true });
   });
 
-  /** A program that waits for an answer, and how it ends. */
+  /** Starts a program that blocks on a request, and returns it with its eventual result. */
   const waiting = async (name: string) => {
     const child = spawn("cat", [join(mnt, name)], { stdio: ["ignore", "ignore", "pipe"] });
     const ended = once(child, "exit") as Promise<[number | null, NodeJS.Signals | null]>;
@@ -369,11 +372,11 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     });
   }
 
-  it("get an error when somebody aborts the connection, and find no dead mount after that", async () => {
+  it("get an error when the connection is aborted, and no dead mount remains", async () => {
     const { ended } = await waiting("stuck-1");
     const user = spawn("sleep", ["60"], { cwd: mnt });
     try {
-      // Of a mount that is in use it ends the connection, and leaves it there.
+      // On a busy mount, umount -f aborts the connection but does not unmount.
       await assert.rejects(run("umount", ["-f", mnt]), /busy/);
       assert.deepEqual(await ended, [1, null]);
       await eventually("the mount to go", async () =>
@@ -384,7 +387,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     }
   });
 
-  it("can be killed, and wait on at other signals", async () => {
+  it("can be killed while blocked, but keep waiting on other signals", async () => {
     const [deaf, ended] = [await waiting("stuck-1"), await waiting("stuck-2")];
     ended.child.kill("SIGINT");
     deaf.child.kill("SIGCONT");
@@ -394,7 +397,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     assert.deepEqual(await deaf.ended, [null, "SIGKILL"]);
   });
 
-  it("lock files against each other, wait for it, and give up at signals", async () => {
+  it("block on each other's file locks until granted or interrupted", async () => {
     const script = String.raw`
       use strict; use Errno; use Fcntl qw(:DEFAULT :flock); $| = 1;
       my ($F_OFD_SETLK, $F_OFD_GETLK) = (37, 36);
@@ -434,7 +437,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     assert.match(mounted, /^yes EAGAIN yes\n1 10 10 1\nsignal EINTR\n/);
   });
 
-  it("end when they are killed while they wait for a lock, and leave it to others", async () => {
+  it("can be killed while waiting for a lock, leaving it available", async () => {
     const lock = (command: string) => spawn("flock", [join(mnt, "lock"), "sh", "-c", command]);
     const holder = lock("echo; read line");
     await once(holder.stdout, "data");
@@ -450,7 +453,7 @@ describe("programs on a mount by the kernel transport [needs: fuse] [needs: root
     assert.equal((await sh("flock -n lock echo mine", mnt)).stdout, "mine\n");
   });
 
-  it("own what they make, by any name, and set each time alone", async () => {
+  it("own the files they create, can use any name, and can set each timestamp separately", async () => {
     const script = String.raw`
       setpriv --reuid 15001 --regid 15002 --groups 15003 sh -c 'umask 027; echo x > f; mkdir d; ln -s f l'
       stat -c '%n %a %u %g' f d l

@@ -26,7 +26,7 @@ import {
 const MiB = 1024 * 1024;
 const options = { deadlineMs: 5000 };
 
-describe("short circuit", () => {
+describe("a worker's control server", () => {
   let root: { path: string; remove(): Promise<void> };
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
@@ -81,7 +81,7 @@ describe("short circuit", () => {
     await root.remove();
   });
 
-  it("has on disk what its writers did not sync, for whoever asks, and says what it does not have", async () => {
+  it("syncs block files for any caller, and reports missing ones", async () => {
     await start(30_000);
     const blockFile = blockStore.peek(blockFileOf(1))!;
     assert.equal(blockFile.syncedRevision, 0);
@@ -89,7 +89,7 @@ describe("short circuit", () => {
     const answer = await connect().call(workerApi.syncBlockFiles, { blockFiles }, options);
     assert.deepEqual(answer.failed, [0]);
     assert.equal(blockFile.syncedRevision, blockFile.revision);
-    // One that is being written to is synced as far as it has come.
+    // A block file that is being written is synced up to its current length.
     const sink = await writers.open(blockFileOf(3), { resumeAt: 0 });
     await sink.append(bytes.subarray(0, 100));
     await writers.sync(blockFileOf(3));
@@ -97,7 +97,7 @@ describe("short circuit", () => {
     await sink.abort();
   });
 
-  it("does not vouch for a block file that is too short, or of which it has a cached copy alone", async () => {
+  it("does not confirm a sync of a block file that is too short or only cached", async () => {
     await start(30_000);
     await write(writers, blockFileOf(2), bytes.subarray(0, 100));
     const request = { blockFiles: [1, 2, 2].map((each) => blockFileOf(each)), ends: [1, 100, 101] };
@@ -105,7 +105,7 @@ describe("short circuit", () => {
     assert.deepEqual(answer.failed, [0, 2]);
   });
 
-  it("has a block file on disk whose writer is just closing it", async () => {
+  it("syncs a block file that its writer is closing", async () => {
     await start(30_000);
     const sink = await writers.open(blockFileOf(3), { resumeAt: 0 });
     await sink.append(bytes.subarray(0, 100));
@@ -114,10 +114,10 @@ describe("short circuit", () => {
     assert.equal(syncedRevision, revision);
   });
 
-  it("A21: is opened by the nonce alone: host names and addresses play no role", async () => {
+  it("A21: grants short-circuit access by nonce, regardless of host name or address", async () => {
     await start(30_000);
     const stranger = connect();
-    // On the same host by name and address, but it did not read the nonces.
+    // This client has the same host name and address, but has not read the nonces.
     assert.equal(await lease(stranger, 1), undefined);
     const wrong = await stranger.call(
       workerApi.proveLocal,
@@ -139,11 +139,11 @@ describe("short circuit", () => {
     assert.deepEqual([address.offset, address.length, address.leaseMs], [0, MiB, 30_000]);
     assert.ok((await readFile(address.path)).equals(bytes));
     assert.equal(await lease(sharer, 7), undefined, "not here");
-    // The proof is the connection's: the stranger is none the wiser.
+    // The proof applies per connection, so the other client still has no access.
     assert.equal(await lease(stranger, 1), undefined);
   });
 
-  it("gives no file away before the masters know the worker: its files may be of another cluster", async () => {
+  it("leases no file before registration, since its data may belong to another cluster", async () => {
     await start(30_000);
     isKnown = false;
     const client = connect();
@@ -153,7 +153,7 @@ describe("short circuit", () => {
     assert.ok(await lease(client, 1));
   });
 
-  it("gives no file away that nobody has looked at since the machine was started", async () => {
+  it("leases no file that has not been verified since the last reboot", async () => {
     await start(30_000);
     const client = connect();
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
@@ -162,7 +162,7 @@ describe("short circuit", () => {
     assert.equal(await lease(client, 1), undefined);
     await until(() => !blockFile.isUnsure, "the copy to be compared with its sums");
     assert.ok(await lease(client, 1));
-    // That comparison has its last word to write; who asks before gets its result.
+    // The running check has yet to record its result, and new callers share that result.
     await blockStore.checks.check(blockFile);
     blockFile.isUnsure = true;
     await flipByte(blockFile.path, 100);
@@ -170,7 +170,7 @@ describe("short circuit", () => {
     await until(() => blockFile.dropped, "the damaged copy to go");
   });
 
-  it("keeps a leased block file from eviction until it is released", async () => {
+  it("protects a leased block file from eviction until it is released", async () => {
     await start(30_000);
     const client = connect();
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
@@ -203,7 +203,7 @@ describe("short circuit", () => {
     await until(() => blockFile.leases === 0, "the last one does not renew any more");
   });
 
-  it("shows what it holds and did", async () => {
+  it("reports its contents and activity", async () => {
     await start(300);
     const status = await connect().call(workerApi.status, {}, options);
     assert.deepEqual(

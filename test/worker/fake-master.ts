@@ -1,4 +1,7 @@
-/** A master as workers see it: takes registrations and reports, hands out tasks, collects results. All by script. */
+/**
+ * A scripted master for worker tests. It accepts registrations and reports, assigns tasks and
+ * collects results.
+ */
 import { sleep } from "../../src/lib/clock.ts";
 import type { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
@@ -22,7 +25,7 @@ export class FakeMaster {
   readonly registrations: { uuid: string; address: string; blockSizeBytes?: number | undefined }[] =
     [];
   readonly results: TaskResult[] = [];
-  /** What it believes the worker holds, by "inode.writeId". */
+  /** The block files that the worker has reported, keyed by "inode.writeId". */
   readonly holds = new Map<string, BlockFileReport>();
   mounts: MountTarget[] = [];
   leader = true;
@@ -30,15 +33,15 @@ export class FakeMaster {
   worker = 1 as WorkerId;
   clusterId = "cluster-a";
   blockSizeBytes: number | undefined;
-  /** Of every registration. */
+  /** If set, every registration fails with this error. */
   refusal: WeirError | undefined;
-  /** Answers the next heartbeat with these once. */
+  /** Tasks to return in the next heartbeat response only. */
   tasks: Task[] = [];
   resync = false;
   register = false;
-  /** Block files that are answered as released when they are reported as kept. */
+  /** Inodes whose block files are released as soon as they are reported as dirty. */
   released = new Set<InodeId>();
-  /** Whom it names as masters. */
+  /** The master addresses to advertise. */
   masters: string[] | undefined;
   ownAddress: string | undefined;
   #nextSequence = 0;

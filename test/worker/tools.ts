@@ -1,4 +1,4 @@
-/** What the tests of the worker share: temporary tiers, ids, and reading streams whole. */
+/** Shared helpers for worker tests: temporary tiers, ids, and reading whole streams. */
 import { execFileSync } from "node:child_process";
 import { mkdtemp, open, rename, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -62,13 +62,15 @@ export async function until(
   }
 }
 
-/** A directory that goes with the test. */
+/** Creates a temporary directory for a test. */
 export async function temporaryDirectory(): Promise<{ path: string; remove(): Promise<void> }> {
   const path = await mkdtemp(join(tmpdir(), "weir-worker-"));
   return { path, remove: () => rm(path, { recursive: true, force: true }) };
 }
 
-/** Two tiers below `root`: "mem" (as a disk, so that its quota is as given) and "disk". */
+/**
+ * Configures two tiers under `root`. "mem" is declared as a disk so that its quota is not capped.
+ */
 export function twoTiers(root: string, quotas: readonly [number, number]): TierConfig[] {
   return [
     { medium: "SSD", directories: [join(root, "fast")], quotaBytes: quotas[0] },
@@ -82,7 +84,7 @@ export const evictionOptions = {
   clock: systemClock,
 };
 
-/** `machineRun`: another one stands for a start of the machine. */
+/** Opens a block store. Pass a different `machineRun` to simulate a reboot. */
 export async function openStore(
   tiers: readonly TierConfig[],
   machineRun = 1,
@@ -101,7 +103,7 @@ export async function openStore(
   return { blockStore, writers: new BlockFileWriters(blockStore) };
 }
 
-/** Writes and closes a block file, which is kept then. */
+/** Writes and closes a block file, leaving it dirty. */
 export async function write(
   writers: BlockFileWriters,
   id: BlockFileId,
@@ -114,7 +116,7 @@ export async function write(
   await sink.close({ keep: true });
 }
 
-/** Changes one byte of a file, as a disk that forgets. */
+/** Changes one byte of a file to simulate bit rot. */
 export async function flipByte(path: string, position: number): Promise<void> {
   const file = await open(path, "r+");
   try {
@@ -127,19 +129,19 @@ export async function flipByte(path: string, position: number): Promise<void> {
   }
 }
 
-/** Has every read of the file fail with EIO, as a disk does that has lost the sectors. Linux alone. */
+/** Makes every read of the file fail with EIO, as with bad sectors. Linux only. */
 export async function failToRead(path: string): Promise<void> {
   await rm(path);
   // Nothing is mapped at the lowest addresses of a process.
   await symlink("/proc/self/mem", path);
 }
 
-/** Has everything that opens the file hang, as on a disk that does not answer, until the returned function is called. */
+/** Makes every open of the file hang until the returned function is called. */
 export async function hang(path: string): Promise<() => Promise<void>> {
   await rename(path, `${path}.there`);
   execFileSync("mkfifo", [path]);
   return async () => {
-    // Who reads a pipe waits for somebody who writes.
+    // Readers of a FIFO block until a writer opens it.
     const pipe = await open(path, "r+");
     await rename(`${path}.there`, path);
     await pipe.close();

@@ -36,7 +36,7 @@ import {
 const MiB = 1024 * 1024;
 const zero = { sec: 0, nsec: 0 };
 
-/** The layout of a file that is one block file from its start, or an object of a store. */
+/** Returns the layout of a file backed by a single block file or UFS object. */
 function layoutOf(
   blockFile: BlockFileId,
   size: number,
@@ -162,7 +162,7 @@ describe("worker", () => {
     await root.remove();
   });
 
-  it("registers, serves what is written to it, and reports it as kept until it is released", async () => {
+  it("registers, serves written data, and reports it as dirty until it is released", async () => {
     await start();
     const bytes = randomBytes(2 * MiB + 77);
     await put(blockFileOf(5), bytes);
@@ -176,7 +176,7 @@ describe("worker", () => {
     assert.ok((await get(blockFileOf(5), 0, 99)).equals(bytes.subarray(0, 99)));
   });
 
-  it("A8: tells masters that do not lead everything as well, and all of it again when asked", async () => {
+  it("A8: also reports to followers, and resends a full report on request", async () => {
     const follower = await extraMaster();
     const third = await extraMaster();
     follower.leader = third.leader = false;
@@ -197,7 +197,7 @@ describe("worker", () => {
     }
   });
 
-  it("reports to masters that joined, as any of them says, until the leader leaves them out", async () => {
+  it("reports to new masters that any master advertises, until the leader omits them", async () => {
     const joined = await extraMaster();
     joined.leader = false;
     const addressOf = ({ port }: FakeMaster) => `127.0.0.1:${port}`;
@@ -223,7 +223,7 @@ describe("worker", () => {
     assert.equal(joined.beats.length, last);
   });
 
-  it("reports once to a master that the others call by another name of its host", async () => {
+  it("reports only once to a master that is known under two host names", async () => {
     master.ownAddress = `localhost:${master.port}`;
     const follower = await extraMaster();
     follower.leader = false;
@@ -238,7 +238,7 @@ describe("worker", () => {
     assert.equal(resets(), before);
   });
 
-  it("takes tasks of the leader alone, and none of a term that is over", async () => {
+  it("accepts tasks only from the leader of the current term", async () => {
     const old = await extraMaster();
     const third = await extraMaster();
     third.leader = false;
@@ -272,7 +272,7 @@ describe("worker", () => {
     assert.equal(master.registrations[0]!.address, `127.0.0.1:${worker.port}`);
   });
 
-  it("serves the same after a restart, with the same uuid", async () => {
+  it("keeps its data and uuid across a restart", async () => {
     const first = await start();
     const bytes = randomBytes(MiB + 5);
     await put(blockFileOf(5), bytes);
@@ -292,7 +292,7 @@ describe("worker", () => {
     await writer.abort();
   });
 
-  it("lists a directory of a store", async () => {
+  it("lists a UFS directory", async () => {
     await start();
     const target = await mount();
     await writeFile(join(root.path, "under", "b"), "12345");
@@ -314,7 +314,7 @@ describe("worker", () => {
     );
   });
 
-  it("persists a file from its own copy, from another worker's, and with holes", async () => {
+  it("persists files from local and remote replicas, including sparse files", async () => {
     await start("one");
     const bytes = randomBytes(2 * MiB + 1000);
     await put(blockFileOf(5), bytes);
@@ -349,7 +349,7 @@ describe("worker", () => {
     expected.fill(0, MiB, 2 * MiB);
     assert.ok((await readFile(join(root.path, "under", "holed"))).equals(expected));
 
-    // The other worker has the tasks now and nothing of the file.
+    // Tasks now go to the other worker, which has no replica of the file.
     const other = await extraMaster();
     const secondId = 2 as WorkerId;
     other.worker = secondId;
@@ -367,7 +367,7 @@ describe("worker", () => {
     await second.stop();
   });
 
-  it("A7: writes nothing to the store when a file cannot be read whole", async () => {
+  it("A7: writes nothing to the UFS if a file cannot be read completely", async () => {
     await start();
     const result = await run({
       kind: "writebackOp",
@@ -413,7 +413,7 @@ describe("worker", () => {
       })),
     } as Omit<Task, "taskId">);
 
-  it("runs a job on staged inputs, of copies and of stores, and keeps what it made", async () => {
+  it("runs a job on inputs staged from replicas and the UFS, and retains its output", async () => {
     await start();
     const bytes = randomBytes(MiB + 321);
     await put(blockFileOf(5), bytes);
@@ -485,7 +485,7 @@ describe("worker", () => {
     assert.equal(master.holds.size, 0);
   });
 
-  it("L2: neither a chatty standard error nor an endless job holds it up", async () => {
+  it("L2: is not blocked by verbose stderr or a job that never ends", async () => {
     await start();
     const chatty = await runJob(
       jobOf(["sh", "-c", "yes complaint | head -c 3000000 >&2; echo done > $0", "{out}"]),
@@ -497,7 +497,7 @@ describe("worker", () => {
     assert.ok(endless.kind === "jobDone" && endless.exitCode !== 0);
   });
 
-  it("refuses data of another cluster that it keeps, and drops cached copies of it", async () => {
+  it("rejects dirty data from another cluster, and drops that cluster's cached replicas", async () => {
     const first = await start();
     await put(blockFileOf(5), randomBytes(100));
     await put(blockFileOf(6), randomBytes(100));
@@ -528,7 +528,7 @@ describe("worker", () => {
     await assert.rejects(worker.registered, /blockSizeBytes/);
   });
 
-  it("gives up when the masters refuse its configuration, before it has an id", async () => {
+  it("stops if the masters reject its configuration at first registration", async () => {
     master.refusal = new WeirError("ConfigInvalid", "Cannot register: the blocks differ");
     const worker = await startWorker(configOf("one"), silentLogger);
     workers.push(worker);
@@ -538,7 +538,7 @@ describe("worker", () => {
     assert.equal(master.registrations[0]!.blockSizeBytes, blockSizeBytes);
   });
 
-  it("says which report is the last, how long copies are, and whether it runs jobs", async () => {
+  it("marks its last report, and reports replica lengths and whether it runs jobs", async () => {
     await start();
     await put(blockFileOf(5), randomBytes(MiB + 7));
     await until(() => master.holds.get("5.100")?.length === MiB + 7, "its length is reported");
@@ -546,14 +546,14 @@ describe("worker", () => {
     assert.deepEqual([complete, jobs], [true, true]);
   });
 
-  it("says which tasks it has, until a leader took their results", async () => {
+  it("reports its tasks until a leader accepts their results", async () => {
     await start();
     const { taskId } = await runJob({ ...jobOf(["sleep", "1000"]), timeoutMs: 200 }, [], 1);
     assert(master.beats.some(({ taskIds }) => taskIds?.includes(taskId)));
     await until(() => master.beats.at(-1)!.taskIds?.length === 0, "none is left");
   });
 
-  it("waits for masters and NATS that come later", async () => {
+  it("waits for masters and NATS that start later", async () => {
     await nats.kill();
     await master.close();
     const worker = await startWorker(configOf("one"), silentLogger);

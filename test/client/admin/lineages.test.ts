@@ -1,4 +1,4 @@
-/** What a client does about recorded jobs that hang together, on a real state machine. */
+/** Tests client operations on dependent lineages against a real state machine. */
 import assert from "node:assert/strict";
 import { Lineages } from "../../../src/client/admin/lineages.ts";
 import type { Paths } from "../../../src/client/paths.ts";
@@ -13,7 +13,7 @@ import { extentsOver, Machine } from "../../master/state/machine-fixture.ts";
 
 const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
 
-describe("the recorded jobs of a client", () => {
+describe("the lineage client", () => {
   let machine: Machine;
   let lineages: Lineages;
 
@@ -59,7 +59,7 @@ describe("the recorded jobs of a client", () => {
     return lineage;
   }
 
-  it("are forgotten with those that read what was deleted of them, whose files are stored before", async () => {
+  it("cascades a delete to jobs that read deleted outputs, persisting their files first", async () => {
     const first = make("/a");
     const second = make("/b", "/a");
     const third = make("/c", "/b");
@@ -69,7 +69,7 @@ describe("the recorded jobs of a client", () => {
     assert.equal((await lineages.get(third)).state, "done");
   });
 
-  it("are invalidated all or none, though some outputs are on their way to a store", async () => {
+  it("invalidates atomically, even while outputs are being persisted", async () => {
     const ids = [make("/a"), make("/b", "/a")];
     machine.done({ kind: "persist", inode: machine.at("/b").id });
     assert.deepEqual(await lineages.invalidate(ids[0]!), ids);

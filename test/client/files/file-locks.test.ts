@@ -1,4 +1,4 @@
-/** Locks of two clients against one master. */
+/** Tests file locks with two clients and one master. */
 import assert from "node:assert/strict";
 import { InodeClient } from "../../../src/client/inode-client.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
@@ -23,7 +23,7 @@ async function refused(code: ErrorCode, called: Promise<unknown>): Promise<void>
   await assert.rejects(called, (thrown) => hasCode(thrown, code), `wanted ${code}`);
 }
 
-/** A client named so, that hears of changes. */
+/** Creates a named client that receives change notifications. */
 function clientOf(masters: MasterConnection, clientName: string) {
   const common = { clock: systemClock, logger: silentLogger };
   const blocks = new MemoryBlocks(blockSizeBytes);
@@ -42,7 +42,7 @@ function connectionTo({ port }: StateMaster): MasterConnection {
 
 const own = { mode: 0o644, uid: 0, gid: 0 };
 
-describe("locks of a client", () => {
+describe("file locks", () => {
   let master: StateMaster;
   let connection: MasterConnection;
   let clients: { readonly session: Session; readonly files: InodeClient }[];
@@ -77,7 +77,7 @@ describe("locks of a client", () => {
       locksOf(master.machine.state, file).waiting.length > 0 ? true : undefined,
     );
 
-  it("show who gets one what was written under the last, in files that he had open before", async () => {
+  it("make the previous owner's writes visible through handles that were already open", async () => {
     const old = await two.open(file, { read: true, write: true });
     await one.lock(file, exclusive);
     const handle = await one.open(file, { read: true, write: true });
@@ -94,7 +94,7 @@ describe("locks of a client", () => {
     await handle.close();
   });
 
-  it("stay whole where a part cannot be given up, since the file has too many", async () => {
+  it("stay intact if a partial unlock would exceed the file's lock limit", async () => {
     const shared = { ...exclusive, isExclusive: false };
     const { session } = clients[1]!;
     const others = Array.from({ length: maxHeld - 1 }, (_, i) => {
@@ -111,7 +111,7 @@ describe("locks of a client", () => {
     await one.lock(file, shared);
     await refused("TooManyLocks", one.unlock(file, { ...range, from: 10, to: 20 }));
     await session.mutate([{ kind: "unlock", inode: file, ...range }]);
-    // What its owner has there is left to him when something else goes wrong.
+    // The owner also keeps its existing locks after an unrelated failure.
     const follow = () => Promise.reject(new WeirError("Unavailable", "Cannot follow"));
     await refused("Unavailable", one.lock(file, { ...shared, from: 12, to: 14 }, { follow }));
     await one.lock(file, { ...shared, owner: "q" });
@@ -122,13 +122,13 @@ describe("locks of a client", () => {
     );
   });
 
-  it("cost nothing where there are none", async () => {
+  it("cause no requests when none are held", async () => {
     master.calls.length = 0;
     await one.unlock(file, range);
     assert.deepEqual(master.calls, []);
   });
 
-  it("are not waited for after an interrupt, nor kept from others by that", async () => {
+  it("stop waiting on an interrupt, without blocking other waiters", async () => {
     await one.lock(file, exclusive);
     const interrupt = new AbortController();
     const locked = two.lock(file, exclusive, { waits: true, signal: interrupt.signal });
@@ -139,7 +139,7 @@ describe("locks of a client", () => {
     await one.lock(file, exclusive);
   });
 
-  it("are lost with the session, and who had one cannot write as if he still had it", async () => {
+  it("are lost with the session, after which the former owner's writes fail", async () => {
     const handle = await one.open(file, { read: true, write: true });
     await one.lock(file, exclusive);
     const { session } = clients[0]!;
@@ -153,7 +153,7 @@ describe("locks of a client", () => {
     await refused("SessionExpired", handle.close());
   });
 
-  it("are not there after an interrupt when another thread has closed the file meanwhile", async () => {
+  it("are not left held after an interrupt if another thread closed the file", async () => {
     await one.lock(file, exclusive);
     const interrupt = new AbortController();
     const locked = two.lock(file, exclusive, { waits: true, signal: interrupt.signal });
@@ -166,7 +166,7 @@ describe("locks of a client", () => {
     master.onApplied = told;
   });
 
-  it("are given back when they came just before an interrupt, and nobody can say so", async () => {
+  it("are released if granted just before an interrupt and the grant cannot be confirmed", async () => {
     await one.lock(file, exclusive);
     const interrupt = new AbortController();
     const locked = two.lock(file, exclusive, { waits: true, signal: interrupt.signal });
@@ -182,7 +182,7 @@ describe("locks of a client", () => {
     );
   });
 
-  it("that somebody else has are no loss to who asked for them when his session ends", async () => {
+  it("do not count as lost when a session that only requested them ends", async () => {
     const handle = await two.open(file, { read: true, write: true });
     await one.lock(file, exclusive);
     await refused("Locked", two.lock(file, exclusive));
@@ -192,7 +192,7 @@ describe("locks of a client", () => {
     await handle.close();
   });
 
-  it("are what they were before when the file cannot follow a new one", async () => {
+  it("are rolled back if the file cannot be refreshed after a new lock", async () => {
     const part = { ...exclusive, from: 10, to: 20 };
     await one.lock(file, { ...part, isExclusive: false });
     const follow = () => Promise.reject(new WeirError("Stale", "Cannot follow"));

@@ -4,7 +4,7 @@ import type { FileHandle } from "../../../src/client/file-system.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 
 describe("writing a whole file", () => {
-  it("is in doubt when it fails half-way: the file was emptied, or made, before", async () => {
+  it("has an unknown outcome if it fails after the file was truncated or created", async () => {
     const refused = new WeirError("NoSpace", "Cannot write: all is full", {
       outcome: "notApplied",
     });

@@ -9,7 +9,7 @@ import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 const draft = { holders: new Set() };
 
 describe("an open file", () => {
-  it("says that what it has published may be there, when nobody can say whether its store has it", async () => {
+  it("reports an unknown outcome if committed data cannot be confirmed as persisted", async () => {
     const inode = 5 as InodeId;
     const file = new SharedFile(inode);
     const refused = new WeirError("Unavailable", "Cannot ask: no leader", {
@@ -27,7 +27,7 @@ describe("an open file", () => {
     await assert.rejects(handle.close(), { code: "Unavailable", outcome: "unknown" });
   });
 
-  it("waits for the store once for each version, though that was committed long before", async () => {
+  it("waits for the UFS once per version, even for one committed long ago", async () => {
     const inode = 5 as InodeId;
     const file = new SharedFile(inode);
     let waits = 0;
@@ -38,7 +38,7 @@ describe("an open file", () => {
     } as unknown as FileHost;
     const status = { inode, size: 0, version: 1, writeType: "CACHE_THROUGH" } as FileStatus;
     const handle = new OpenFile(host, file, status, { read: true, write: true });
-    // Its lease went by itself: nothing is left to commit when the file is closed.
+    // The lease was released automatically, so close has nothing to commit.
     file.writer = { draft, busy: false, flush: () => Promise.resolve() } as unknown as InodeWriter;
     file.committed({ ...status, version: 2, persistence: "pending" });
     await handle.flush();
@@ -46,7 +46,7 @@ describe("an open file", () => {
     assert.equal(waits, 1);
   });
 
-  it("syncs what other handles have written, though it only reads", async () => {
+  it("syncs the writes of other handles, even if it is read-only", async () => {
     const inode = 5 as InodeId;
     const file = new SharedFile(inode);
     const host = { reads: {}, writes: {}, onClosed: () => undefined } as unknown as FileHost;
@@ -62,7 +62,7 @@ describe("an open file", () => {
     assert.deepEqual(flushes, [{ release: false, sync: true, endDraft: "complete" }]);
   });
 
-  it("has synced what its writer let go before, and asks no more for the same version", async () => {
+  it("syncs data from a writer that has finished, once per version", async () => {
     const inode = 5 as InodeId;
     const file = new SharedFile(inode);
     const synced: number[] = [];
@@ -80,7 +80,7 @@ describe("an open file", () => {
     await handle.sync();
     await handle.sync();
     assert.deepEqual(synced, [3]);
-    // Somebody else has written, after our writer had let go of the file.
+    // Another client wrote after our writer released the file.
     status = { ...status, version: 4 };
     const flush = () => Promise.resolve();
     file.writer = {

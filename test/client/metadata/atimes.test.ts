@@ -1,4 +1,4 @@
-/** What a client tells the masters of its reads. */
+/** Tests how a client reports access times to the masters. */
 import { deepEqual, equal } from "node:assert/strict";
 import { Atimes } from "../../../src/client/metadata/atimes.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
@@ -11,7 +11,7 @@ function setUp() {
   const told: ClientCommand[] = [];
   const atimes = new Atimes(clock, async (command) => told.push(command));
   const nowSec = Math.floor(clock.wallMs() / 1000);
-  /** Of a file that was modified and read so many seconds ago. */
+  /** Returns the status of a file modified and read the given number of seconds ago. */
   const status = (inode: number, { modified, read }: { modified: number; read: number }) => {
     const mtime = { sec: nowSec - modified, nsec: 0 };
     const atime = { sec: nowSec - read, nsec: 0 };
@@ -20,8 +20,8 @@ function setUp() {
   return { clock, told, atimes, status };
 }
 
-describe("the access times that a client tells", () => {
-  it("are those that lag behind, together and some seconds late, with how late", () => {
+describe("access time updates", () => {
+  it("cover only outdated times, and are sent with their age in a delayed batch", () => {
     const { clock, told, atimes, status } = setUp();
     atimes.read(status(1, { modified: 50, read: 100 }));
     atimes.read(status(2, { modified: 100, read: 50 }));
@@ -41,13 +41,13 @@ describe("the access times that a client tells", () => {
     equal(told.length, 1, "there is nothing more to tell");
   });
 
-  it("are told at once when they are many", () => {
+  it("are sent immediately when many are pending", () => {
     const { told, atimes, status } = setUp();
     for (let i = 1; i <= maxAtimes; i++) atimes.read(status(i, { modified: 1, read: 2 }));
     equal(told.length, 1);
   });
 
-  it("are forgotten at the end, and nobody waits for masters that refuse them", async () => {
+  it("are dropped on close, and block nothing if the masters reject them", async () => {
     const { clock, told, atimes, status } = setUp();
     atimes.read(status(1, { modified: 1, read: 2 }));
     atimes.close();

@@ -12,7 +12,7 @@ const status = (size: number) => ({ inode, size, version: size }) as FileStatus;
 interface Set {
   readonly cache: MetadataCache;
   readonly pass: (ms: number) => void;
-  /** An answer at a log index to a question of this moment. */
+  /** Returns the timing of a response at log index `index` to a request sent now. */
   readonly at: (index: number) => AnswerTime;
 }
 
@@ -31,7 +31,7 @@ function set(): Set {
 }
 
 describe("the metadata cache", () => {
-  it("keeps entries a second without the feed, and no absences", () => {
+  it("keeps entries for one second without the feed, and no negative entries", () => {
     const { cache, pass, at } = set();
     cache.putStatus(status(1), at(5));
     cache.putAbsence(root, "a", cache.mark());
@@ -41,7 +41,7 @@ describe("the metadata cache", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
-  it("forgets what a change invalidates, and knows nothing after a gap or the loss of the feed", () => {
+  it("drops invalidated entries, and all entries after a gap or loss of the feed", () => {
     const { cache, pass, at } = set();
     cache.onLive(true, 4);
     cache.putStatus(status(1), at(5));
@@ -63,7 +63,7 @@ describe("the metadata cache", () => {
     assert.equal(cache.name(root, "a"), undefined);
   });
 
-  it("answers what was read or confirmed within a second, and again once the feed is confirmed", () => {
+  it("serves entries read or confirmed within a second, and resumes once the feed is confirmed", () => {
     const { cache, pass, at } = set();
     cache.onLive(true, 4);
     cache.onConfirmed(0);
@@ -88,7 +88,7 @@ describe("the metadata cache", () => {
     assert.deepEqual(known(), [undefined, undefined, undefined]);
   });
 
-  it("refuses an answer that is older than a change it has heard of", () => {
+  it("ignores a response older than a known change", () => {
     const { cache, at } = set();
     cache.onLive(true, 0);
     const mark = cache.mark();
@@ -105,7 +105,7 @@ describe("the metadata cache", () => {
     assert.equal(cache.status(8 as InodeId), undefined, "also of changes that it has forgotten");
   });
 
-  it("does not go back to an answer that was overtaken by a later one", () => {
+  it("does not replace a newer response with an older one", () => {
     const { cache, at } = set();
     for (const index of [6, 5]) {
       cache.putStatus(status(index), at(index));
@@ -114,7 +114,7 @@ describe("the metadata cache", () => {
     assert.deepEqual([cache.status(inode)?.size, cache.name(root, "a")], [6, 6]);
   });
 
-  it("spares a read that reflects the change, but not a result of the same entry", () => {
+  it("keeps a read at the index of an invalidation, but drops a command result at that index", () => {
     const { cache, at } = set();
     cache.onLive(true, 0);
     cache.putStatus(status(1), at(9));
@@ -126,7 +126,7 @@ describe("the metadata cache", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
-  it("takes the feed's word on the entry of a result, or one after it, also when it comes before the result", () => {
+  it("ignores a command result if the feed already reported a change at or after its index", () => {
     for (const heard of [7, 8]) {
       const { cache, at } = set();
       cache.onLive(true, 5);
@@ -142,7 +142,7 @@ describe("the metadata cache", () => {
     }
   });
 
-  it("keeps what is told behind a command, whose entry it reflects as a whole, until something later changes it", () => {
+  it("keeps post-op attributes until a later log entry changes them", () => {
     const { cache, pass, at } = set();
     const directory = { ...status(4), inode: root };
     const create = { kind: "create", parent: root, name: "a" } as ClientCommand;
@@ -170,7 +170,7 @@ describe("the metadata cache", () => {
     }
   });
 
-  it("forgets a name when its inode gets or loses one, and absences when any name comes or goes there", () => {
+  it("drops a name when its inode's links change, and negative entries when the directory does", () => {
     const { cache, at } = set();
     const [other, directory] = [8 as InodeId, 9 as InodeId];
     const told = (index: number, links: [InodeId, InodeId][]) =>
@@ -195,7 +195,7 @@ describe("the metadata cache", () => {
     assert.deepEqual(known(), [undefined, other, undefined, "absent"], "older than the change");
   });
 
-  it("takes a gap's word on results too", () => {
+  it("applies a feed gap to command results too", () => {
     const { cache, at } = set();
     cache.onLive(true, 5);
     cache.onGap(8);
@@ -205,7 +205,7 @@ describe("the metadata cache", () => {
     assert.equal(cache.name(root, "a"), undefined);
   });
 
-  it("counts the age of an answer from its question", () => {
+  it("measures the age of a response from the time of its request", () => {
     const { cache, pass, at } = set();
     const [asked, mark] = [at(5), cache.mark()];
     const keep = () => {

@@ -1,4 +1,4 @@
-/** The change feed over links in the heap, on a clock that the test moves. */
+/** Tests the change feed with in-memory connections and a manual clock. */
 import assert from "node:assert/strict";
 import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
@@ -12,16 +12,16 @@ const inode = 7 as InodeId;
 const status = (version: number) => ({ inode, size: version, version }) as FileStatus;
 type Feeding = Pick<RpcClient, "address" | "call" | "stream">;
 
-/** A master that feeds over a link which can fall silent: nothing is answered then, and nothing ends. */
+/** A fake master whose connection can stop responding without closing. */
 class Master implements Feeding {
   readonly address: string;
-  /** Nothing comes over the link. */
+  /** The connection delivers nothing. */
   isCut = false;
-  /** What changes stays in the master: the client has not taken what went before. */
+  /** Backpressure: changes queue on the master because the client has not consumed earlier ones. */
   isFull = false;
-  /** It answers, but no majority confirms its reads. */
+  /** The master responds, but no quorum confirms its reads. */
   isAlone = false;
-  /** Where the feeds that it was asked for go on from. */
+  /** The start index of each subscription. */
   readonly subscribed: number[] = [];
   asked = 0;
   appliedIndex = 10;
@@ -33,7 +33,7 @@ class Master implements Feeding {
     this.address = address;
   }
 
-  /** A change that is committed now. */
+  /** Commits a change. */
   change(): void {
     this.feedIndex = ++this.appliedIndex;
     this.#items.push({ kind: "change", index: this.appliedIndex, inodes: [inode] });
@@ -92,7 +92,7 @@ describe("the change feed of a client", () => {
     await feed.close();
   });
 
-  /** Lets time pass in steps that are short beside all timers. */
+  /** Advances the clock in steps much shorter than any timer. */
   async function pass(ms: number): Promise<void> {
     for (let passed = 0; passed < ms; passed += 50) {
       clock.advance(50);
@@ -103,7 +103,7 @@ describe("the change feed of a client", () => {
   const at = (index: number) => ({ index, askedMs: clock.monotonicMs() });
   const put = () => cache.putStatus(status(1), at(masters[0]!.appliedIndex));
 
-  it("vouches for what is cached as long as it is confirmed", async () => {
+  it("keeps the cache valid as long as the feed is confirmed", async () => {
     put();
     for (let seconds = 0; seconds < 8; seconds++) {
       await pass(1000);
@@ -115,7 +115,7 @@ describe("the change feed of a client", () => {
     assert.deepEqual(masters[0]!.subscribed, [10]);
   });
 
-  it("serves nothing that is older than a second after a master stopped, whenever that is", async () => {
+  it("bounds staleness to one second whenever a master stops", async () => {
     for (const afterMs of [0, 50, 150, 250, 300, 350, 1000]) {
       await pass(3000);
       const [master] = masters.filter(({ isCut }) => !isCut);
@@ -127,7 +127,7 @@ describe("the change feed of a client", () => {
       const cutMs = clock.monotonicMs();
       while (cache.status(inode) !== undefined) await pass(50);
       assert(clock.monotonicMs() - cutMs <= 1000, `${clock.monotonicMs() - cutMs} ms`);
-      // Not even when the process that asks was so slow that no timer of the feed has run.
+      // This holds even if the client was so slow that no feed timer has fired.
       for (const each of masters) each.mend();
       await pass(3000);
     }
@@ -138,7 +138,7 @@ describe("the change feed of a client", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
-  it("serves nothing that is older than a second when the master is cut off from the others", async () => {
+  it("bounds staleness to one second when the master is partitioned from its peers", async () => {
     put();
     await pass(2000);
     masters[0]!.isAlone = true;
@@ -146,7 +146,7 @@ describe("the change feed of a client", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
-  it("goes on with another master when one was silent for a second, from what that one has applied", async () => {
+  it("switches masters after a second of silence, resuming at the new one's applied index", async () => {
     await pass(500);
     masters[0]!.change();
     await turn();
@@ -162,7 +162,7 @@ describe("the change feed of a client", () => {
     assert.equal(cache.status(inode), undefined);
   });
 
-  it("gets over a question that failed", async () => {
+  it("recovers from a failed request", async () => {
     put();
     await pass(1000);
     masters[0]!.isAlone = true;
@@ -175,7 +175,7 @@ describe("the change feed of a client", () => {
     assert.deepEqual(masters[1]!.subscribed, []);
   });
 
-  it("takes no answer for a confirmation that overtook a change", async () => {
+  it("does not accept a confirmation that overtook a change", async () => {
     put();
     await pass(2000);
     const [master] = masters;
@@ -186,7 +186,7 @@ describe("the change feed of a client", () => {
     assert(clock.monotonicMs() - changedMs <= 1000, `${clock.monotonicMs() - changedMs} ms`);
   });
 
-  it("is confirmed from the time of an answer once it has told what that answer reflects", async () => {
+  it("is confirmed as of a response once it has delivered all changes in that response", async () => {
     await pass(1000);
     const [master] = masters;
     master!.isFull = true;
@@ -200,7 +200,7 @@ describe("the change feed of a client", () => {
     assert.deepEqual(master!.subscribed, [10], "the feed was not left");
   });
 
-  it("waits for no entry that the feed says nothing of", async () => {
+  it("does not wait for log entries that produce no feed event", async () => {
     const [master] = masters;
     put();
     master!.appliedIndex++;
@@ -209,7 +209,7 @@ describe("the change feed of a client", () => {
     assert.deepEqual(master!.subscribed, [10]);
   });
 
-  it("asks some three times a second", async () => {
+  it("requests confirmation about three times per second", async () => {
     await pass(3000);
     assert(masters[0]!.asked >= 8 && masters[0]!.asked <= 12, String(masters[0]!.asked));
   });

@@ -1,4 +1,4 @@
-/** Symbolic links on the way of a path and at its end, as programs on a mount meet them. */
+/** Tests that symbolic links in any path component behave as they do on a mount. */
 import assert from "node:assert/strict";
 import { WeirClient } from "../../../src/client/client.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
@@ -35,7 +35,7 @@ describe("symbolic links in the paths of a client", () => {
     return names;
   };
 
-  it("lead on, wherever they stand", async () => {
+  it("are followed in any component", async () => {
     const { inode } = await client.stat("/data/2026-12/x");
     assert.equal((await client.stat("/data/current/x")).inode, inode);
     assert.equal((await client.stat("/data/file", { follow: true })).inode, inode);
@@ -46,14 +46,14 @@ describe("symbolic links in the paths of a client", () => {
     assert.ok(await client.exists("/data/2026-12/a/b"));
   });
 
-  it("are written through, also to what is not there yet", async () => {
+  it("are followed on write, even if the target does not exist yet", async () => {
     await client.symlink("/data/current/new", "/data/to-new");
     await client.writeFile("/data/to-new", new Uint8Array(0));
     assert.equal((await client.stat("/data/2026-12/new")).kind, "file");
     assert.equal((await client.stat("/data/to-new")).kind, "symlink");
   });
 
-  it("are removed, renamed and shown themselves", async () => {
+  it("are not followed when they are removed, renamed or inspected", async () => {
     await client.symlink("current", "/data/old");
     await client.rename("/data/old", "/data/older");
     assert.equal((await client.stat("/data/older")).target, "current");
@@ -61,7 +61,7 @@ describe("symbolic links in the paths of a client", () => {
     assert.ok(await client.exists("/data/2026-12/x"));
   });
 
-  it("have an owner of their own, who is not given what they lead to", async () => {
+  it("can change owner without affecting their target", async () => {
     await client.symlink("/data", "/mine");
     const link = await client.stat("/mine");
     await client.treeOps.start("/mine", { uid: 7, gid: undefined, mode: undefined });
@@ -73,7 +73,7 @@ describe("symbolic links in the paths of a client", () => {
     );
   });
 
-  it("are refused in a circle, and those of others where anybody may leave some", async () => {
+  it("are rejected if they loop, or belong to another user in a world-writable directory", async () => {
     await client.symlink("two", "/data/one");
     await client.symlink("one", "/data/two");
     const isLoop = (thrown: unknown) => hasCode(thrown, "InvalidArgument");

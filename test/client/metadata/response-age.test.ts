@@ -1,4 +1,4 @@
-/** How old an answer is when it comes counts, on a clock that moves while the masters are asked. */
+/** Tests that time in flight counts towards the age of a cached response. */
 import assert from "node:assert/strict";
 import { InodeClient } from "../../../src/client/inode-client.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
@@ -17,13 +17,13 @@ const inodes = [21, 22, 23] as InodeId[];
 const statusOf = (inode: InodeId) =>
   ({ inode, kind: "file", size: 0, version: 1, nlink: 1 }) as FileStatus;
 
-describe("what a client keeps of an answer", () => {
+describe("a cached response", () => {
   let clock: ManualClock;
   let cache: MetadataCache;
   let client: InodeClient;
-  /** How long every answer is in flight. */
+  /** Latency of every response. */
   let inFlightMs: number;
-  /** How often a command gets no answer first. */
+  /** Number of responses to drop before a command succeeds. */
   let lost: number;
   let index: number;
 
@@ -60,7 +60,7 @@ describe("what a client keeps of an answer", () => {
     for await (const { name } of client.list(rootInodeId)) assert.match(name, /^f2/);
   }
 
-  it("is not given for a name when the file is known to have none, though the feed has not told", async () => {
+  it("does not resolve a name to a file known to be unlinked, even before the feed reports it", async () => {
     await client.lookup(rootInodeId, "f21");
     cache.putStatus({ ...statusOf(inodes[0]!), nlink: 0 }, { index, askedMs: clock.monotonicMs() });
     assert.equal((await client.lookup(rootInodeId, "f21")).nlink, 1);
@@ -74,7 +74,7 @@ describe("what a client keeps of an answer", () => {
     "a command": () => client.setAttributes(inodes[0]!, { mode: 0o600 }),
   };
   for (const [what, ask] of Object.entries(questions)) {
-    it(`is as old as the question: ${what}`, async () => {
+    it(`ages from the time of the request: ${what}`, async () => {
       await questions["a command"]!();
       for (const [ms, known] of [
         [999, true],
@@ -88,7 +88,7 @@ describe("what a client keeps of an answer", () => {
     });
   }
 
-  it("is as old as the first try of a command that was repeated", async () => {
+  it("ages from the first attempt of a retried command", async () => {
     await questions["a command"]!();
     clock.advance(10_000);
     [inFlightMs, lost] = [600, 1];
@@ -96,7 +96,7 @@ describe("what a client keeps of an answer", () => {
     assert.equal(cache.status(inodes[0]!), undefined);
   });
 
-  it("is as old as the question also of entries that are taken late from a listing", async () => {
+  it("ages from the request even for listing entries that are consumed late", async () => {
     let taken = 0;
     for await (const { status } of client.list(rootInodeId)) {
       assert.equal(cache.status(status.inode) !== undefined, taken === 0);

@@ -1,4 +1,4 @@
-/** What a client makes of the end of a removal that the masters do for it. */
+/** Tests how a client waits for a removal that runs on the masters. */
 import assert from "node:assert/strict";
 import type { InodeMetadata } from "../../../src/client/metadata/inode-metadata.ts";
 import { untilRemoved } from "../../../src/client/metadata/until-removed.ts";
@@ -6,7 +6,7 @@ import type { TreeOpId } from "../../../src/lib/ids.ts";
 
 const id = 7 as TreeOpId;
 
-/** Masters that answer this, one time after the other. */
+/** Fakes masters that return the given responses in order. */
 function masters(...answers: readonly object[][]): Pick<InodeMetadata, "read"> {
   let asked = 0;
   const read = async () => ({ treeOps: answers[asked++]!, appliedIndex: 40 + asked });
@@ -14,14 +14,14 @@ function masters(...answers: readonly object[][]): Pick<InodeMetadata, "read"> {
 }
 
 describe("a removal by the masters", () => {
-  it("is waited for, and over when it is not remembered any more", async () => {
+  it("is awaited until the masters no longer track it", async () => {
     const running = { id, state: "running", failed: 0, failures: [] };
     const done = { ...running, state: "done" };
     assert.equal(await untilRemoved(id, "Cannot", masters([running], [running], [done])), 43);
     assert.equal(await untilRemoved(id, "Cannot", masters([running], [])), undefined);
   });
 
-  it("says what stays, how much there is of it, and why", async () => {
+  it("reports which entries remain, how many, and why", async () => {
     const failures = [{ path: "a/b", code: "PermissionDenied", detail: "it is kept" }];
     const done = { id, state: "done", failed: 3, failures };
     await assert.rejects(untilRemoved(id, "Cannot remove it", masters([done])), {

@@ -6,8 +6,8 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
-describe("a look at an open file that has changed", () => {
-  it("is tried again while the masters are away, until the client is closed", async () => {
+describe("refreshing an open file that has changed", () => {
+  it("is retried while the masters are unavailable, until the client is closed", async () => {
     const clock = new ManualClock();
     const file = new SharedFile(7 as InodeId);
     file.handles.add({} as OpenFile);

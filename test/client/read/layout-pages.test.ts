@@ -1,9 +1,9 @@
-/** A layout that is put together from several answers, while the file may become another. */
+/** Tests assembling a layout from several pages while the file may change. */
 import assert from "node:assert/strict";
 import { inPages } from "../../../src/client/read/layouts.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 
-/** Answers like a master that tells of `max` bytes, each a hole of its own. */
+/** Fakes a master whose pages cover `max` bytes, with a separate hole for each byte. */
 function answering(versionOf: (asked: number) => number) {
   const asked: { offset: number; length: number; max: number | undefined }[] = [];
   const ask = async (page: (typeof asked)[number]): Promise<FileLayout> => {
@@ -24,8 +24,8 @@ const wanted = Array.from({ length: 35 }, (_, i) => 5 + i);
 const range = { offset: 5, length: 35 };
 const offsetsOf = ({ segments }: FileLayout) => segments.map(({ fileOffset }) => fileOffset);
 
-describe("A layout in pages", () => {
-  it("goes on where the answer ended, up to what was asked for", async () => {
+describe("A paginated layout", () => {
+  it("is fetched page by page to the end of the requested range", async () => {
     const { ask, asked } = answering(() => 1);
     const layout = await inPages(range, ask);
     assert.deepEqual(offsetsOf(layout), wanted);
@@ -33,7 +33,7 @@ describe("A layout in pages", () => {
     assert.equal(asked.length, 4);
   });
 
-  it("is as old as its first answer when bytes move meanwhile", async () => {
+  it("keeps the age of its first page if data moves between pages", async () => {
     const { ask, asked } = answering(() => 1);
     const layout = await inPages(range, async (page) => {
       const answer = await ask(page);
@@ -42,7 +42,7 @@ describe("A layout in pages", () => {
     assert.equal(layout.status.placement, 1);
   });
 
-  it("is of one version: it begins anew when another one comes", async () => {
+  it("is restarted when the file version changes", async () => {
     const { ask, asked } = answering((n) => (n < 3 ? 1 : 2));
     const layout = await inPages(range, ask);
     assert.deepEqual(offsetsOf(layout), wanted);
@@ -50,7 +50,7 @@ describe("A layout in pages", () => {
     assert.equal(asked.length, 3 + 4);
   });
 
-  it("is asked for as a whole when others come again and again", async () => {
+  it("is fetched in one request if the version keeps changing", async () => {
     const { ask, asked } = answering((n) => n);
     const layout = await inPages(range, ask);
     assert.deepEqual(offsetsOf(layout), wanted);

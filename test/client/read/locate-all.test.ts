@@ -5,8 +5,8 @@ import { layoutWindowBytes } from "../../../src/client/read/layouts.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { layoutInStore } from "../reader-of.ts";
 
-describe("a reader that learns where all of a large file is", () => {
-  /** A reader of so many windows, and its questions to the masters, which wait for their answers. */
+describe("a reader that fetches the full layout of a large file", () => {
+  /** Returns a reader of a file with `windows` layout windows, and its pending layout requests. */
   function readerOfWindows(windows: number) {
     const size = windows * layoutWindowBytes;
     const layout = layoutInStore({ size, blockSizeBytes: layoutWindowBytes, fingerprint: "a" });
@@ -28,7 +28,7 @@ describe("a reader that learns where all of a large file is", () => {
     return { reader, asked, answer };
   }
 
-  it("asks for eight windows at a time, and for each once however many want to know", async () => {
+  it("requests eight windows at a time, each only once for all callers", async () => {
     const { reader, asked, answer } = readerOfWindows(10);
     const both = Promise.all([reader.locateAll(), reader.locateAll()]);
     assert.deepEqual(asked, [0, 1, 2, 3, 4, 5, 6, 7]);
@@ -39,7 +39,7 @@ describe("a reader that learns where all of a large file is", () => {
     assert(reader.isLocated);
   });
 
-  it("keeps nothing of another version, and asks no further", async () => {
+  it("discards a response for another version and stops", async () => {
     const { reader, asked, answer } = readerOfWindows(10);
     const locating = reader.locateAll();
     await answer(2);
@@ -48,7 +48,7 @@ describe("a reader that learns where all of a large file is", () => {
     assert(!reader.isLocated);
   });
 
-  it("begins anew for a version that it goes on with meanwhile", async () => {
+  it("restarts if it switches to a new version meanwhile", async () => {
     const { reader, answer } = readerOfWindows(2);
     const former = reader.locateAll();
     reader.adopt({ ...reader.status, version: 2 });

@@ -1,4 +1,4 @@
-/** A reader of a lost file, while it is made again. */
+/** Tests reading a lost file while it is being recomputed. */
 import assert from "node:assert/strict";
 import { Layouts } from "../../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
@@ -10,7 +10,7 @@ import { layoutInStore } from "../reader-of.ts";
 
 const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
 
-/** Layouts of a master that answers after the reader's patience that the file is not there yet, `times` times. */
+/** Fakes a master whose first `times` layout requests time out because the file is not ready. */
 function waitingFor(times: number) {
   const clock = new ManualClock();
   let asked = 0;
@@ -30,14 +30,14 @@ function waitingFor(times: number) {
 }
 
 describe("A reader of a lost file", () => {
-  it("asks again while it is made, for longer than one operation may take", async () => {
+  it("keeps retrying during recomputation, beyond the operation timeout", async () => {
     const { layouts, clock } = waitingFor(9);
     const startMs = clock.monotonicMs();
     assert.equal((await layouts.fetch(1 as InodeId, 0)).segments.length, file.segments.length);
     assert.equal(clock.monotonicMs() - startMs, 9000);
   });
 
-  it("is told at his deadline what that waited for", async () => {
+  it("reports at its deadline what the recomputation was waiting for", async () => {
     const { layouts, clock } = waitingFor(99);
     const startMs = clock.monotonicMs();
     await assert.rejects(layouts.fetch(1 as InodeId, 0), (error: unknown) => {

@@ -5,7 +5,7 @@ import { layoutInStore, readerOf } from "../reader-of.ts";
 describe("a reader that prepares its first read", () => {
   const [near, far] = [1, 2] as [WorkerId, WorkerId];
 
-  /** Answers the workers that were asked for a lease, which they answer by `lease`. */
+  /** Returns the workers that were asked for a lease. `lease` supplies their response. */
   async function prepare(locations: readonly WorkerId[], lease: () => Promise<undefined>) {
     const asked: WorkerId[] = [];
     const local = {
@@ -21,14 +21,14 @@ describe("a reader that prepares its first read", () => {
     return asked;
   }
 
-  it("asks workers of this machine that have the bytes, and no others", async () => {
+  it("contacts only co-located workers that have the data", async () => {
     const refuse = async () => undefined;
     assert.deepEqual(await prepare([far, near], refuse), [near]);
     assert.deepEqual(await prepare([far], refuse), []);
     assert.deepEqual(await prepare([], refuse), []);
   });
 
-  it("is neither held up by a worker that is silent, nor stopped by one that fails", async () => {
+  it("is not blocked by an unresponsive or failing worker", async () => {
     await prepare([near], () => new Promise(() => undefined));
     await prepare([near], () => Promise.reject(new Error("it is away")));
   });

@@ -24,7 +24,7 @@ function source(): { fetch: Fetch; asked: [number, number][]; failing: { next: n
 }
 
 describe("read-ahead", () => {
-  it("answers any reads, at once or in turn, with the bytes of the file", async () => {
+  it("returns correct data for any concurrent or consecutive reads", async () => {
     const read = fc.record({
       offset: fc.nat(size - 1),
       length: fc.integer({ min: 1, max: 600_000 }),
@@ -51,7 +51,7 @@ describe("read-ahead", () => {
     );
   });
 
-  it("fetches few large stretches for a sequential reader, each byte once", async () => {
+  it("fetches a few large ranges for a sequential reader, each byte once", async () => {
     const { fetch, asked } = source();
     const ahead = new ReadAhead(fetch, new ReadBudget());
     for (let at = 0; at < size; at += 131_072) {
@@ -64,7 +64,7 @@ describe("read-ahead", () => {
     );
   });
 
-  it("takes reads out of order as the kernel sends them (A4), each byte once", async () => {
+  it("fetches each byte once when the kernel reorders reads (A4)", async () => {
     const { fetch, asked } = source();
     const ahead = new ReadAhead(fetch, new ReadBudget());
     for (let at = 0; at < size; at += 4 * 131_072) {
@@ -86,7 +86,7 @@ describe("read-ahead", () => {
     for (const [, length] of asked) assert(length <= 32 * 1024);
   });
 
-  it("fails the reads of a stretch that fails, and fetches it anew for the next", async () => {
+  it("fails the reads of a failed range, and refetches it for the next read", async () => {
     const { fetch, failing } = source();
     const ahead = new ReadAhead(fetch, new ReadBudget());
     failing.next = 1;

@@ -16,14 +16,14 @@ const layout = layoutInStore({
   ...{ size: 64 * MiB, blockSizeBytes: 64 * MiB, fingerprint: "f", locations: all },
 });
 
-/** Workers that answer `delayMs` of the clock after they were asked; those of `broken` fail instead. */
+/** Fake workers that respond after `delayMs`. Those in `broken` fail instead. */
 class Workers {
   readonly clock = new ManualClock();
   readonly delayMs = new Map<WorkerId, number>(all.map((worker) => [worker, 0]));
   readonly distance = new Map<WorkerId, number>();
   readonly broken = new Set<WorkerId>();
   readonly asked: WorkerId[] = [];
-  /** Asked, and neither at the end nor cancelled. */
+  /** Workers with a read in flight. */
   readonly busy = new Set<WorkerId>();
   readonly replicas = new ReplicaChoice({
     ...{ clock: this.clock, random: seededRandom(7), distrusts: () => false },
@@ -65,14 +65,14 @@ class Workers {
     }
   }
 
-  /** How often each was asked since the last time. */
+  /** Returns the request count of each worker since the last call. */
   take(): number[] {
     const taken = this.asked.splice(0);
     return all.map((worker) => taken.filter((each) => each === worker).length);
   }
 }
 
-/** Moves the time on until it is done; answers how long that took. */
+/** Advances the clock until `work` finishes, and returns the elapsed time. */
 async function timed(clock: ManualClock, work: Promise<void>, stepMs = 10): Promise<number> {
   let isDone = false;
   const ended = work.finally(() => {
@@ -88,21 +88,21 @@ async function timed(clock: ManualClock, work: Promise<void>, stepMs = 10): Prom
   return clock.monotonicMs() - beganMs;
 }
 
-describe("the copy that is read", () => {
-  it("is any of those that are equally far away, in turns by chance", async () => {
+describe("replica selection", () => {
+  it("chooses randomly among equally distant replicas", async () => {
     const workers = new Workers();
     for (let i = 0; i < 300; i++) await workers.read();
     for (const times of workers.take()) assert.ok(times > 60, `${times} of 300`);
   });
 
-  it("is the one that this client asks for least at the time", async () => {
+  it("prefers the replica with the least load from this client", async () => {
     const workers = new Workers();
     for (const worker of all) workers.delayMs.set(worker, 20);
     await timed(workers.clock, Promise.all(Array.from({ length: 9 }, () => workers.read())).then());
     assert.deepEqual(workers.take(), [3, 3, 3]);
   });
 
-  it("is the nearest, as long as that works", async () => {
+  it("prefers the nearest healthy replica", async () => {
     const workers = new Workers();
     workers.distance.set(third, 1);
     for (let i = 0; i < 20; i++) await workers.read();
@@ -116,14 +116,14 @@ describe("the copy that is read", () => {
     assert.deepEqual(workers.take(), [0, 0, 1]);
   });
 
-  it("is nearer where its storage is shared than on this machine, and there than elsewhere", () => {
+  it("prefers shared storage, then the same host, then remote workers", () => {
     assert.equal(distanceTo("10.9.8.7:19990", true), 0);
     assert.equal(distanceTo("127.0.0.1:19990", false), 1);
     assert.equal(distanceTo("192.0.2.7:19990", false), 2);
     assert.equal(distanceTo(undefined, false), 2);
   });
 
-  it("is another one when the first is late, which is cancelled and left alone for a while", async () => {
+  it("hedges a slow read, cancels it, and avoids its replica for a while", async () => {
     const workers = new Workers();
     workers.distance.set(first, 0);
     for (let i = 0; i < 50; i++) await workers.read();
@@ -138,7 +138,7 @@ describe("the copy that is read", () => {
     assert.equal(workers.take()[0], 0);
   });
 
-  it("is the late one after all when it answers before the other", async () => {
+  it("uses the original read if it responds before the hedged one", async () => {
     const workers = new Workers();
     workers.distance.set(first, 0);
     workers.delayMs.set(first, 400);
@@ -151,7 +151,7 @@ describe("the copy that is read", () => {
     assert.equal(workers.take()[0], 1);
   });
 
-  it("is raced by another one in few reads, however slow all of them are", async () => {
+  it("hedges only a few reads, even if all are slow", async () => {
     const workers = new Workers();
     const reads = 200;
     for (const worker of all) workers.delayMs.set(worker, 5000);
@@ -160,7 +160,7 @@ describe("the copy that is read", () => {
     assert.ok(races >= 4 && races <= 4 + reads / 20, `${races} races`);
   });
 
-  it("is not the same for all readers of a file", async () => {
+  it("spreads the readers of a file across replicas", async () => {
     const asked = new Set<WorkerId>();
     const blocks = {
       read: async function* (worker: WorkerId, { length }: { length: number }) {

@@ -18,13 +18,13 @@ import { StuckDisk } from "../../support/stuck-disk.ts";
 const worker = 1 as WorkerId;
 const blockFile = { inode: 7 as InodeId, writeId: 9 as WriteId };
 
-describe("short circuit", () => {
+describe("a short-circuit read", () => {
   let directory: string;
   let server: RpcServer;
   let client: RpcClient;
   let storage: LocalStorage;
   let makeStorage: (connectionTo?: (id: WorkerId) => RpcClient) => LocalStorage;
-  /** What the worker wrote into the nonce file of its tier, whatever this process finds there. */
+  /** The nonce that the worker wrote to its tier. The client may see a different one. */
   let nonce: string;
   let length: number;
   let offset: number;
@@ -80,7 +80,7 @@ describe("short circuit", () => {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("A21: reads the tier's file where the nonce proves that the storage is shared", async () => {
+  it("A21: uses the tier's file if the nonce proves that storage is shared", async () => {
     assert.equal(storage.sharesNow(worker), false);
     assert.equal(await storage.shares(worker), true);
     assert.equal(storage.sharesNow(worker), true);
@@ -90,7 +90,7 @@ describe("short circuit", () => {
     assert.equal(target.toString(), "3456");
   });
 
-  it("A21: does not where it finds another nonce, or none, though the host is the same", async () => {
+  it("A21: is not used if the nonce is wrong or missing, even on the same host", async () => {
     nonce = "another storage, mounted at the same path";
     assert.equal(await storage.shares(worker), false);
     assert.equal(storage.sharesNow(worker), false);
@@ -111,7 +111,7 @@ describe("short circuit", () => {
     assert.deepEqual(calls, []);
   });
 
-  it("leases a block file once, however many readers ask at once, and keeps reading after its eviction", async () => {
+  it("leases a block file once for concurrent readers, and survives its eviction", async () => {
     const opened = await Promise.all(
       Array.from({ length: 8 }, () => storage.open(blockFile, [worker], 10)),
     );
@@ -123,15 +123,15 @@ describe("short circuit", () => {
     assert.equal(target.toString(), "0123456789");
   });
 
-  it("leaves to the worker what the disk does not give", async () => {
+  it("falls back to the worker on a disk error", async () => {
     await rm(join(directory, "7.9"));
-    // Nothing is mapped at the lowest addresses of a process: reading there is an EIO.
+    // The lowest addresses of a process are unmapped, so reading them fails with EIO.
     await symlink("/proc/self/mem", join(directory, "7.9"));
     const local = await storage.open(blockFile, [worker], 10);
     assert.equal(await local!.read(Buffer.alloc(4), 0), false);
   });
 
-  it("leaves to others what a disk has that hangs, and waits for it in no way", async () => {
+  it("falls back without blocking when the disk hangs", async () => {
     const disk = new StuckDisk(directory);
     const file = await openGuarded(disk, join(directory, "7.9"), "r");
     const place = { base: 2, length: 10, fileId: undefined, inMemory: false };
@@ -143,7 +143,7 @@ describe("short circuit", () => {
     answer();
   });
 
-  it("gives descriptors up where the worker and its leases are gone", async () => {
+  it("closes its descriptors when the worker and its leases are gone", async () => {
     await storage.open(blockFile, [worker], 10);
     await server.close();
     await eventually(
@@ -152,7 +152,7 @@ describe("short circuit", () => {
     );
   });
 
-  it("has a file stay where it is that is used in other ways, as soon as its worker is back, until it is let go", async () => {
+  it("reacquires the lease of a held file after a reconnect, until the file is released", async () => {
     assert.equal(await storage.hold(blockFile, [worker], 10), undefined, "its file has more");
     await storage.close();
     storage = makeStorage();
@@ -169,7 +169,7 @@ describe("short circuit", () => {
     assert.deepEqual(calls, []);
   });
 
-  it("gives back the lease of what nobody reads any more, and keeps that of what is read or held", async () => {
+  it("releases the leases of idle files, but not of files being read or held", async () => {
     [offset, length] = [0, 15];
     const [read, held] = [8, 9].map((inode) => ({ ...blockFile, inode: inode as InodeId }));
     await storage.open(read!, [worker], 15);
@@ -183,7 +183,7 @@ describe("short circuit", () => {
     assert.deepEqual(areOpen, [false, true, true]);
   });
 
-  it("asks the next worker of this machine where the first has too little, which gets its lease back", async () => {
+  it("releases an incomplete replica and tries the next co-located worker", async () => {
     const lengths = [3, 10];
     server.handle(workerApi.leaseBlockFile, async () => {
       const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
@@ -205,7 +205,7 @@ describe("short circuit", () => {
     }
   });
 
-  it("does not serve bytes that are not there yet", async () => {
+  it("does not return bytes that have not arrived yet", async () => {
     assert.equal(await storage.open(blockFile, [worker], 11), undefined);
   });
 
@@ -218,7 +218,7 @@ describe("short circuit", () => {
       return (await local?.read(target, 0)) === true ? target.toString() : undefined;
     };
 
-    it("asks how far its file is there by now, once for all who wait", async () => {
+    it("polls the load's progress once for all waiting readers", async () => {
       length = 3;
       assert.equal(await textTo(3), "012");
       length = 9;
@@ -227,7 +227,7 @@ describe("short circuit", () => {
       assert.deepEqual(calls, ["lease up to 3", "lease up to 4"]);
     });
 
-    it("does not take another file of the same name for one that grew", async () => {
+    it("does not mistake a replaced file for one that grew", async () => {
       length = 3;
       assert.equal(await textTo(3), "012");
       await rename(join(directory, "7.9"), join(directory, "before"));

@@ -36,7 +36,7 @@ const blockBytes = MiB + 1000;
 const [here, there] = [1 as WorkerId, 2 as WorkerId];
 const id = blockFileOf(7);
 
-describe("what is written to a worker that shares its storage", () => {
+describe("a short-circuit write", () => {
   let root: { path: string; remove(): Promise<void> };
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
@@ -45,7 +45,7 @@ describe("what is written to a worker that shares its storage", () => {
   let client: RpcClient;
   let sharing: SharedWorkers;
   let opener: BlockFileOpener;
-  /** What goes over NATS. */
+  /** Receives the data sent over NATS. */
   let streamed: MemoryBlocks;
 
   const start = async (quotas: [number, number] = [8 * MiB, 8 * MiB], port = 0) => {
@@ -107,7 +107,7 @@ describe("what is written to a worker that shares its storage", () => {
     await root.remove();
   });
 
-  it("lies in the worker's file, with the right sums, and none of it went over NATS", async () => {
+  it("goes to the worker's file with correct checksums, bypassing NATS", async () => {
     const bytes = randomBytes(3 * MiB);
     const writer = await begin();
     for (const end of [100, MiB, MiB + 70_000, 3 * MiB]) {
@@ -124,7 +124,7 @@ describe("what is written to a worker that shares its storage", () => {
     assert.equal(blockFile.damaged.size, 0);
   });
 
-  it("takes several chunks at once, few bytes or many, also for the workers behind", async () => {
+  it("accepts several chunks of any size at once, also for downstream workers", async () => {
     const bytes = randomBytes(3 * MiB);
     const writer = await begin([here, there]);
     const between = (...ends: number[]) =>
@@ -137,7 +137,7 @@ describe("what is written to a worker that shares its storage", () => {
     assert.ok(streamed.blockFiles.get("7.100")!.equals(bytes));
   });
 
-  it("is one message where it is small and nothing more is to follow, over NATS where that is not to be had", async () => {
+  it("sends a small complete file in one message, falling back to NATS", async () => {
     const content = randomBytes(5000);
     const options = { resumeAt: 0, signal: never, whole: { content, sync: true } };
     const writer = await opener.openBlockFile([here], id, options);
@@ -145,7 +145,7 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.close({ keep: true });
     assert.ok((await read(content.length)).equals(content));
     assert.equal((await blockStore.lookUp(id))?.writers, 0);
-    // Its name is used up.
+    // The block file id cannot be reused.
     await assert.rejects(opener.openBlockFile([here], id, options), { code: "InvalidArgument" });
     const other = await opener.openBlockFile([there], id, options);
     assert.equal(other.length, 0);
@@ -159,7 +159,7 @@ describe("what is written to a worker that shares its storage", () => {
     });
   });
 
-  it("is refused to who did not prove that he shares the storage, and to all but who began it", async () => {
+  it("requires proof of shared storage, and is restricted to the client that started it", async () => {
     const stranger = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const options = { deadlineMs: 5000 };
     const request = { blockFile: id, machineRun: await currentMachineRun() };
@@ -167,7 +167,7 @@ describe("what is written to a worker that shares its storage", () => {
       begun: undefined,
     });
     await sharing.prove(here);
-    // Of another kernel: what it writes would not be seen here at once.
+    // Writes from a client on another kernel would not be visible here immediately.
     const foreign = { ...request, machineRun: request.machineRun + 1 };
     assert.deepEqual(await client.call(workerApi.beginBlockFile, foreign, options), {
       begun: undefined,
@@ -182,7 +182,7 @@ describe("what is written to a worker that shares its storage", () => {
     stranger.close();
   });
 
-  it("is gone as far as it was not flushed when the client is, and nobody's file gets its late bytes", async () => {
+  it("drops unflushed data when the client disconnects, and its late writes corrupt no file", async () => {
     const bytes = randomBytes(2 * MiB);
     const writer = await begin();
     await writer.write(bytes.subarray(0, MiB));
@@ -193,7 +193,7 @@ describe("what is written to a worker that shares its storage", () => {
     client.abandon("the process was killed");
     await until(() => blockFile.writers === 0 && blockFile.bytes === MiB, "the writer to end");
     assert.equal((await stat(blockFile.path)).size, MiB);
-    // Another one goes on with the block file, and what the first had in flight comes to the disk only now.
+    // Another writer resumes the block file before the first one's write reaches the disk.
     await late.write(randomBytes(1000), 0, 1000, MiB);
     const sink = await writers.open(id, { resumeAt: MiB });
     await sink.append(bytes.subarray(MiB));
@@ -206,7 +206,7 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.abort();
   });
 
-  it("gives way to a later writer of the same block file", async () => {
+  it("is superseded by a later writer of the same block file", async () => {
     const [former, later] = [await begin(), await begin()];
     const bytes = randomBytes(MiB);
     await assert.rejects(former.write(randomBytes(MiB)), { code: "LeaseLost" });
@@ -218,7 +218,7 @@ describe("what is written to a worker that shares its storage", () => {
     assert.deepEqual(await read(MiB), bytes);
   });
 
-  it("goes on in the next tier when the first is full, takes no room ahead of need there, and says NoSpace when all are", async () => {
+  it("overflows to the next tier without preallocating, and fails with NoSpace if all are full", async () => {
     await stop();
     await start([4 * MiB, 6 * MiB], server.port);
     const bytes = randomBytes(6 * MiB);
@@ -239,7 +239,7 @@ describe("what is written to a worker that shares its storage", () => {
     await until(() => blockStore.count === 0, "what was taken back to be gone");
   });
 
-  it("gives back the room that it did not use at each flush", async () => {
+  it("releases unused reserved space at each flush", async () => {
     const writer = await begin();
     for (const length of [MiB, MiB, 10]) await writer.write(randomBytes(length));
     const blockFile = blockStore.peek(id)!;
@@ -252,7 +252,7 @@ describe("what is written to a worker that shares its storage", () => {
     assert.equal(blockFile.bytes, 2 * MiB + 10);
   });
 
-  it("goes to the other workers of the chain over NATS, which may fail without it", async () => {
+  it("replicates to the rest of the chain over NATS, and tolerates failures there", async () => {
     const bytes = randomBytes(2 * MiB);
     const writer = await begin([here, there]);
     await writer.write(bytes.subarray(0, MiB));
@@ -267,7 +267,7 @@ describe("what is written to a worker that shares its storage", () => {
     await writer.close({ keep: true });
   });
 
-  it("goes over NATS where the worker is older, and where its file cannot be opened here", async () => {
+  it("falls back to NATS if the worker lacks support or its file cannot be opened", async () => {
     const older = async () => {
       throw new WeirError("NotSupported", "Cannot call: no such method");
     };
@@ -296,9 +296,9 @@ describe("what is written to a worker that shares its storage", () => {
       assert.equal((await stat(each)).size, 0);
   });
 
-  it("waits for no disk that hangs", async () => {
+  it("does not block on a hung disk", async () => {
     const path = join(root.path, "fast", "pipe");
-    // To open it takes as long as nobody reads it.
+    // Opening a FIFO blocks until it has a reader.
     execFileSync("mkfifo", [path]);
     const begun = { writer: 1, path, fileId: 1, leaseMs: 1000, blockSizeBytes: blockBytes };
     server.handle(workerApi.beginBlockFile, async () => ({ begun }));
@@ -311,10 +311,10 @@ describe("what is written to a worker that shares its storage", () => {
     assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
   });
 
-  it("goes over NATS for a while after a file could not be written to", async () => {
+  it("falls back to NATS for a while after a write error", async () => {
     const writer = await begin();
     await writer.write(randomBytes(MiB));
-    // It had to move to where this process cannot open it.
+    // The block file has moved to a path that this process cannot open.
     const path = join(root.path, "fast", "missing");
     server.handle(workerApi.growBlockFile, async ({ min }) => ({ path, fileId: 1, end: min }));
     await assert.rejects(writer.write(randomBytes(2 * MiB)), { code: "Unavailable" });
@@ -326,7 +326,7 @@ describe("what is written to a worker that shares its storage", () => {
     assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
   });
 
-  it("is proved anew where the worker was started anew at the same address", async () => {
+  it("proves shared storage again after the worker restarts at the same address", async () => {
     const writer = await begin();
     await writer.write(randomBytes(MiB));
     await stop();

@@ -8,8 +8,8 @@ import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import type { RpcClient } from "../../../src/rpc/transport/client.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
-describe("a worker's file that a client writes itself", () => {
-  it("gets every byte in its place from a disk that takes a few at a time", () =>
+describe("a tier file written directly by a client", () => {
+  it("has the correct content despite short writes", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "blockFile");
       const made = await open(path, "w");
@@ -20,7 +20,7 @@ describe("a worker's file that a client writes itself", () => {
         { path: directory, inMemory: false, calls },
       ]);
       const file = await OwnFile.open(shared, { path, fileId: (await stat(path)).ino });
-      // They end before, with and behind what one call takes.
+      // Chunks end before, at and after the boundary of a short write.
       const chunks = [3, 4, 20, 1, 9].map((length) => randomBytes(length));
       const writev = Reflect.get(handles, "writev");
       handles.writev = function (this: FileHandle, pieces: Uint8Array[], position?: number) {

@@ -25,20 +25,20 @@ function chosen(
   return chooseChain(candidates, { ...wanted, writeReplicas, ...more });
 }
 
-describe("the chain of a new block file", () => {
-  it("starts with the worker whose storage is shared, then takes those with most room", () => {
+describe("the write chain of a new block file", () => {
+  it("starts with the co-located worker, followed by those with the most free space", () => {
     const workers = [candidate(1, 10), candidate(2, 30), candidate(3, 1, { shared: true })];
     assert.deepEqual(chosen(workers, 2), [3, 2]);
     assert.deepEqual(chosen(workers, 1), [3]);
   });
 
-  it("is shorter where there are fewer workers, and without those that failed lately", () => {
+  it("is shorter if workers are few, and excludes those that failed recently", () => {
     const workers = [candidate(1, 10), candidate(2, 30, { distrusted: true })];
     assert.deepEqual(chosen(workers, 2), [1]);
     assert.deepEqual(chosen(workers.slice(1), 2), [2]);
   });
 
-  it("is as long as ever after two failures, and begins with another worker at each attempt", () => {
+  it("keeps its length but rotates its first worker after two failures", () => {
     const workers = [candidate(1, 10), candidate(2, 30), candidate(3, 20)];
     const chains = [0, 1, 2, 3, 4].map((attempt) => chosen(workers, 2, { attempt }));
     assert.deepEqual(chains, [
@@ -50,7 +50,7 @@ describe("the chain of a new block file", () => {
     ]);
   });
 
-  it("takes what a worker need not keep for room: it gives way", () => {
+  it("counts evictable data as free space", () => {
     const full = { quotaBytes: 100, usedBytes: 100, medium: "MEM" as const };
     const of = (id: number, dirtyBytes: number) => {
       const { worker, ...rest } = candidate(id, 0);
@@ -59,7 +59,7 @@ describe("the chain of a new block file", () => {
     assert.deepEqual(chosen([of(1, 90), of(2, 10), of(3, 50), candidate(4, 20)], 4), [2, 3, 4, 1]);
   });
 
-  it("lies on several machines, as far as there are others", () => {
+  it("spans several hosts if possible", () => {
     const on = (host: string, each: Candidate) => ({ ...each, worker: { ...each.worker, host } });
     const workers = [
       on("a", candidate(1, 40)),
@@ -70,14 +70,16 @@ describe("the chain of a new block file", () => {
     assert.deepEqual(chosen(workers, 3), [1, 3, 2]);
   });
 
-  it("begins with each worker in its turn, or with most room, if that is asked for", () => {
+  it("selects its first worker by round robin or by free space, as configured", () => {
     const workers = [candidate(1, 10, { shared: true }), candidate(2, 30), candidate(3, 20)];
-    const turns = [0, 1, 2, 3].map((turn) => chosen(workers, 1, { placement: "round-robin", turn })[0]);
+    const turns = [0, 1, 2, 3].map(
+      (turn) => chosen(workers, 1, { placement: "round-robin", turn })[0],
+    );
     assert.deepEqual(turns, [1, 2, 3, 1]);
     assert.deepEqual(chosen(workers, 2, { placement: "space" }), [2, 3]);
   });
 
-  it("follows from the file by a hash, by the sizes of workers, and stays when others come", () => {
+  it("can use consistent hashing of the file, weighted by worker capacity", () => {
     const workers = [candidate(1, 1000), candidate(2, 1000), candidate(3, 2000)];
     const first = (all: readonly Candidate[], inode: number) =>
       chosen(all, 1, { placement: "hash", inode: inode as InodeId })[0]!;
@@ -93,7 +95,7 @@ describe("the chain of a new block file", () => {
     assert.ok(Math.abs(three - 2000) < 150, counts.join());
   });
 
-  it("cannot be made without a live worker, and says what to do", () => {
+  it("fails with a hint if no worker is live", () => {
     assert.throws(() => chosen([], 2), { code: "Unavailable", message: /weir worker/ });
   });
 });

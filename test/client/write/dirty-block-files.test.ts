@@ -5,8 +5,8 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 
-describe("the block files that fsync asks for", () => {
-  it("are those that no store has, each up to the last byte that the file has of it", async () => {
+describe("the block files that fsync flushes", () => {
+  it("are the dirty ones, each up to the last byte that the file references", async () => {
     const inode = 5 as InodeId;
     const stored = 9;
     const segments = [

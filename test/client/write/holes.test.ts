@@ -1,4 +1,4 @@
-/** Where a reader finds data and holes while others change the file. */
+/** Tests seeking for data and holes while other clients change the file. */
 import assert from "node:assert/strict";
 import { FileReader, type ReadSources } from "../../../src/client/read/file-reader.ts";
 import { Layouts } from "../../../src/client/read/layouts.ts";
@@ -9,7 +9,7 @@ import type { MasterConnection } from "../../../src/rpc/discovery/master-connect
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { layoutInStore } from "../reader-of.ts";
 
-/** A version of a file of three blocks of 10 bytes, without those of `holes`. */
+/** Returns a layout of three 10-byte blocks, omitting the blocks listed in `holes`. */
 function versionOf(version: number, holes: readonly number[]): FileLayout {
   const layout = layoutInStore({ size: 30, blockSizeBytes: 10, fingerprint: "f" });
   return {
@@ -21,7 +21,7 @@ function versionOf(version: number, holes: readonly number[]): FileLayout {
   };
 }
 
-describe("holes of a file that is open", () => {
+describe("holes in an open file", () => {
   let latest: FileLayout;
   let layouts: Layouts;
 
@@ -44,7 +44,7 @@ describe("holes of a file that is open", () => {
     return await Promise.all(pairs);
   };
 
-  it("are those of the version that is read, whatever others make of the file meanwhile", async () => {
+  it("reflect the version being read, despite concurrent changes", async () => {
     const early = reader();
     const expected = [
       [0, 10],
@@ -61,7 +61,7 @@ describe("holes of a file that is open", () => {
     assert.deepEqual(await found(early, [0, 15, 25, 30]), expected);
   });
 
-  it("are none where nobody knows the version any more", async () => {
+  it("are not reported if that version's layout is no longer available", async () => {
     const late = reader();
     latest = versionOf(2, [0, 2]);
     assert.deepEqual(await found(late, [5]), [[5, 30]]);

@@ -30,12 +30,12 @@ import { openStuckDisk } from "../stuck-disk.ts";
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;
 
-/** One file of a master in the heap: leases, versions, extents. */
+/** An in-memory fake of a master's state for one file: leases, versions and extents. */
 class FakeFile {
   readonly blocks = new MemoryBlocks(blockSizeBytes);
   readonly commands: string[] = [];
   readonly failures: WeirError[] = [];
-  /** Versions that the writer told of as made here, with those before them. */
+  /** The [previous, new] version pairs that the writer reported as its own. */
   readonly made: [number, number][] = [];
   status = {
     ...{ inode, size: 0, version: 1, kind: "file" },
@@ -47,34 +47,34 @@ class FakeFile {
   conflicts = 0;
   commits = 0;
   holders = [1, 2];
-  /** The time of the last write, where the last commit says that it was seen. */
+  /** The already observed write time that the last commit carried, if any. */
   seenAt: Timestamp | undefined;
-  /** How many the last commit wanted. */
+  /** Number of holders that the last commit requested. */
   wanted: number | undefined;
-  /** Workers that the masters take as holders no more, and nobody else knows it yet. */
+  /** Workers that the masters reject as holders, which the client does not know yet. */
   readonly refused = new Set<WorkerId>();
-  /** Live ones, those first that are chosen first. */
+  /** Live workers in order of preference. */
   workers = [1, 2] as WorkerId[];
-  /** Holders that a policy of the path asks for: told to who gets the lease, and to nobody else. */
+  /** Holder count from the path policy. Only the lease response includes it. */
   policyHolders: number | undefined;
-  /** Whether it wants no fewer. */
+  /** Whether the policy forbids fewer holders. */
   isStrict: boolean | undefined;
-  /** How many workers each chain was to have. */
+  /** The requested length of each chain. */
   readonly chains: number[] = [];
   readonly spent = new Set<WriteId>();
   readonly synced = new SyncedVersions();
-  /** What the next commit meets: no answer, while its entry is applied late or never. */
+  /** Makes the next commit get no response, and be applied late or never. */
   doubt: "late" | "never" | undefined;
-  /** A commit whose entry is in the log, to be applied before what comes later. */
+  /** A logged commit that will be applied before the next command. */
   late: ClientCommand | undefined;
   /** No leader answers. */
   silent = false;
   hearsRecalls = true;
-  /** How often it is asked for room until stores have taken what was in the way; there will be none when it is 0. */
+  /** Number of space requests until write-back frees space. With 0, space is never freed. */
   persists = 0;
-  /** Commits that meet a part of the file that is being taken away. */
+  /** Number of commits to reject because part of the file is still being removed. */
   busy = 0;
-  /** The next commit is done in part, and before the rest of it another session gets the lease. */
+  /** Applies only part of the next commit, then gives the lease to another session. */
   isCutShort = false;
   #index = 10;
 
@@ -129,7 +129,7 @@ class FakeFile {
     };
   }
 
-  /** What a reader of the committed version sees. */
+  /** Returns the content of the committed version. */
   content(): Buffer {
     const bytes = Buffer.alloc(this.status.size);
     for (const { fileOffset, length, writeId, blockIndex, offset } of this.extents) {
@@ -205,7 +205,7 @@ class FakeFile {
       this.#next({ size: command.size });
       return { ok: false, code: "Busy", detail: "done in part" };
     }
-    // Later extents win when they are laid over the earlier ones in order.
+    // Extents are applied in order, so later ones override earlier ones.
     this.extents = [...this.extents, ...command.extents];
     if (command.extents.length > 0) assert.deepEqual(command.holders, this.holders);
     this.wanted = command.wanted;
@@ -224,7 +224,7 @@ function noAnswer(): WeirError {
   return new WeirError("DeadlineExceeded", "Cannot: no answer", { outcome: "unknown" });
 }
 
-/** Lets go on what has only the fakes to wait for. */
+/** Yields to the event loop so that work waiting only on the fakes can finish. */
 async function turns(): Promise<void> {
   for (let i = 0; i < 10; i++) await new Promise((resolve) => setImmediate(resolve));
 }
@@ -251,7 +251,7 @@ describe("the writer of a file", () => {
     writer.abandon();
   });
 
-  it("tells which versions it has made, and counts none that a truncation came upon", async () => {
+  it("reports the versions it created, but not another client's version seen by a truncate", async () => {
     await writer.write(0, Buffer.from("hello"));
     await writer.flush({ release: true, sync: false });
     assert.deepEqual(file.made, [[1, 2]]);
@@ -261,7 +261,7 @@ describe("the writer of a file", () => {
     assert.equal(from, to, "version 3 was made by somebody else");
   });
 
-  it("publishes nothing before a flush, and everything by one commit at it", async () => {
+  it("publishes nothing before a flush, then everything in one commit", async () => {
     await writer.write(0, Buffer.from("hello "));
     await writer.write(6, Buffer.from("world"));
     assert.equal(file.content().toString(), "");
@@ -272,7 +272,7 @@ describe("the writer of a file", () => {
     assert.equal(file.lease, undefined);
   });
 
-  it("goes on elsewhere with a large file when the disk hangs for good that it writes to itself", async () => {
+  it("moves a large write to other workers if the local disk hangs permanently", async () => {
     await withTempDir(async (directory) => {
       const { blockFiles, disk } = await openStuckDisk(directory, 1 as WorkerId, file.blocks);
       writer = new InodeWriter({ ...file.targets, blockFiles }, file.status);
@@ -290,7 +290,7 @@ describe("the writer of a file", () => {
     });
   });
 
-  it("publishes what is written all the time and never flushed after five seconds, and keeps the lease", async () => {
+  it("commits continuous unflushed writes after five seconds, and keeps the lease", async () => {
     const clock = new ManualClock();
     writer = new InodeWriter({ ...file.targets, clock }, file.status);
     for (let second = 0; second <= 7; second++) {
@@ -303,7 +303,7 @@ describe("the writer of a file", () => {
     assert.notEqual(file.lease, undefined);
   });
 
-  it("costs a new file one commit: its lease came with the name", async () => {
+  it("needs only one commit for a new file, because create grants the lease", async () => {
     file.lease = 77 as WriteId;
     const created = new InodeWriter(file.targets, file.status, {
       lease: { session: file.session, writeId: 77 as WriteId },
@@ -314,7 +314,7 @@ describe("the writer of a file", () => {
     created.abandon();
   });
 
-  it("keeps the modification time that was set after the last write, and drops it at the next", async () => {
+  it("keeps an explicitly set mtime until the next write", async () => {
     await writer.write(0, Buffer.from("x"));
     writer.setModified({ sec: 42, nsec: 0 });
     await writer.flush({ release: true, sync: false });
@@ -324,7 +324,7 @@ describe("the writer of a file", () => {
     assert.equal(file.status.mtime.sec, 99);
   });
 
-  it("publishes the time of a write that it has shown, and none that nobody saw", async () => {
+  it("commits the time of a write only if that time was observed", async () => {
     await writer.write(0, Buffer.from("x"));
     const { mtime, ctime } = writer.show();
     assert.deepEqual(mtime, ctime);
@@ -336,7 +336,7 @@ describe("the writer of a file", () => {
     assert.equal(file.seenAt, undefined);
   });
 
-  it("has as many holders as the answer says that gave it the lease", async () => {
+  it("uses the holder count from the lease response", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
     file.policyHolders = 3;
     file.holders = [1, 2, 3];
@@ -352,7 +352,7 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.chains, [3, 3, file.targets.defaultWriteReplicas]);
   });
 
-  it("has another worker take the place of one that fell out of the chain, before the commit", async () => {
+  it("replaces a worker that dropped out of the chain before committing", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
     file.blocks.unreliable.add(2 as WorkerId);
     file.holders = [1, 3];
@@ -364,7 +364,7 @@ describe("the writer of a file", () => {
     assert.equal(file.wanted, 2);
   });
 
-  it("writes the same to others when the masters refuse one of its holders", async () => {
+  it("rewrites the data to other workers if the masters reject a holder", async () => {
     file.workers = [1, 2, 3] as WorkerId[];
     await writer.write(0, Buffer.from("published "));
     await writer.flush({ release: false, sync: false });
@@ -377,7 +377,7 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.failures, []);
   });
 
-  it("says how many holders it wanted where there are fewer, and is not held up by that", async () => {
+  it("commits with too few holders without waiting, and reports the desired count", async () => {
     file.blocks.unreliable.add(2 as WorkerId);
     file.holders = [1];
     await writer.write(0, Buffer.from("x"));
@@ -387,7 +387,7 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.commands, ["lease", "commit"]);
   });
 
-  it("commits nothing with fewer holders than a strict policy asks for, and waits for further workers until its deadline", async () => {
+  it("waits until its deadline for enough holders under a strict policy", async () => {
     file.isStrict = true;
     file.holders = [1];
     file.workers = [1 as WorkerId];
@@ -410,7 +410,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "x");
   });
 
-  it("has what a job makes whole before it changes a part of it, and asks for nothing where it replaces all", async () => {
+  it("waits for a job's output before a partial write, but not before a full overwrite", async () => {
     const commandsOf = async (change: (writer: InodeWriter) => Promise<void>) => {
       const derived = new FakeFile();
       derived.status = { ...derived.status, size: 5, lineageId: 3 as LineageId };
@@ -436,7 +436,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "x");
   });
 
-  it("publishes and lets the lease go when another session waits, and takes it anew for what follows", async () => {
+  it("commits and releases the lease when another session waits, then reacquires it", async () => {
     await writer.write(0, Buffer.from("mine"));
     writer.recall();
     await writer.flush({ release: false, sync: false });
@@ -450,7 +450,7 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.failures, []);
   });
 
-  it("tells everybody for good that what it wrote is lost when its lease was taken from it", async () => {
+  it("permanently reports lost writes to all callers after its lease is revoked", async () => {
     await writer.write(0, Buffer.from("mine"));
     file.lease = undefined;
     await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
@@ -459,28 +459,28 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "");
   });
 
-  it("keeps no lease while it would not hear that another session waits", async () => {
+  it("does not retain a lease while it cannot receive recalls", async () => {
     file.hearsRecalls = false;
     await writer.write(0, Buffer.from("mine"));
     await eventually("the lease to be let go", async () => file.lease === undefined || undefined);
     assert.equal(file.content().toString(), "mine");
   });
 
-  it("tries a commit again while what was cut off before is being taken away", async () => {
+  it("retries a commit while an earlier truncation is being cleaned up", async () => {
     await writer.write(0, Buffer.from("x"));
     file.busy = 2;
     await writer.flush({ release: true, sync: false });
     assert.equal(file.content().toString(), "x");
   });
 
-  it("leaves what a commit has named that was done in part and then refused", async () => {
+  it("keeps the data of a commit that was partly applied and then rejected", async () => {
     await writer.write(0, Buffer.from("named"));
     file.isCutShort = true;
     await assert.rejects(writer.flush({ release: true, sync: false }), { code: "LeaseLost" });
     assert.equal(file.content().toString(), "named");
   });
 
-  it("gives up at its deadline, and can be used again then", async () => {
+  it("fails at its deadline and remains usable", async () => {
     file.conflicts = Number.POSITIVE_INFINITY;
     writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 30 }, file.status);
     await assert.rejects(writer.write(0, Buffer.from("x")), { code: "LeaseConflict" });
@@ -490,7 +490,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "x");
   });
 
-  it("loses nothing when a chain fails at any step: the file is whole under another write id", async () => {
+  it("rewrites all data under a new write id if the chain fails at any step", async () => {
     for (let step = 1; step <= 5; step++) {
       file = new FakeFile();
       writer = new InodeWriter(file.targets, file.status);
@@ -505,7 +505,7 @@ describe("the writer of a file", () => {
     }
   });
 
-  it("knows whether something that it let go may not be on disk", async () => {
+  it("tracks whether released data may be unsynced", async () => {
     const file = new FakeFile();
     file.status = { ...file.status, writeType: "MUST_CACHE" };
     const writer = new InodeWriter(file.targets, file.status);
@@ -514,7 +514,7 @@ describe("the writer of a file", () => {
     await writer.flush({ release: false, sync: true });
     assert(writer.isSynced);
     await writer.write(3, Buffer.from("two"));
-    // As when it rested for a while.
+    // This is the flush that an idle writer performs.
     await writer.flush({ release: true, sync: false });
     await writer.write(6, Buffer.from("three"));
     await writer.flush({ release: false, sync: true });
@@ -527,7 +527,7 @@ describe("the writer of a file", () => {
     assert(writer.isSynced);
   });
 
-  it("knows that a file is on disk that it has synced and closed before", async () => {
+  it("remembers that a synced and closed file is on disk", async () => {
     const file = new FakeFile();
     file.status = { ...file.status, writeType: "MUST_CACHE" };
     for (const [at, text] of ["one", "two"].entries()) {
@@ -543,7 +543,7 @@ describe("the writer of a file", () => {
     assert(!new InodeWriter(file.targets, file.status).isSynced);
   });
 
-  it("moves data to disk before every commit from the first fsync on", async () => {
+  it("syncs data before every commit after the first fsync", async () => {
     const file = new FakeFile();
     const commitsBeforeMove: number[] = [];
     const moveToDisk: WriteTargets["moveToDisk"] = async (_container, _length, workers) => {
@@ -559,7 +559,7 @@ describe("the writer of a file", () => {
     assert(writer.isSynced);
   });
 
-  it("commits earlier where many files are written, so that a mount holds no more than it has", async () => {
+  it("commits earlier when many files are written, to stay within the mount's memory limit", async () => {
     const budget = new WriteBudget();
     const alone = budget.shareBytes;
     const writers = Array.from({ length: 64 }, () => ({}));
@@ -579,7 +579,7 @@ describe("the writer of a file", () => {
     assert.equal(file.commits, 1);
   });
 
-  it("takes another write id when a worker may have a small file whole and did not say so", async () => {
+  it("uses a new write id if a worker may have stored a small file without acknowledging it", async () => {
     const file = new FakeFile();
     const openBlockFile = file.blocks.openBlockFile.bind(file.blocks);
     const tried: WriteId[] = [];
@@ -597,7 +597,7 @@ describe("the writer of a file", () => {
     assert.equal(new Set(tried).size, 2);
   });
 
-  it("keeps what is committed when a later chain fails in the same block file", async () => {
+  it("keeps committed data when a later chain fails in the same block file", async () => {
     await writer.write(0, Buffer.from("first"));
     await writer.flush({ release: false, sync: true });
     file.blocks.failAfter = 2;
@@ -606,13 +606,13 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "first second");
   });
 
-  it("leaves the file as it was when no chain takes the bytes, and tells every handle", async () => {
+  it("leaves the file unchanged and notifies every handle if all chains fail", async () => {
     await writer.write(0, Buffer.from("old"));
     await writer.flush({ release: true, sync: false });
     const clock = new ManualClock();
     const blockFiles: WriteTargets["blockFiles"] = {
       openBlockFile: async () => {
-        // Three attempts are refused, and the end of the time cuts the fourth short.
+        // Three attempts are rejected, and the deadline aborts the fourth.
         clock.advance(0.3 * file.targets.operationTimeoutMs);
         throw new WeirError("Unavailable", "Cannot write: the worker died");
       },
@@ -627,7 +627,7 @@ describe("the writer of a file", () => {
   });
 
   for (const release of [true, false]) {
-    it(`keeps the bytes of a commit in doubt, which may be applied later (release: ${release})`, async () => {
+    it(`keeps the data of a commit with an unknown outcome (release: ${release})`, async () => {
       await writer.write(0, Buffer.from("acknowledged"));
       await writer.flush({ release: true, sync: false });
       await writer.write(0, Buffer.from("overwritten!"));
@@ -641,7 +641,7 @@ describe("the writer of a file", () => {
     });
   }
 
-  it("makes a file longer where it is too short, and cuts off nothing that others have appended by then", async () => {
+  it("extends a short file without truncating concurrent appends", async () => {
     file.status = { ...file.status, size: 200, version: 7 };
     await writer.extend(150);
     assert.equal(file.status.size, 200);
@@ -652,7 +652,7 @@ describe("the writer of a file", () => {
     assert.equal(file.status.size, 251);
   });
 
-  it("goes on with other workers when the first one keeps silent until the deadline", async () => {
+  it("switches to other workers if the first one times out", async () => {
     const clock = new ManualClock();
     const blockFiles: WriteTargets["blockFiles"] = {
       openBlockFile: async (chain, blockFile, options) => {
@@ -669,7 +669,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "kept");
   });
 
-  it("takes back the bytes of a commit that is certain not to be applied", async () => {
+  it("discards the data of a commit that was definitely not applied", async () => {
     await writer.write(0, Buffer.from("x"));
     const moved = { ...file.status, version: file.status.version + 1 };
     file.status = moved;
@@ -679,14 +679,14 @@ describe("the writer of a file", () => {
     assert.equal(file.blocks.blockFiles.size, 0);
   });
 
-  it("never writes again under the write id of a commit in doubt, whose lease may still be held", async () => {
+  it("never reuses the write id of a commit with an unknown outcome", async () => {
     await writer.write(0, Buffer.from("old"));
     file.doubt = "never";
     await assert.rejects(writer.flush({ release: true, sync: false }), {
       code: "DeadlineExceeded",
     });
     const inDoubt = file.lease!;
-    // The release of the lease gets no answer either.
+    // The lease release gets no response either.
     file.silent = true;
     await turns();
     file.silent = false;
@@ -699,7 +699,7 @@ describe("the writer of a file", () => {
     next.abandon();
   });
 
-  it("syncs what is committed on the holders that are left when the first worker of the chain died", async () => {
+  it("syncs committed data on the remaining holders if the head of the chain died", async () => {
     await writer.write(0, Buffer.from("first"));
     await writer.flush({ release: false, sync: false });
     file.blocks.down.add(1 as WorkerId);
@@ -711,7 +711,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "first second");
   });
 
-  it("refuses a sync when no holder is left, unless the store has the file", async () => {
+  it("fails a sync when no holder is left, unless the file is persisted", async () => {
     await writer.write(0, Buffer.from("first"));
     await writer.flush({ release: false, sync: false });
     file.blocks.down.add(1 as WorkerId);
@@ -722,7 +722,7 @@ describe("the writer of a file", () => {
     await assert.rejects(writer.flush({ release: false, sync: true }), { code: "Unavailable" });
   });
 
-  it("says NoSpace when one chain after the other is full", async () => {
+  it("fails with NoSpace when successive chains are full", async () => {
     writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
     file.blocks.down.add(1 as WorkerId);
     file.blocks.failWith = new WeirError("NoSpace", "Cannot write: the tiers are full");
@@ -730,7 +730,7 @@ describe("the writer of a file", () => {
     await assert.rejects(writer.flush({ release: true, sync: false }), { code: "NoSpace" });
   });
 
-  it("waits for room while stores take what is in its way", async () => {
+  it("waits while write-back frees space", async () => {
     file.blocks.down.add(1 as WorkerId);
     file.blocks.failWith = new WeirError("NoSpace", "Cannot write: the tiers are full");
     file.persists = 1;
@@ -746,7 +746,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().length, 0);
   });
 
-  it("commits by itself while it is written on, and waits for that before it holds more than its bound", async () => {
+  it("commits in the background, and blocks writes at its buffer limit", async () => {
     const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
     // 64 MiB.
     const maxChunks = 8;
@@ -763,7 +763,7 @@ describe("the writer of a file", () => {
     assert.equal(file.status.size, (2 * maxChunks + 1) * chunk.length);
   });
 
-  it("A3, A4: any writes, appends, truncations and flushes read back as from a local file, failures included", async () => {
+  it("A3, A4: matches a local file under random writes, appends, truncates, flushes and faults", async () => {
     const step = fc.oneof(
       fc.record({
         kind: fc.constant("write" as const),
@@ -827,10 +827,10 @@ describe("the writer of a file", () => {
   }).timeout(30_000);
 });
 
-describe("the writer of a large file, whose workers stop taking it", () => {
+describe("the writer of a large file whose workers stall", () => {
   const chunk = Buffer.alloc(1024 * 1024);
 
-  /** Answers how many mebibytes it takes then, when they took `before` of them until `agoMs` earlier. */
+  /** Returns the MiB buffered in a stall, if workers accepted `before` MiB until `agoMs` ago. */
   async function takenAfter(before: number, agoMs: number): Promise<number> {
     const { targets, status } = new FakeFile();
     const clock = new ManualClock();
@@ -856,16 +856,16 @@ describe("the writer of a large file, whose workers stop taking it", () => {
     return count;
   }
 
-  it("takes little more, which it could not publish in time when others want the file", async () => {
+  it("buffers little, so that it can commit in time if its lease is recalled", async () => {
     assert.equal(await takenAfter(0, 0), 8);
     assert.equal(await takenAfter(15, 200), 8);
   });
 
-  it("takes as much as they did just now: it is not to stand still for a short pause", async () => {
+  it("buffers as much as the workers recently accepted, to absorb a short pause", async () => {
     assert.equal(await takenAfter(15, 100), 15);
   });
 
-  it("takes 32 MiB at most, however fast they were, and though a commit begins meanwhile", async () => {
+  it("buffers at most 32 MiB at any throughput, even if a commit starts meanwhile", async () => {
     assert.equal(await takenAfter(30, 0), 32);
     assert.equal(await takenAfter(48, 0), 32);
   });

@@ -6,21 +6,24 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 
-describe("fsync of what was written earlier", () => {
+describe("fsync of previously committed data", () => {
   const gone = 70;
-  /** It is at worker 1, which has dropped it, when the masters are asked first; and at worker 2 from then on. */
+  /** The masters first locate this block file on worker 1, which dropped it, then on worker 2. */
   const moved = 50;
 
-  /** The file needs more of it than the ten bytes that its holder has. */
+  /** The file references more of this block file than the ten bytes its holder has. */
   const cut = 60;
-  /** For so many calls no worker answers. */
+  /** Number of calls during which no worker responds. */
   let awayCalls: number;
 
   beforeEach(() => {
     awayCalls = 0;
   });
 
-  /** `told`: the block files that the masters name, each time they are asked. The worker has none from `gone` on. */
+  /**
+   * Runs a sync. `told` lists the block files in each successive response from the masters. The
+   * worker lacks those numbered `gone` or higher.
+   */
   function sync(...told: readonly (readonly number[])[]): Promise<number> {
     let version = 0;
     const holderOf = (writeId: number) => (writeId === moved && version > 1 ? 2 : 1);
@@ -52,28 +55,28 @@ describe("fsync of what was written earlier", () => {
     });
   }
 
-  it("does not miss a block file that was dropped as the store got it, or as it was put together anew", async () => {
+  it("tolerates a block file that was dropped after being persisted or compacted", async () => {
     assert.equal(await sync([gone], []), 2);
     assert.equal(await sync([6, gone], [8]), 2);
   });
 
-  it("asks the worker that a block file has moved to meanwhile", async () => {
+  it("follows a block file that has moved to another worker", async () => {
     assert.equal(await sync([moved], [moved]), 2);
   });
 
-  it("comes to an end though the file has other block files each time", async () => {
+  it("terminates even if the file's block files keep changing", async () => {
     const told = Array.from({ length: 20 }, (_, round) => [gone + round]);
     await assert.rejects(sync(...told), { code: "Unavailable" });
   });
 
-  it("waits for a holder that is away, until its time is over", async () => {
+  it("waits for an unavailable holder until the deadline", async () => {
     awayCalls = 1;
     assert.equal(await sync([6]), 2);
     awayCalls = Infinity;
     await assert.rejects(sync([6]), { code: "Unavailable" });
   });
 
-  it("fails for one that the file still needs, and that is gone or too short", async () => {
+  it("fails if a referenced block file is missing or too short", async () => {
     await assert.rejects(sync([cut]), { code: "Unavailable" });
     await assert.rejects(sync([6, gone], [6, gone]), { code: "Unavailable" });
   });

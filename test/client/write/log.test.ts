@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { WriteLog } from "../../../src/client/write/log.ts";
 
 describe("the write log", () => {
-  it("gives back what was appended, whole or from any position, until it is dropped", () => {
+  it("returns appended data from any position until it is dropped", () => {
     const sizes = fc.array(fc.oneof(fc.nat(100), fc.nat(700_000), fc.constant(1 << 20)), {
       maxLength: 12,
     });
@@ -36,7 +36,7 @@ describe("the write log", () => {
     );
   });
 
-  it("leaves many bytes where they are, if it gets their memory on loan, and gives it back once", () => {
+  it("does not copy a large borrowed buffer, and releases it exactly once", () => {
     const log = new WriteLog();
     const given: string[] = [];
     const loan = (name: string) => ({ take: () => () => given.push(name) });
@@ -56,14 +56,14 @@ describe("the write log", () => {
     assert.deepEqual(given, ["many"]);
   });
 
-  it("takes little memory for the few bytes between two loans", () => {
+  it("allocates little for a small write between two borrowed buffers", () => {
     const log = new WriteLog();
     const position = log.append(Buffer.alloc(700_000), { take: () => () => undefined }) + 700_000;
     log.append(Buffer.alloc(16));
     assert.ok(log.chunkAt(position, true)!.buffer.byteLength <= 16 * 1024);
   });
 
-  it("gives no chunk that can still grow, unless it is sealed", () => {
+  it("returns a partial chunk only after it is sealed", () => {
     const log = new WriteLog();
     log.append(Buffer.alloc(10, 1));
     assert.equal(log.chunkAt(0, false), undefined);

@@ -8,7 +8,10 @@ import { ManualClock, turn } from "../../support/manual-clock.ts";
 const inode = 5 as InodeId;
 const attemptTimeoutMs = 30_000;
 
-/** Waits while a store is as `tell` says, by the seconds since the beginning; resolves with the seconds that it took. */
+/**
+ * Waits for persistence and returns the seconds taken. `tell` maps elapsed seconds to the
+ * write-back state.
+ */
 async function wait(
   tell: (
     seconds: number,
@@ -38,27 +41,27 @@ async function wait(
   return seconds();
 }
 
-describe("waiting for a store", () => {
-  it("takes as long as the store does, while that is at work", async () => {
+describe("waiting for persistence", () => {
+  it("continues as long as the UFS makes progress", async () => {
     const took = await wait((seconds) => ({
       status: { persistence: seconds < 600 ? "pending" : "persisted" },
     }));
     assert(took >= 600 && took < 602, String(took));
   });
 
-  it("ends with what the store says when it goes on failing", async () => {
+  it("fails with the UFS error if the UFS keeps failing", async () => {
     const failing = wait(() => ({ error: "the bucket is gone" }));
     await assert.rejects(failing, { code: "DeadlineExceeded", message: /after 30 s: the bucket/ });
   });
 
-  it("ends when the store ends nothing, later for a large file", async () => {
+  it("times out without progress, allowing more time for a large file", async () => {
     const hanging = (size: number) =>
       wait((seconds) => ({ quietMs: seconds * 1000, status: { size } }));
     await assert.rejects(hanging(1), { code: "DeadlineExceeded", message: /after 30 s/ });
     await assert.rejects(hanging(60e6), { code: "DeadlineExceeded", message: /after 90 s/ });
   });
 
-  it("fails at once when the store has refused the file, which is no success", async () => {
+  it("fails immediately if the UFS has rejected the file", async () => {
     const refused = wait((seconds) => ({
       status: { persistence: seconds < 5 ? "pending" : "none" },
       error: "it is read-only",
@@ -66,8 +69,8 @@ describe("waiting for a store", () => {
     await assert.rejects(refused, { code: "Unavailable", message: /UFS rejected it.*read-only/ });
   });
 
-  it("is content with a later version, and with a file that is gone", async () => {
-    // Who writes it now has the store follow when he is done.
+  it("succeeds if a later version is persisted or the file is deleted", async () => {
+    // The current writer triggers write-back when it finishes.
     const took = await wait((seconds) => ({
       status: seconds < 1 ? {} : { persistence: "none", version: 3 },
       storedVersion: seconds < 9 ? 1 : 2,

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { markRequests, possiblyUnanswered } from "../../../src/fuse/kernel/handover.ts";
 import { collectInto, SavedState } from "../../../src/fuse/saved-state.ts";
 
-describe("the state that a serving process leaves to its successor", () => {
-  it("has every whole change, however it was split, and not a torn one", () => {
+describe("the handover state of a FUSE server", () => {
+  it("contains every complete change, however it was split, but no torn one", () => {
     let output = "";
     const table = new SavedState([], (line) => (output += line)).table<string>("names");
     table.set(1, "deleted");

@@ -1,4 +1,4 @@
-/** The codec by bytes of Linux 6.18: requests as it sent them on an x86-64 machine, answers as it took them. */
+/** Tests the codec against requests and replies captured from Linux 6.18 on x86-64. */
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../src/lib/ids.ts";
 import { endless } from "../../../src/rpc/posix/locks.ts";
@@ -24,7 +24,7 @@ const lockBody = {
   owner: "\xef\xcd\xab\x89\x67\x45\x23\x01",
 } as const;
 
-/** After `unique`: node, uid and gid, thread. */
+/** The header fields after `unique` are the node, uid, gid and thread id. */
 const requests: readonly (readonly [string, Body])[] = [
   [
     "2a000000 01000000 0600000000000000 0100000000000000 0000000000000000 6a0f000000000000 6100",
@@ -82,7 +82,7 @@ const requests: readonly (readonly [string, Body])[] = [
       length: 100,
     },
   ],
-  // fcntl(2) with F_SETLKW, flock(2) with LOCK_UN, and how the kernel tells that a file with a lock was closed.
+  // fcntl(2) with F_SETLKW, flock(2) with LOCK_UN, and the close of a locked file.
   [
     `58000000 21000000 ${lockHead} 0500000000000000 efcdab8967452301 0a00000000000000 ffffffffffffff7f 01000000 2a000000 00000000 00000000`,
     { ...{ ...lockBody, end: 2 ** 63, type: "write", process: 42 }, family: "fcntl", waits: true },
@@ -120,15 +120,15 @@ function setattr(changes: object): Body {
   return { kind: "setattr", ...nothing, ...others, ...changes };
 }
 
-describe("Messages of the FUSE protocol", () => {
-  it("are read as Linux writes them", () => {
+describe("FUSE protocol messages", () => {
+  it("are decoded as Linux encodes them", () => {
     for (const [hex, body] of requests) assert.deepEqual(decodeBody(bytes(hex)), body, hex);
     assert.deepEqual(decodeHeader(bytes(requests[0]![0])), {
       ...{ unique: 6, opcode: 1, node: 1, generation: 0, uid: 0, gid: 0, pid: 3946 },
     });
   });
 
-  it("are refused when they are cut short", () => {
+  it("are rejected if truncated", () => {
     for (const [hex] of requests.slice(0, -1)) {
       const whole = bytes(hex);
       const cut = whole.subarray(0, 41);
@@ -138,7 +138,7 @@ describe("Messages of the FUSE protocol", () => {
     }
   });
 
-  it("agree on what both have, and on nothing with a kernel that is too old", () => {
+  it("negotiate common features, and reject a kernel that is too old", () => {
     const offered = { kind: "init", major: 7, minor: 45, maxReadahead: 0x20000 } as const;
     const flags = { flags: 0x73fffffb, flags2: 0x5fd };
     const hex = `68000000 1a000000 0200000000000000 ${"00".repeat(24)} 07000000 2d000000 00000200 fbffff73 fd050000 ${"00".repeat(44)}`;
@@ -160,7 +160,7 @@ describe("Messages of the FUSE protocol", () => {
     assert.equal(agreed.flags ^ alone.flags, lockFlags, "locks stay with the kernel");
   });
 
-  it("say all of an inode, times before 1970 and devices included", () => {
+  it("encode all inode attributes, including times before 1970 and device numbers", () => {
     const status = {
       ...statusOfFile(2 ** 33 + 5),
       ...({ kind: "charDevice", mode: 0o640, rdev: 240 * 2 ** 32 + 70_000, nlink: 3 } as const),
@@ -185,7 +185,7 @@ describe("Messages of the FUSE protocol", () => {
     assert.equal(sizeReply(7).subarray(16).toString("hex"), "0700000000000000");
   });
 
-  it("say who is in the way of a lock, to the last byte that the kernel knows", () => {
+  it("describe a conflicting lock, up to the kernel's maximum offset", () => {
     const lock = { family: "fcntl", owner: "", session: 1 as SessionId, process: 42 } as const;
     const whole = lockReply({ ...lock, from: 10, to: endless, isExclusive: true });
     const hex = "0a00000000000000 ffffffffffffff7f 01000000 2a000000";
@@ -195,7 +195,7 @@ describe("Messages of the FUSE protocol", () => {
     assert.equal(lockReply(undefined).readUInt32LE(32), 2, "nobody is");
   });
 
-  it("hold as many names of a directory as there is room for", () => {
+  it("contain as many directory entries as fit", () => {
     const plain = new DirectoryReply(64, undefined);
     const file = statusOfFile(7);
     assert.ok(plain.add("a", file, 3, file));
@@ -211,7 +211,7 @@ describe("Messages of the FUSE protocol", () => {
     assert.ok(withAttributes.add(".", { inode: 1 as InodeId, kind: "directory" }, 1));
     assert.ok(withAttributes.add("a", file, 2, file));
     const reply = withAttributes.bytes.subarray(16);
-    // Of `.` the kernel wants no inode.
+    // The kernel expects no inode for `.`.
     assert.equal(reply.readUInt32LE(0), 0);
     assert.equal(reply.readUInt32LE(160), 7);
     assert.equal(reply.length, 320);

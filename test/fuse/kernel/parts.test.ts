@@ -11,7 +11,7 @@ import { statusOfFile } from "../status.ts";
 
 const inode = 5 as InodeId;
 
-describe("A directory that is read page by page", () => {
+describe("A paginated directory stream", () => {
   const numbered = (from: number, to: number) =>
     Array.from({ length: to - from }, (_, i) => String(from + i).padStart(6, "0"));
   const streamOf = (names: string[], listings = { count: 0 }) =>
@@ -24,13 +24,13 @@ describe("A directory that is read page by page", () => {
   const nameAt = async (stream: DirectoryStream, position: number) =>
     (await stream.at(position))?.name;
 
-  it("gives each name once, in one listing, however often an answer was too small for the last one", async () => {
+  it("returns each name once from one listing, even if entries overflow replies", async () => {
     const names = numbered(0, 30);
     const listings = { count: 0 };
     const stream = streamOf(names, listings);
     const seen = [];
     for (let i = 0; i < 30; i++) {
-      // Position 0 would begin anew.
+      // Position 0 would rewind the stream.
       if (i > 0) await stream.at(i);
       seen.push(await nameAt(stream, i));
     }
@@ -39,13 +39,13 @@ describe("A directory that is read page by page", () => {
     assert.equal(listings.count, 1);
   });
 
-  it("says of an entry that it gives again that it may have changed", async () => {
+  it("marks a repeated entry as possibly stale", async () => {
     const stream = streamOf(numbered(0, 3));
     const isDatedAt = async (position: number) => (await stream.at(position))?.isDated === true;
     assert.deepEqual([await isDatedAt(2), await isDatedAt(2)], [false, true]);
   });
 
-  it("neither skips nor repeats what stays while other names come and go", async () => {
+  it("neither skips nor repeats existing names while others are added and removed", async () => {
     const names = numbered(0, 10);
     const stream = streamOf(names);
     for (let i = 0; i < 5; i++) await stream.at(i);
@@ -61,7 +61,7 @@ describe("A directory that is read page by page", () => {
     assert.equal(await nameAt(stream, 0), "0000025", "a new reading begins with what there is now");
   });
 
-  it("goes back to any place of a large one, and holds but a part of it", async () => {
+  it("seeks back to any position in a large directory with bounded memory", async () => {
     const names = numbered(0, 21_000);
     const stream = new DirectoryStream(async function* (after = "") {
       for (let i = after === "" ? 0 : Number(after) + 1; i < names.length; i++) {
@@ -74,7 +74,7 @@ describe("A directory that is read page by page", () => {
     }
   });
 
-  it("goes on behind the last name after a failure", async () => {
+  it("resumes after the last name following a failure", async () => {
     let fails = false;
     const stream = new DirectoryStream(async function* (after) {
       if (fails) throw new Error("away");
@@ -89,10 +89,10 @@ describe("A directory that is read page by page", () => {
   });
 });
 
-describe("Pages of files in the kernel", () => {
+describe("The kernel page cache", () => {
   const { keepCache, directIo } = openFlag;
 
-  it("stay over an open of the same version, or of one that this mount made of it, and of no other", () => {
+  it("survives an open only for the same version or one that this mount derived from it", () => {
     const own = new OwnVersions();
     const pages = new PageCache((inode, from, to) => own.include(inode, from, to));
     const opened = (handle: number, version: number) =>
@@ -110,7 +110,7 @@ describe("Pages of files in the kernel", () => {
     assert.equal(opened(7, 8), 0, "what was written here was lost");
   });
 
-  it("count no version as ours that came with others between", () => {
+  it("does not treat a version as local if other clients wrote in between", () => {
     const own = new OwnVersions();
     own.made(inode, { from: 3, to: 5 });
     assert.ok(!own.include(inode, 3, 5));
@@ -118,7 +118,7 @@ describe("Pages of files in the kernel", () => {
     assert.ok(!own.include(inode, 4, 5));
   });
 
-  it("go once another client has written what somebody has open and locks, and are kept else", async () => {
+  it("is invalidated on a lock only if another client has written to the file", async () => {
     const own = new OwnVersions();
     const pages = new PageCache((inode, from, to) => own.include(inode, from, to));
     let dropped = 0;
@@ -139,7 +139,7 @@ describe("Pages of files in the kernel", () => {
     assert.equal(dropped, 1);
   });
 
-  it("are not used by who opens a version while another one is read", () => {
+  it("is bypassed by an open while a different version is being read", () => {
     const pages = new PageCache(() => false);
     let read = 1;
     assert.equal(pages.open(1, statusOfFile(inode, 1), { reads: () => read }), 0);
@@ -154,7 +154,7 @@ describe("Pages of files in the kernel", () => {
     assert.equal(pages.open(4, statusOfFile(inode, 3), { reads: () => 3 }), 0);
   });
 
-  it("are not dropped by an open while somebody writes to them, nor behind who filled a file without any", () => {
+  it("is not dropped by an open during writes, or after a file was filled with direct I/O", () => {
     const pages = new PageCache(() => true);
     pages.mayWritePast = true;
     pages.open(1, { ...statusOfFile(inode, 1), size: 0 }, { writes: true });
@@ -164,7 +164,7 @@ describe("Pages of files in the kernel", () => {
     assert.equal(pages.open(3, statusOfFile(inode, 3), { reads: () => 3 }), directIo | keepCache);
   });
 
-  it("are passed by who alone fills an empty file, and by all who open it before its last writer is gone", () => {
+  it("is bypassed by the sole writer of an empty file, and by all opens until writing ends", () => {
     const pages = new PageCache(() => true);
     const empty = { ...statusOfFile(inode, 1), size: 0 };
     const [writer, reader] = [{ writes: true }, { reads: () => 1 }];
@@ -192,8 +192,8 @@ describe("Pages of files in the kernel", () => {
   });
 });
 
-describe("Interrupts of requests", () => {
-  it("end those of threads that are being killed, at once or later, and no others", () => {
+describe("Request interrupts", () => {
+  it("abort only requests whose thread is killed, immediately or later", () => {
     const timers: (() => void)[] = [];
     const dying = new Set<number>();
     const killed: number[] = [];

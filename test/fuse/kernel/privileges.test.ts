@@ -5,7 +5,7 @@ import type { PosixOperations } from "../../../src/fuse/operations.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { statusOfFile } from "../status.ts";
 
-describe("What a write takes from a file", () => {
+describe("Privilege removal on write", () => {
   const handle = 1;
   let mode: number;
   let removals: number;
@@ -24,7 +24,7 @@ describe("What a write takes from a file", () => {
     privileges = new Privileges(operations as unknown as PosixOperations);
   });
 
-  it("is setuid each time, and capabilities once, or again when they were set anew", async () => {
+  it("clears setuid every time, and capabilities once each time they are set", async () => {
     await privileges.beforeWrite(handle, true);
     mode = 0o4755;
     await privileges.beforeWrite(handle, true);
@@ -34,7 +34,7 @@ describe("What a write takes from a file", () => {
     assert.equal(removals, 2);
   });
 
-  it("is capabilities that were set while an earlier write took the former ones", async () => {
+  it("clears capabilities that were set during an earlier removal", async () => {
     const first = privileges.beforeWrite(handle, false);
     await nextTurn();
     privileges.onSet(capabilities);
@@ -43,7 +43,7 @@ describe("What a write takes from a file", () => {
     assert.equal(removals, 2);
   });
 
-  it("lets no later write of a handle pass one that waits for the masters", async () => {
+  it("keeps a handle's writes in order while one waits for the masters", async () => {
     const order: number[] = [];
     const write = (place: number) =>
       privileges.beforeWrite(handle, false).then(() => order.push(place));

@@ -1,4 +1,4 @@
-/** How requests of the kernel are answered, without a kernel. */
+/** Tests the FUSE request server against a fake kernel. */
 import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { Activity } from "../../../src/fuse/activity.ts";
@@ -30,16 +30,16 @@ class ServedFiles {
     readOnly: false,
     owner: { uid: 0, gid: 0 },
   });
-  /** Answers that were sent: errno and number of bytes, by request. */
+  /** The errno and size of each reply, by request id. */
   readonly answers = new Map<number, { errno: number; bytes: number }>();
-  /** What the last one says behind its header. */
+  /** Body of the last reply. */
   content = Buffer.alloc(0);
-  /** Files whose pages the kernel was made to forget. */
+  /** Files whose page cache was invalidated. */
   readonly dropped: InodeId[] = [];
-  /** Whether somebody waits for answers. */
+  /** Whether the caller is still waiting for replies. */
   isHeard = true;
   readonly #server: KernelServer;
-  /** Of the requests. */
+  /** Thread id to put in requests. */
   thread = 0;
   isResending = false;
   #unique = 0;
@@ -71,7 +71,7 @@ class ServedFiles {
     });
   }
 
-  /** Sends a request, and resolves with its answer. */
+  /** Sends a request and returns its reply. */
   async ask(operation: number, node: number | Node, body: Buffer = Buffer.alloc(0), uid = 0) {
     const unique = ++this.#unique;
     const message = Buffer.concat([Buffer.alloc(inHeader.bytes), body]);
@@ -86,13 +86,13 @@ class ServedFiles {
     return await eventually("an answer", async () => this.answers.get(unique));
   }
 
-  /** The node that the kernel gets for a name in the root. */
+  /** Looks up a name in the root and returns its node. */
   async lookUp(name: string): Promise<Node> {
     await this.ask(opcode.lookup, rootInodeId, Buffer.from(`${name}\0`));
     return readNode(this.content, 0);
   }
 
-  /** The errno of an open with the flags of open(2). */
+  /** Opens a node with open(2) flags and returns the errno. */
   async open(node: Node, flags: number): Promise<number> {
     const body = Buffer.alloc(8);
     body.writeUInt32LE(flags);
@@ -106,7 +106,7 @@ class ServedFiles {
   }
 }
 
-describe("The server of the kernel's requests", () => {
+describe("The FUSE request server", () => {
   it("repeats a resent lookup, and fails a resent unlink without executing it", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file");
@@ -115,7 +115,7 @@ describe("The server of the kernel's requests", () => {
     assert.equal((await served.lookUp("file")).inode, inode);
   });
 
-  it("answers what it does not know, does not understand or cannot do with an error each", async () => {
+  it("replies with an error to unknown, malformed and unsupported requests", async () => {
     const served = new ServedFiles();
     assert.deepEqual(await served.ask(4000, 1), { errno: -38, bytes: 16 });
     assert.deepEqual(await served.ask(opcode.open, 1), { errno: -71, bytes: 16 });
@@ -123,7 +123,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(missing, { errno: -2, bytes: 16 });
   });
 
-  it("closes what it opened for somebody who is gone", async () => {
+  it("closes a handle that it opened for a caller that has gone", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file");
     assert.equal((await served.ask(opcode.open, inode, Buffer.alloc(8))).errno, 0);
@@ -135,7 +135,7 @@ describe("The server of the kernel's requests", () => {
     assert.equal(served.operations.openHandles, 1);
   });
 
-  it("has the kernel look again for a file that has lost its name, unless it is open here", async () => {
+  it("forces a new lookup of an unlinked file, unless it is open on this mount", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file");
     await served.files.unlink(rootInodeId, "file");
@@ -147,7 +147,7 @@ describe("The server of the kernel's requests", () => {
     assert.equal((await served.ask(opcode.open, inode, Buffer.alloc(8))).errno, 0);
   });
 
-  it("has the kernel drop the pages of what was written and lost", async () => {
+  it("invalidates the page cache after lost writes", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file");
     const keeps = async () => {
@@ -160,7 +160,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual([await keeps(), await keeps()], [false, true]);
   });
 
-  it("has the first bytes at hand for who opens a file to read it, unless the kernel may have them", async () => {
+  it("prefetches the start of a file opened for reading, unless the kernel may have cached it", async () => {
     const served = new ServedFiles();
     const [read, written] = [await served.make("read"), await served.make("written")];
     const preparedAfter = async (inode: InodeId, flags: number) => {
@@ -175,7 +175,7 @@ describe("The server of the kernel's requests", () => {
     assert.equal(await preparedAfter(read, constants.O_RDONLY), 1);
   });
 
-  /** Programs that lock a file, and open and close it. */
+  /** Simulates programs that open, lock and close a file. */
   const programsOn = (served: ServedFiles, inode: InodeId) => {
     let handle = 0;
     return {
@@ -193,7 +193,7 @@ describe("The server of the kernel's requests", () => {
         body.writeUInt32LE(owner, 16);
         return served.ask(opcode.flush, inode, body);
       },
-      /** Whether the kernel need not tell who opens it that he closes it. */
+      /** Returns whether an open lets the kernel skip FLUSH on close. */
       noFlush: async () => {
         await served.ask(opcode.open, inode, Buffer.alloc(8));
         handle = served.content.readUInt32LE(0);
@@ -202,7 +202,7 @@ describe("The server of the kernel's requests", () => {
     };
   };
 
-  it("asks nobody about locks when a file is closed on which its owner has none", async () => {
+  it("sends no lock request on close if the owner holds no lock", async () => {
     const served = new ServedFiles();
     const { lockBy, close, noFlush } = programsOn(served, await served.make("file"));
     assert.ok(await noFlush());
@@ -218,7 +218,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual([served.files.unlocks, await noFlush()], [2, true]);
   });
 
-  it("takes a lock from who closes the file, though another thread of his closed it while he waited for it", async () => {
+  it("releases a lock on close, even if another thread closed the file during the lock wait", async () => {
     const served = new ServedFiles();
     const { lockBy, close, noFlush } = programsOn(served, await served.make("file"));
     await noFlush();
@@ -231,7 +231,7 @@ describe("The server of the kernel's requests", () => {
     assert.equal((await lockBy(3)).errno, 0);
   });
 
-  it("appends what programs append, and writes pages of a memory map where they belong", async () => {
+  it("appends O_APPEND writes, but writes mmap pages at their offsets", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file");
     const flags = Buffer.alloc(8);
@@ -255,14 +255,14 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(served.dropped, [inode], "its page has them at the start");
     await write("O", 0, { flags: 0, writeFlags: ofPages });
     await write("T", 4, { flags: readWrite | append, writeFlags: ofPages });
-    // After fcntl(2) has taken O_APPEND away.
+    // Simulate a write after fcntl(2) has cleared O_APPEND.
     await write("W", 5, { flags: readWrite, writeFlags: 0 });
     const content = Buffer.alloc(100);
     const length = await served.operations.read(handle, content, 0);
     assert.equal(content.toString("latin1", 0, length), "One TWo ");
   });
 
-  it("answers no read at once whose bytes are just being written", async () => {
+  it("defers a read that overlaps a write in flight", async () => {
     const served = new ServedFiles();
     const { operations } = served;
     const inode = await served.make("file");
@@ -283,7 +283,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(offered, [4]);
   });
 
-  it("takes rights from the file that a copy goes to, and none from that which it is read from", async () => {
+  it("clears privileges on the destination of a copy, but not on the source", async () => {
     const served = new ServedFiles();
     const inodes = [await served.make("from", 0o4755), await served.make("to", 0o4755)] as const;
     for (const inode of inodes) await served.files.setXattr(inode, "user.x", Buffer.from("x"));
@@ -298,7 +298,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(modes, [0o4755, 0o755]);
   });
 
-  it("syncs a copy to a file that was opened for synchronous writes, and no other", async () => {
+  it("syncs a copy only if the destination was opened for synchronous writes", async () => {
     const served = new ServedFiles();
     const synced: number[] = [];
     served.operations.sync = async (handle) => void synced.push(handle);
@@ -317,7 +317,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(synced, [synchronous]);
   });
 
-  it("takes capabilities from a file that root writes to, and leaves its mode and other attributes", async () => {
+  it("clears only capabilities when root writes to a file", async () => {
     const served = new ServedFiles();
     const inode = await served.make("file", 0o6755);
     for (const name of ["security.capability", "user.x"]) {
@@ -330,7 +330,7 @@ describe("The server of the kernel's requests", () => {
     assert.deepEqual(await served.files.listXattrs(inode), ["user.x"]);
   });
 
-  it("makes a file as long as the room that is set aside in it, unless it is longer or to stay as it is", async () => {
+  it("extends a file on fallocate, unless it is already longer or its size is to be kept", async () => {
     const served = new ServedFiles();
     const { operations } = served;
     const handle = await operations.open(await served.make("file"), 2);
@@ -347,13 +347,13 @@ describe("The server of the kernel's requests", () => {
   });
 });
 
-describe("An open that the kernel tries for the second time, which is the last", () => {
+describe("The kernel's only retry of an open", () => {
   const { O_RDONLY, O_WRONLY } = constants;
   const stale = -116;
   const [opener, other] = [7, 8];
   const calls = { open: () => 1, close: () => undefined, mayBeWritten: () => false };
 
-  /** Puts a file in the place of "file" that is large enough for the kernel to read it by itself. */
+  /** Replaces "file" with a file that is large enough for passthrough. */
   async function replace({ files }: ServedFiles): Promise<void> {
     const options = { mode: 0o644, uid: 0, gid: 0, exclusive: true };
     const handle = await files.create(rootInodeId, "new", options);
@@ -362,7 +362,7 @@ describe("An open that the kernel tries for the second time, which is the last",
     await files.rename({ parent: rootInodeId, name: "new" }, { parent: rootInodeId, name: "file" });
   }
 
-  /** Runs `use` when the first try of `opener` was refused, since the file was replaced. */
+  /** Runs `use` after the first open by `opener` has failed because the file was replaced. */
   const afterFirstTry = (use: (served: ServedFiles) => Promise<void>) =>
     withTempDir(async (directory) => {
       const served = new ServedFiles({
@@ -386,7 +386,7 @@ describe("An open that the kernel tries for the second time, which is the last",
     served.thread = opener;
   }
 
-  it("gets the file that it has found, though that was replaced again; no other open does", () =>
+  it("gets the file it looked up even if that was replaced again, unlike other opens", () =>
     afterFirstTry(async (served) => {
       const node = await served.lookUp("file");
       await replace(served);
@@ -396,13 +396,13 @@ describe("An open that the kernel tries for the second time, which is the last",
       assert.equal(await served.open(node, O_RDONLY), 0);
     }));
 
-  it("may write to a file that the kernel read by itself before it was found", () =>
+  it("can write to a file that was in passthrough mode before the lookup", () =>
     afterFirstTry(async (served) => {
       await readByOther(served);
       assert.equal(await served.open(await served.lookUp("file"), O_WRONLY), 0);
     }));
 
-  it("may write to a file that another opens to read after it was found", () =>
+  it("can write to a file that a reader opens after the lookup", () =>
     afterFirstTry(async (served) => {
       const node = await served.lookUp("file");
       await readByOther(served);

@@ -1,4 +1,4 @@
-/** With a file in the place of /dev/fuse: splice(2) takes either. */
+/** Tests splicing with a regular file in place of /dev/fuse, since splice(2) accepts both. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { closeSync, openSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
@@ -13,7 +13,7 @@ const content = randomBytes(3 * 1024 * 1024);
 
 interface Rig {
   readonly splicer: Splicer;
-  /** Bytes of `content`; to another descriptor than that of `sent`, if one is given. */
+  /** Splices a range of `content` to `device`, which defaults to the file behind `sent`. */
   readonly send: (position: number, length: number, device?: number) => boolean;
   readonly sent: () => Buffer;
 }
@@ -41,8 +41,8 @@ function withRig(use: (rig: Rig) => void): Promise<void> {
 const answerOf = (position: number, length: number) =>
   Buffer.concat([header, content.subarray(position, position + length)]);
 
-describe("Answers that are spliced from a file [needs: fuse]", () => {
-  it("have as many bytes as it promises, wherever in a page these begin, and no more", () =>
+describe("Replies spliced from a file [needs: fuse]", () => {
+  it("carry up to the advertised size at any page offset, and no more", () =>
     withRig(({ splicer, send, sent }) => {
       const maxBytes = splicer.prepare();
       assert(maxBytes >= 512 * 1024);
@@ -51,7 +51,7 @@ describe("Answers that are spliced from a file [needs: fuse]", () => {
       assert(sent().equals(answerOf(4095, maxBytes)));
     }));
 
-  it("leave nothing to the next one when the file is too short, or nobody takes them", () =>
+  it("leak no data into the next reply after a short read or failed delivery", () =>
     withRig(({ send, sent }) => {
       assert(!send(content.length - 10, 100));
       assert(!send(0, 100, -1));
@@ -59,7 +59,7 @@ describe("Answers that are spliced from a file [needs: fuse]", () => {
       assert.deepEqual(sent(), answerOf(7, 100));
     }));
 
-  it("are given up where nothing but failures come of them, which keep no descriptors", () =>
+  it("are disabled if they always fail, and leak no descriptors", () =>
     withRig(({ splicer, send }) => {
       const before = readdirSync("/proc/self/fd").length;
       for (let i = 0; i < 1000; i++) send(0, 100, -1);

@@ -44,12 +44,12 @@ describe("A backup", function () {
     await rm(base, { recursive: true, force: true });
   });
 
-  it("taken while writes go on is of one index: all that was acknowledged before, and no gap", async () => {
+  it("is consistent under concurrent writes and includes all earlier acknowledged ones", async () => {
     const session = await TestSession.open(connection);
     const directory = (await session.create(rootInodeId, "stream", "directory")).status!.inode;
     let next = 0;
     let isOver = false;
-    // One after the other: whatever is there, everything before it must be.
+    // Writes are sequential, so the backup must contain a prefix of them.
     const writer = (async () => {
       while (!isOver) await session.create(directory, name(next++));
     })();
@@ -93,7 +93,7 @@ describe("A backup", function () {
         (entry) => entry.name,
       );
       assert(names.includes("written after"));
-      // What the old cluster goes on to give out is never given out here.
+      // The restored cluster never reuses ids that the old cluster allocates after the backup.
       const theirs = await TestSession.open(connection);
       assert(session.id > theirs.id * 1000, "session ids of the two clusters are far apart");
       await restored.cluster.masters[0]!.kill();
@@ -126,7 +126,7 @@ describe("A backup", function () {
     }
   });
 
-  it("goes into an empty directory only, and under a name of the configuration", async () => {
+  it("is restored only into an empty directory, for a master named in the configuration", async () => {
     const path = join(base, "again.weirbackup");
     await weirJson(cluster.configPath, "backup", "create", path);
     const target = join(base, "occupied");
@@ -143,7 +143,7 @@ describe("A backup", function () {
     assert.deepEqual(await readdir(target), []);
   });
 
-  it("that was cut, flipped or appended to is refused, with the place, and nothing is made of it", async () => {
+  it("is rejected with the error position if truncated, corrupt or extended, restoring nothing", async () => {
     const path = join(base, "good.weirbackup");
     const { bytes } = await weirJson<Created>(cluster.configPath, "backup", "create", path);
     const damaged = join(base, "bad.weirbackup");
@@ -176,7 +176,7 @@ describe("A backup", function () {
     assert.equal((await weir(cluster.configPath, "backup", "verify", path)).status, 0);
   });
 
-  it("is listed with the others of a directory, damaged ones as such", async () => {
+  it("appears in the listing of its directory, marked if it is corrupt", async () => {
     const directory = join(base, "several");
     await mkdir(directory);
     await weirJson(cluster.configPath, "backup", "create", `${directory}/`);
@@ -202,7 +202,7 @@ describe("A backup", function () {
     assert.match(text, /c\.weirbackup .* DAMAGED\n/);
   });
 
-  it("never overwrites a file unless told to, and leaves no half of one when its master dies", async () => {
+  it("overwrites a file only on request, and leaves no partial file if its master dies", async () => {
     const path = join(base, "once.weirbackup");
     await weirJson(cluster.configPath, "backup", "create", path);
     const again = await weir(cluster.configPath, "backup", "create", path);
@@ -215,7 +215,7 @@ describe("A backup", function () {
     assert(!(await readdir(base)).some((each) => each.startsWith("none")));
   });
 
-  /** A new cluster from a backup, running: one master is seeded, the others join it. */
+  /** Starts a new cluster from a backup. One master is seeded and the others join it. */
   async function restore(path: string, label: string, count = 1) {
     const restored = await MasterCluster.prepare(join(base, `restored-${label}`), { count });
     await weirJson(
@@ -254,7 +254,7 @@ async function flip(file: Awaited<ReturnType<typeof open>>, at: number): Promise
   await file.write(byte, 0, 1, at);
 }
 
-/** Directories, files, links, attributes, a mount and a lineage. */
+/** Creates directories, files, links, attributes, a mount and a lineage. */
 async function fill(cluster: MasterCluster, connection: MasterConnection): Promise<void> {
   const session = await TestSession.open(connection);
   const data = (await session.create(rootInodeId, "data", "directory")).status!.inode;
@@ -289,7 +289,7 @@ async function listAll(connection: MasterConnection, directory: InodeId) {
   return session.list(directory);
 }
 
-/** Everything that a client can see, but for what the clocks say. */
+/** Returns all state visible to clients, except timestamps. */
 async function contentOf(connection: MasterConnection): Promise<unknown> {
   const options = { deadlineMs: 20_000, idempotent: true };
   const tree = async (directory: InodeId): Promise<unknown[]> => {

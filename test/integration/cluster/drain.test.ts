@@ -1,4 +1,4 @@
-/** Workers that leave for good, on real processes: drained first, or killed and forgotten. */
+/** Tests decommissioning real workers, either by draining or by killing and forgetting them. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -16,7 +16,7 @@ interface Shown {
   readonly duties?: { readonly blockFiles: number; readonly alone: number };
 }
 
-describe("a worker that leaves", function () {
+describe("a decommissioned worker", function () {
   this.timeout(300_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -35,7 +35,7 @@ describe("a worker that leaves", function () {
     return Number(worker);
   };
 
-  /** A file that no store gets. */
+  /** Writes a file that is never persisted. */
   async function write(path: string, writeReplicas?: number): Promise<void> {
     const content = randomBytes(200_000);
     files.set(path, content);
@@ -66,7 +66,7 @@ describe("a worker that leaves", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("A23: gives what it keeps to others first, whoever leads, and gets nothing new", async () => {
+  it("A23: first hands off its dirty data, across leader changes, and receives no new data", async () => {
     const [leaving] = (await client.replicas.locations("/0")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(leaving!);
     await ok("workers", "drain", "--no-wait", String(leaving));
@@ -91,7 +91,7 @@ describe("a worker that leaves", function () {
     assert.equal((await shown(again))!.state, "live");
   });
 
-  it("is forgotten with what it alone keeps only if that is said, and gives it back should it return", async () => {
+  it("is forgotten with its sole replicas only if forced, and restores them if it returns", async () => {
     await write("/alone", 1);
     const [lost] = (await client.replicas.locations("/alone")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(lost!);

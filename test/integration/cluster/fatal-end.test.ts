@@ -1,4 +1,4 @@
-/** The end of a master that cannot write its journal any more, while calls of all kinds wait there. */
+/** Tests how a master exits when its journal becomes unwritable with calls in flight. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -17,10 +17,10 @@ import {
   TestSession,
 } from "../support/master-cluster.ts";
 
-/** Far beyond the test: nothing here ends by its deadline. */
+/** Much longer than the test, so that no call ends by timeout. */
 const deadlineMs = 600_000;
 
-describe("A master whose journal fails under it", function () {
+describe("A master whose journal fails", function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: MasterCluster;
@@ -34,8 +34,8 @@ describe("A master whose journal fails under it", function () {
   });
 
   /**
-   * From now on the process cannot write to a file behind its first `fileBytes` (EFBIG). With 128 KiB that is its journal,
-   * not its log.
+   * Limits the process's file size to `fileBytes` (EFBIG). The default of 128 KiB affects the
+   * journal but not the log file.
    */
   async function failJournal(session: TestSession, fileBytes = 131_072): Promise<void> {
     for (let round = 0; round < 10; round++) {
@@ -46,7 +46,7 @@ describe("A master whose journal fails under it", function () {
     await promisify(execFile)("prlimit", ["--pid", String(pid), `--fsize=${fileBytes}`]);
   }
 
-  it("exits with a status at once, and leaves no call without an answer", async () => {
+  it("exits immediately with an error status, and leaves no call hanging", async () => {
     cluster = await MasterCluster.start(directory, { count: 1 });
     const connection = cluster.connect();
     const worker = await ListingWorker.start(cluster);
@@ -57,7 +57,7 @@ describe("A master whose journal fails under it", function () {
       const gone = cluster.masters[0]!.gone();
       await failJournal(session);
 
-      // A feed, and commands that come to be in the entry that fails, behind it and after it.
+      // Start a feed, and send commands before, during and after the failing journal write.
       const feed = client.stream(masterApi.subscribe, { after: 0 }, new AbortController());
       const held: Promise<unknown>[] = [feed[Symbol.asyncIterator]().next()];
       for (let sequence = 1000; sequence < 1200; sequence++) {
@@ -73,7 +73,7 @@ describe("A master whose journal fails under it", function () {
       for (const end of commands) {
         assert(end.status === "rejected");
         assert(hasCode(end.reason, "Unavailable", "NotLeader", "DiskFull"), String(end.reason));
-        // Nothing was on the disk, but a commit may be on its way from there: only who knows may say so.
+        // The write failed, but the entry might still commit, so the outcome must be unknown.
         if (hasCode(end.reason, "Unavailable")) assert.equal(end.reason.outcome, "unknown");
       }
       assert(
@@ -82,7 +82,7 @@ describe("A master whose journal fails under it", function () {
       assert.equal(ends[0]!.status, "rejected");
       const status = await gone;
       assert(status !== null && status !== 0, `status ${String(status)}`);
-      // The limit is one on each file: of the state's and the journal's, either may be the first to reach it.
+      // The limit applies per file, so either the metastore or the journal may reach it first.
       assert.match(
         await cluster.log(0),
         /^Cannot write (to the journal in .*; further writes are disabled|the state to .*: .*)$/m,
@@ -94,7 +94,7 @@ describe("A master whose journal fails under it", function () {
     }
   });
 
-  it("exits with a status even if it cannot say why, as its log has no room either", async () => {
+  it("exits with an error status even if its log file is unwritable too", async () => {
     cluster = await MasterCluster.start(directory, { count: 1 });
     const connection = cluster.connect();
     const worker = await ListingWorker.start(cluster);

@@ -45,7 +45,7 @@ describe("weir fsck", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("finds nothing while files come, go and move, on a follower", async () => {
+  it("finds no problems on a follower while files are created, removed and renamed", async () => {
     const session = await TestSession.open(connection);
     let isOver = false;
     let count = 0;
@@ -70,13 +70,13 @@ describe("weir fsck", function () {
     assert.ok(end.inodes >= 53);
   });
 
-  it("reads at the rate that it is given, and says what it looked at", async () => {
+  it("honours its rate limit and reports what it checked", async () => {
     const { status, stdout } = await weir(cluster.configPath, "fsck", "--rate", "2000");
     assert.equal(status, 0);
     assert.match(stdout, /^no findings; [\d,]+ inodes, index [\d,]+, by master-\d\n$/);
   });
 
-  it("refuses a source together with a master, and what is neither backup nor data directory", async () => {
+  it("rejects a source combined with a master, or one that is not a backup or data directory", async () => {
     const both = await weir(cluster.configPath, "fsck", directory, "--from", "master-1");
     assert.match(
       both.stderr,
@@ -88,13 +88,13 @@ describe("weir fsck", function () {
     assert.match(missing.stderr, /^Cannot check ".*missing": /);
   });
 
-  it("refuses the directory of a master that runs", async () => {
+  it("rejects the data directory of a running master", async () => {
     const { status, stderr } = await weir(cluster.configPath, "fsck", cluster.dataDir(0));
     assert.notEqual(status, 0);
     assert.match(stderr, /another process has it open/);
   });
 
-  it("checks a backup, and names damage in the directory of a stopped master by its path", async () => {
+  it("checks a backup, and reports corruption in a stopped master's state by path", async () => {
     const backup = join(directory, "whole.weirbackup");
     await weirJson(cluster.configPath, "backup", "create", backup);
     assert.deepEqual((await weirJson<Checked>(cluster.configPath, "fsck", backup)).findings, []);
@@ -110,11 +110,14 @@ describe("weir fsck", function () {
     assert.equal(status, 65);
     const named = new RegExp(`^names: inode ${file} \\(/data/f7\\) has the name "stray"`, "m");
     assert.match(stdout, named);
-    assert.match(stdout, /^links: directory \d+ \(\/data\) records \d+ entries, expected \d+\. Hint: /m);
+    assert.match(
+      stdout,
+      /^links: directory \d+ \(\/data\) records \d+ entries, expected \d+\. Hint: /m,
+    );
     assert.match(stdout, /^2 findings: 1 links, 1 names; /m);
   });
 
-  /** Gives a file one more edge, which it does not know of. */
+  /** Adds a directory entry for a file without updating its inode. */
   async function plantStray(state: string): Promise<string> {
     const options = { directory: state, clock: systemClock, logger: silentLogger };
     const metastore = await openMetastore(options);

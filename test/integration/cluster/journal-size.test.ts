@@ -17,7 +17,7 @@ const segmentBytes = 256 * 1024;
 async function bytesIn(directory: string): Promise<number> {
   let total = 0;
   for (const name of await readdir(directory)) {
-    // A segment that is removed meanwhile takes no room.
+    // A segment that is removed concurrently counts as zero bytes.
     total += await stat(join(directory, name)).then(
       ({ size }) => size,
       () => 0,
@@ -37,7 +37,7 @@ describe("The journal of a single master", function () {
   });
   afterEach(() => cluster.close());
 
-  it("A5: stays bounded under constant writes, and opens again with everything", async () => {
+  it("A5: stays bounded under constant writes, and reopens without loss", async () => {
     const journal = (await findJournals(cluster.directory))[0]!;
     const connection = cluster.connect();
     const session = await TestSession.open(connection);
@@ -62,8 +62,9 @@ describe("The journal of a single master", function () {
       );
       largest = Math.max(largest, await bytesIn(journal));
     }
-    // What is retained, what the store has not synced yet (half a second of writes, and the flush in flight), and three
-    // segments: the active one, the next one, and one that is still needed in part.
+    // The bound covers retained entries, entries that the metastore has not synced (half a second
+    // of writes plus the flush in flight), and three segments: the active one, the next one, and
+    // one that is still partly needed.
     const bound = 8 * 1024 * 1024;
     assert.ok(written > 2 * bound, `${String(written)} bytes written`);
     assert.ok(largest < bound, `${String(largest)} bytes on disk`);

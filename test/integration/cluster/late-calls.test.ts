@@ -1,4 +1,4 @@
-/** Calls that come late, come twice, or are longer than anything sensible, on a real master. */
+/** Tests delayed, duplicated and oversized requests against a real master. */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -18,7 +18,7 @@ type Request = Infer<typeof masterApi.mutate.request>;
 
 const options = { deadlineMs: 15_000, idempotent: true };
 
-describe("A master under late and long calls", function () {
+describe("A master that receives delayed or oversized requests", function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: MasterCluster;
@@ -47,7 +47,7 @@ describe("A master under late and long calls", function () {
       commands: [command],
     }) as unknown as Request;
 
-  it("refuses a path of 3 MB with few words, and lives on", async () => {
+  it("rejects a 3 MB path with a short error and keeps running", async () => {
     const path = `/${"\x01".repeat(3_000_000)}`;
     for (const consistency of ["linearizable", "stale"] as const) {
       const call = connection.call(masterApi.resolve, { path, consistency }, options);
@@ -70,7 +70,7 @@ describe("A master under late and long calls", function () {
     assert(cluster.masters[0]!.running);
   });
 
-  it("refuses names that are no bytes, at the end that writes them and at the one that reads", async () => {
+  it("rejects names that are not byte strings, in both encoding and decoding", async () => {
     const names = [
       "\u0101",
       "a\u0161",
@@ -88,7 +88,7 @@ describe("A master under late and long calls", function () {
         /^WeirError: Cannot encode ".*": expected a name with one character/,
       );
     }
-    // Another program may send text, with any characters, or other things than bytes.
+    // A third-party client may send arbitrary text or other types instead of bytes.
     const anything = (wire: unknown): Schema<unknown> => ({
       toWire: () => wire,
       fromWire: (value) => value,
@@ -128,7 +128,7 @@ describe("A master under late and long calls", function () {
     assert.deepEqual((await connection.call(masterApi.list, list, options)).entries, []);
   });
 
-  it("refuses a sequence so large that its window is not exact", async () => {
+  it("rejects a sequence number too large for exact window arithmetic", async () => {
     const session = await open();
     const unmount = { kind: "unmount", parent: rootInodeId, name: "m" };
     await assert.rejects(mutate(requestOf(session, 2 ** 53 - 8192, unmount)), {
@@ -136,7 +136,7 @@ describe("A master under late and long calls", function () {
     });
   });
 
-  it("is not there to the CLI when none answers which leads: that is Unavailable, not a matter of time", async () => {
+  it("is reported by the CLI as Unavailable, not as a timeout, if no leader can be found", async () => {
     const server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     try {
       server.handle(masterApi.clusterMembers, () => new Promise(() => undefined));
@@ -154,7 +154,7 @@ describe("A master under late and long calls", function () {
     }
   });
 
-  it("answers a copy of a refused mount as it was answered, after its store has come to be", async () => {
+  it("repeats its rejection for a duplicate mount request, even if the UFS now exists", async () => {
     const session = await open();
     const store = join(directory, "later");
     const mount = {
@@ -183,7 +183,7 @@ describe("A master under late and long calls", function () {
     assert.equal(again.results[0]!.ok, true, "a new one looks again");
   });
 
-  it("answers a copy of a mount as it was answered, after the mount and its store have gone", async () => {
+  it("repeats its result for a duplicate mount request, even if the mount and UFS are gone", async () => {
     const session = await open();
     const store = join(directory, "store");
     await mkdir(store);

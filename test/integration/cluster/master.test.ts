@@ -41,7 +41,7 @@ describe("Masters of a new cluster", function () {
     await cluster.close();
   });
 
-  it("say what is missing when no worker is there to ask", async () => {
+  it("explain the failure when no worker is available", async () => {
     await assert.rejects(resolve(connection, "/anything"), (error) => {
       assert(hasCode(error, "Unavailable"));
       assert.match(error.message, /no worker is registered: start one with: weir worker/);
@@ -49,7 +49,7 @@ describe("Masters of a new cluster", function () {
     });
   });
 
-  it("give no id to a worker whose blocks have another size", async () => {
+  it("refuse to register a worker with a different block size", async () => {
     const status = { deadlineMs: 20_000, idempotent: true };
     const identity = { uuid: "odd", host: "here", address: "127.0.0.1:1", tiers: [] };
     const register = (blockSizeBytes: number | undefined) =>
@@ -65,7 +65,7 @@ describe("Masters of a new cluster", function () {
     assert.deepEqual(await register(first.blockSizeBytes), first);
   });
 
-  it("declare a silent worker lost, and take it back when it returns", async () => {
+  it("declare an unresponsive worker lost, and readmit it when it returns", async () => {
     await connection.call(
       masterApi.status,
       { exact: false },
@@ -90,7 +90,7 @@ describe("Masters of a new cluster", function () {
     assert.deepEqual([again.id, again.state], [first.id, "live"]);
   });
 
-  it("load directories of the store when they are first asked for, in pages, once", async () => {
+  it("load a UFS directory once, in pages, on first access", async () => {
     const root = join(cluster.directory, "root");
     await mkdir(join(root, "many", "below"), { recursive: true });
     const wanted = Array.from({ length: 2500 }, (_, i) => `entry-${String(i).padStart(5, "0")}`);
@@ -107,7 +107,7 @@ describe("Masters of a new cluster", function () {
         ["below", ...wanted, "link"],
       );
     }
-    // One that is elected meanwhile, on a machine that has no time for the leader, begins anew.
+    // An overloaded machine may cause an election, and the new leader restarts the listing.
     for (const term of new Set(worker.listed.map((each) => each.term))) {
       const pages = (path: string) =>
         worker!.listed.filter((each) => each.term === term && each.path === path).length;
@@ -121,7 +121,7 @@ describe("Masters of a new cluster", function () {
     );
   });
 
-  it("do not let a wiped master vote or lead, and serve on without it", async () => {
+  it("do not let a wiped master vote or lead, and keep serving without it", async () => {
     worker = await ListingWorker.start(cluster);
     const session = await TestSession.open(connection);
     await session.create(rootInodeId, "before");
@@ -174,13 +174,13 @@ describe("Masters", function () {
     await cluster.close();
   });
 
-  it("say nothing at their start but lines of their log, and that they are ready", async () => {
+  it("print only log lines and the readiness line at startup", async () => {
     const lines = (await cluster.masters[0]!.log()).trimEnd().split("\n");
     const others = lines.filter((line) => !/^(READY )?[{]/.test(line));
     assert.deepEqual(others, []);
   });
 
-  it("create, list, rename and remove names, equal on all masters", async () => {
+  it("create, list, rename and remove names consistently", async () => {
     const directory = (await session.create(home, "data", "directory")).status!.inode;
     await Promise.all(
       Array.from({ length: 50 }, (_, i) => session.create(directory, `file-${String(i)}`)),
@@ -206,7 +206,7 @@ describe("Masters", function () {
     assert.equal(states.filter(({ role }) => role === "leader").length, 1);
   });
 
-  it("lose no acknowledged create and repeat none when the leader is killed in a stream of them", async () => {
+  it("apply each acknowledged create exactly once when the leader is killed under load", async () => {
     const directory = (await session.create(home, "d", "directory")).status!.inode;
     const acknowledged = new Map<string, InodeId>();
     let next = 0;
@@ -237,7 +237,7 @@ describe("Masters", function () {
     assert.equal(new Set(states.map(({ stateHash }) => stateHash)).size, 1);
   });
 
-  it("have everything after all of them were killed and started again", async () => {
+  it("lose nothing when all of them are killed and restarted", async () => {
     const directory = (await session.create(home, "kept", "directory")).status!.inode;
     await Promise.all(
       Array.from({ length: 300 }, (_, i) => session.create(directory, `f${String(i)}`)),
@@ -270,7 +270,7 @@ describe("Masters", function () {
         },
         { deadlineMs: 20_000, idempotent: true },
       );
-    // What came behind it is told as it is by then.
+    // Post-op attributes reflect the current state, so exclude them from the comparison.
     const executed = ({ position, results }: Awaited<ReturnType<typeof send>>) => {
       return { position, results };
     };
@@ -294,7 +294,7 @@ describe("Masters", function () {
     }
   });
 
-  it("stream every change, in order and without a name, and answer stale reads anywhere", async () => {
+  it("stream every change in order without file names, and each serve stale reads", async () => {
     const controller = new AbortController();
     const seen = connection.each.map(async (master) => {
       const made: InodeId[] = [];
@@ -308,7 +308,7 @@ describe("Masters", function () {
       return made;
     });
     await eventually("the subscriptions", async () => {
-      // A subscription starts with what comes next: wait until each master has answered after it.
+      // A subscription only sees later changes, so wait for a round trip to each master.
       await Promise.all(
         connection.each.map((master) =>
           master.call(masterApi.status, { exact: false }, { deadlineMs: 5000 }),
@@ -332,7 +332,7 @@ describe("Masters", function () {
     }
   });
 
-  it("each answer linearizable reads, with everything acknowledged before", async () => {
+  it("each serve linearizable reads that reflect all acknowledged writes", async () => {
     for (let round = 0; round < 20; round++) {
       const name = `read-${String(round)}`;
       await session.create(home, name);
@@ -344,7 +344,7 @@ describe("Masters", function () {
     }
   });
 
-  it("each say how far their feed has told what a read reflects", async () => {
+  it("each return the feed index that a read reflects", async () => {
     const request = { inode: home, consistency: "linearizable" } as const;
     for (const master of connection.each) {
       const before = await master.call(masterApi.getStatus, request, { deadlineMs: 10_000 });
@@ -363,7 +363,7 @@ describe("Masters", function () {
     }
   });
 
-  it("serve writes and reads on while a follower is stopped, and take it back", async () => {
+  it("keep serving while a follower is paused, and let it catch up", async () => {
     const leader = await cluster.leader(connection);
     const stopped = (leader + 1) % cluster.masters.length;
     const term = async () =>
@@ -376,7 +376,8 @@ describe("Masters", function () {
       ).term;
     const before = await term();
     cluster.masters[stopped]!.pause();
-    // More than fits the connection's buffers and the window, so that the leader has nobody but the other to count on.
+    // Overflow the socket buffers and replication window, so the leader must rely on the other
+    // follower.
     const name = "x".repeat(200);
     await Promise.all(
       Array.from({ length: 2000 }, (_, i) => session.create(home, `${name}${String(i)}`)),
@@ -388,7 +389,7 @@ describe("Masters", function () {
     assert.equal(new Set(states.map(({ stateHash }) => stateHash)).size, 1);
   });
 
-  it("go on when the leader is paused, and take it back as a follower", async () => {
+  it("keep serving when the leader is paused, and readmit it as a follower", async () => {
     await session.create(home, "before");
     const leader = await cluster.leader(connection);
     cluster.masters[leader]!.pause();
@@ -400,7 +401,7 @@ describe("Masters", function () {
     assert.deepEqual(names, ["before", "meanwhile"]);
   });
 
-  it("are left when they fall silent as soon as others elect a leader, and serve nothing stale when they wake", async () => {
+  it("lose their clients to a new leader when paused, and serve nothing stale on resuming", async () => {
     await session.create(home, "before");
     const leader = await cluster.leader(connection);
     const other = cluster.connect();
@@ -411,11 +412,12 @@ describe("Masters", function () {
         { inode: home },
         { deadlineMs: 30_000, idempotent: false },
       );
-      // Not for its silence alone, which takes much longer to tell from slowness.
+      // The election must trigger the switch. A timeout alone would take much longer.
       const left = assert.rejects(asked, /it is silent, and others follow/);
       await session.create(home, "meanwhile");
       await left;
-      // In the sockets of the one that sleeps: it reads this when it wakes, and believes for a moment that it leads.
+      // This request waits in the paused master's socket. On resuming, that master briefly believes
+      // it is still the leader.
       const late = other.each[leader]!.call(
         masterApi.resolve,
         { path: `${path}/meanwhile`, consistency: "linearizable" },
@@ -432,7 +434,7 @@ describe("Masters", function () {
 describe("Masters with short timeouts", function () {
   this.timeout(60_000);
 
-  it("end a session that was silent, and refuse its requests from then on", async () => {
+  it("expire an idle session and reject its later requests", async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-masters-"));
     const cluster = await MasterCluster.start(directory, {
       count: 1,
@@ -453,7 +455,7 @@ describe("Masters with short timeouts", function () {
       ];
       await silent.create(rootInodeId, "while it lived");
       await eventually("the silent session to end", async () => {
-        // Whatever it sent would keep it alive: it is left alone for longer than its timeout before it is asked.
+        // Any request would renew the session, so stay idle beyond the timeout before each check.
         for (let i = 0; i < 10; i++) {
           await keep(kept.id);
           await sleep(200);

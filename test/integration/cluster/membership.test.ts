@@ -13,7 +13,7 @@ interface Members {
   readonly members: readonly (ClusterMember & { lag?: number; version?: string })[];
 }
 
-describe("The members of a running cluster", function () {
+describe("A running cluster", function () {
   this.timeout(120_000);
   let cluster: MasterCluster;
   let connection: MasterConnection;
@@ -41,7 +41,7 @@ describe("The members of a running cluster", function () {
   const placeOf = (name: string) => cluster.configs.findIndex((each) => each.name === name);
   const follower = async () => (await members()).find((member) => !member.isLeader)!.name;
 
-  /** A directory with files, and the names that must never be lost. */
+  /** Creates a directory of files, and returns the names that must survive. */
   async function write(count: number): Promise<{ directory: InodeId; names: string[] }> {
     worker = await ListingWorker.start(cluster);
     const session = await TestSession.open(connection);
@@ -51,7 +51,7 @@ describe("The members of a running cluster", function () {
     return { directory, names };
   }
 
-  /** What a client finds whose configuration lists all masters that there are now. */
+  /** Checks that a client configured with the current masters sees all the files. */
   async function assertKept(kept: { directory: InodeId; names: string[] }): Promise<void> {
     const fresh = cluster.connect();
     try {
@@ -63,7 +63,7 @@ describe("The members of a running cluster", function () {
     }
   }
 
-  it("are shown with role, address, progress, activity and version", async () => {
+  it("lists its members with role, address, progress, activity and version", async () => {
     await begin(3);
     const all = await eventually("all to be heard", async () => {
       const found = await members();
@@ -83,7 +83,7 @@ describe("The members of a running cluster", function () {
     assert.match(stdout, /\nmaster-\d +127\.0\.0\.1:\d+ +leader +yes +\d+ +0 /);
   });
 
-  it("get one more that becomes a voter by itself, and outlives two of the first three", async () => {
+  it("promotes a new member automatically, which outlives two of the original three", async () => {
     await begin(3);
     const kept = await write(300);
     await cluster.define("master-4");
@@ -103,21 +103,21 @@ describe("The members of a running cluster", function () {
     await session.create(kept.directory, "written by three of five");
   });
 
-  it("may be led by a new one that clients do not list: they are told where it is", async () => {
+  it("redirects clients to a new leader that is not in their configuration", async () => {
     await begin(3);
     const kept = await write(20);
     await cluster.define("master-4");
     await cluster.startEmpty("master-4");
     await done("add", "master-4", "--wait");
     await done("transfer", "master-4");
-    // This connection was made when there were three.
+    // This connection was opened when there were three masters.
     assert.equal(connection.each.length, 3);
     const session = await TestSession.open(connection);
     await session.create(kept.directory, "through master-4");
     assert.equal(await leaderName(), "master-4");
   });
 
-  it("get a learner that does not vote until it is promoted", async () => {
+  it("adds a learner that does not vote until it is promoted", async () => {
     await begin(1);
     const kept = await write(50);
     await cluster.define("spare");
@@ -125,7 +125,7 @@ describe("The members of a running cluster", function () {
     const text = (await command("add", "spare", "--learner", "--wait")).stdout;
     assert.match(text, /^Added "spare": it has caught up; weir cluster promote/);
     assert.deepEqual(await roles(), { "master-1": "voter", spare: "learner" });
-    // The only voter goes on without it.
+    // The only voter keeps serving without the learner.
     await spare.kill();
     const session = await TestSession.open(connection);
     await session.create(kept.directory, "g");
@@ -138,7 +138,7 @@ describe("The members of a running cluster", function () {
     assert.deepEqual(await roles(), { "master-1": "voter", spare: "voter" });
   });
 
-  it("lose a dead one by name, and tolerate the next failure again", async () => {
+  it("removes a dead member by name, and then tolerates another failure", async () => {
     await begin(3);
     const kept = await write(100);
     const dead = await follower();
@@ -153,7 +153,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
   });
 
-  it("are told when they were removed: the process ends and says what to do", async () => {
+  it("notifies a removed member, which exits with a hint", async () => {
     await begin(3);
     const kept = await write(20);
     const gone = await follower();
@@ -165,7 +165,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
   });
 
-  it("replace one whose data directory is lost, under its name", async () => {
+  it("replaces a member that lost its data directory, under the same name", async () => {
     await begin(3);
     const kept = await write(300);
     const name = await follower();
@@ -188,7 +188,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
   });
 
-  it("hand the leadership to whom they are told to", async () => {
+  it("transfers leadership to the requested member", async () => {
     await begin(3);
     for (let round = 0; round < 4; round++) {
       const from = await leaderName();
@@ -202,7 +202,7 @@ describe("The members of a running cluster", function () {
     assert.match(stderr, /^Cannot hand over to "master-9"/);
   });
 
-  it("shrink to one and grow to three again, and keep everything", async () => {
+  it("shrinks to one member and grows back to three without data loss", async () => {
     await begin(3);
     const kept = await write(200);
     const leader = await leaderName();
@@ -218,7 +218,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
     for (const name of others) {
       const process = cluster.masters[placeOf(name)]!;
-      // Its data is of a member that was removed: it cannot come back with it.
+      // A removed member cannot rejoin with its old data.
       await rm(cluster.dataDir(placeOf(name)), { recursive: true });
       await cluster.startEmpty(name);
       await done("add", name, "--wait");
@@ -229,7 +229,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
   });
 
-  it("lose their leader by name, and go on under another one", async () => {
+  it("removes its leader by name and elects another", async () => {
     await begin(3);
     const kept = await write(50);
     const leader = await leaderName();
@@ -242,7 +242,7 @@ describe("The members of a running cluster", function () {
     await assertKept(kept);
   });
 
-  it("refuse a master that has data of another cluster", async () => {
+  it("rejects a master that has data from another cluster", async () => {
     await begin(1);
     const other = await MasterCluster.start(await mkdtemp(join(tmpdir(), "weir-members-")), {
       count: 1,
@@ -259,7 +259,7 @@ describe("The members of a running cluster", function () {
     }
   });
 
-  it("say what to start when nobody listens at the address of a new one", async () => {
+  it("explains what to start if a new member's address is unreachable", async () => {
     await begin(1);
     await cluster.define("master-2");
     const refused = await command("add", "master-2");
@@ -271,7 +271,7 @@ describe("The members of a running cluster", function () {
     assert.match(unknown.stderr, /use --host HOST/);
   });
 
-  it("form no second cluster over existing data, when two of three directories are gone", async () => {
+  it("is not bootstrapped again when two of three data directories are lost", async () => {
     await begin(3);
     const kept = await write(10);
     await Promise.all(cluster.masters.map((master) => master.kill()));

@@ -1,4 +1,4 @@
-/** What goes on without NATS, which carries the bytes of other machines alone. */
+/** Tests a cluster without NATS, which is needed only for remote data transfers. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -11,14 +11,14 @@ import { LocalCluster } from "../../support/local-cluster.ts";
 
 const readTimeoutMs = 1500;
 
-describe("NATS that is down", function () {
+describe("A NATS outage", function () {
   this.timeout(60_000);
 
-  it("holds up no metadata and no local reads; remote ones fail within their deadline, and recover by themselves", async () => {
+  it("spares metadata and local reads; remote reads fail by their deadline and later recover", async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-nats-down-"));
     const cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
     const clients: WeirClient[] = [];
-    /** Who is far shares no storage with the worker. */
+    /** A remote client shares no storage with the worker. */
     const connect = async (options: {
       readonly isFar: boolean;
       readonly operationTimeoutMs: number;

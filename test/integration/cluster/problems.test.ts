@@ -1,4 +1,7 @@
-/** What a UFS cannot store is refused at the call, and other trouble is listed as a problem. */
+/**
+ * Tests that calls exceeding UFS limits fail immediately, and that other faults are listed as
+ * problems.
+ */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
@@ -80,7 +83,7 @@ describe("a cluster in trouble", function () {
       assert.equal((await weir(cluster.configPath, "status")).status, 0);
     });
 
-    it("mounts a directory that cannot be written only as read-only", async () => {
+    it("mounts an unwritable directory only as read-only", async () => {
       const [uri, refusal] = ["file:///proc/sys", /a test write failed.*--read-only/];
       await assert.rejects(client.mounts.add("/proc", uri), refusal);
       await client.mounts.add("/proc", uri, { readOnly: true });
@@ -136,7 +139,7 @@ function describeBucket(): void {
     await tap.close();
   });
 
-  it("tests writing below the prefix alone, and leaves no version or upload", async () => {
+  it("probes write access only under the prefix, and leaves no version or upload behind", async () => {
     denyWrites(/^(?!.*\/pre\/)/);
     const denied = client.mounts.add("/s3", `s3://${Bucket}/other`, { options });
     await assert.rejects(denied, { code: "PermissionDenied", message: /--read-only/ });
@@ -147,7 +150,7 @@ function describeBucket(): void {
     denyWrites(/denied/);
   });
 
-  it("takes keys of up to 1,024 bytes, and refuses every way to a longer one", async () => {
+  it("accepts keys of up to 1,024 bytes, and rejects any operation that creates a longer one", async () => {
     // "pre/d/" and 1,000 bytes of directories leave 18 for the name.
     const [deep, name] = [`/s3/d/${nested(4)}`, "n".repeat(18)];
     await s3.putObject({ Bucket, Key: `pre/d/${nested(4)}/${name}`, Body: data });

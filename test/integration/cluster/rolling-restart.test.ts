@@ -9,12 +9,12 @@ import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
 
 const clients = 6;
-/** Requests of each client that are in flight at once: writes and linearizable reads in turn. */
+/** Concurrent requests per client. Writes alternate with linearizable reads. */
 const lanes = 3;
-/** The deadline of a request, retries included, as clients have it by default. */
+/** The default client deadline for a request, including retries. */
 const deadlineMs = 30_000;
 
-describe("Masters that are restarted one after the other", function () {
+describe("A rolling restart of the masters", function () {
   this.timeout(180_000);
   let cluster: MasterCluster;
   let worker: ListingWorker;
@@ -32,7 +32,7 @@ describe("Masters that are restarted one after the other", function () {
     await cluster.close();
   });
 
-  it("by SIGTERM, fail no request and lose no acknowledged write", async () => {
+  it("by SIGTERM fails no request and loses no acknowledged write", async () => {
     for (let round = 0; round < 2; round++) {
       for (const place of [0, 1, 2]) {
         await load.more(150);
@@ -46,7 +46,7 @@ describe("Masters that are restarted one after the other", function () {
     await assertNothingLost();
   });
 
-  it("by kill -9, the leader each time, fail no request and lose no acknowledged write", async () => {
+  it("by kill -9 of each leader fails no request and loses no acknowledged write", async () => {
     const observer = cluster.connect();
     try {
       for (let round = 0; round < 4; round++) {
@@ -81,7 +81,7 @@ describe("Masters that are restarted one after the other", function () {
   }
 });
 
-/** Clients that write and read without a pause; every failure is kept. */
+/** Clients that write and read continuously, and record every failure. */
 class Load {
   readonly directory: InodeId;
   readonly acknowledged = new Map<string, InodeId>();

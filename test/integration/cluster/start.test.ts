@@ -72,7 +72,7 @@ function weir(home: string, ...args: string[]): Ended {
   return { status: ended.status, output: ended.stdout + ended.stderr };
 }
 
-/** Runs `use` and makes sure that nothing of it is left, whatever happened. */
+/** Runs `use` in a temporary home directory, and always cleans up afterwards. */
 async function withHome(use: (home: string, starts: Start[]) => Promise<void>): Promise<void> {
   await withTempDir(async (home) => {
     const starts: Start[] = [];
@@ -80,7 +80,7 @@ async function withHome(use: (home: string, starts: Start[]) => Promise<void>): 
       await use(home, starts);
     } finally {
       for (const start of starts) await start.end("SIGTERM");
-      // The memory tiers do not lie below the home.
+      // The memory tiers are outside the home directory.
       rmSync(layoutOf(home).memory, { recursive: true, force: true });
     }
   });
@@ -100,7 +100,9 @@ function assertNothingLeft(home: string, identities: readonly ProcessIdentity[])
   }
 }
 
-/** Kills may well lose bytes, and leave copies: that is no damage. */
+/**
+ * Asserts that fsck finds no corruption. Lost data and orphaned replicas are normal after kills.
+ */
 function assertWhole(home: string, ...args: string[]): void {
   const { output } = weir(home, "fsck", "--json", ...args);
   const { findings } = JSON.parse(output) as { findings: { check: string }[] };
@@ -122,12 +124,13 @@ before(function () {
 describe("weir start", function () {
   this.timeout(120 * seconds);
 
-  it("serves, refuses a second start with the cure, goes on when processes die, and leaves nothing if ephemeral", () =>
+  it("serves, rejects a second start, survives process crashes, and cleans up if ephemeral", () =>
     withHome(async (home, starts) => {
       const start = new Start(home, "--no-fuse", "--ephemeral");
       starts.push(start);
       await start.up();
-      assert.equal(processesOf(home).length, 7); // supervisor, nats-server, three masters, two workers
+      // supervisor, nats-server, three masters, two workers
+      assert.equal(processesOf(home).length, 7);
       const status = JSON.parse(weir(home, "status", "--json").output) as {
         leader: string;
         workers: { state: string }[];
@@ -198,7 +201,7 @@ describe("weir start", function () {
       assert.deepEqual(readdirSync(join(home, "other")), []);
     }));
 
-  it("brings a backup back into its own cluster, and nowhere else", () =>
+  it("restores a backup only into its own cluster", () =>
     withHome(async (home, starts) => {
       const first = new Start(home, "--no-fuse");
       starts.push(first);
@@ -236,9 +239,9 @@ describe("weir start", function () {
       await second.end("SIGINT");
     }));
 
-  it("names a taken port with who has it and the cure, and starts nothing", () =>
+  it("reports a busy port with its process and a hint, and starts nothing", () =>
     withHome(async (home) => {
-      // The usual ports may be free or taken on this machine: take the one that is asked first.
+      // The default ports may or may not be free here. Occupy the one that is checked first.
       const holder = spawn(process.execPath, [
         "-e",
         'require("net").createServer().on("error", () => console.log("taken")).listen(4222, "127.0.0.1", () => console.log("taken"))',
@@ -257,7 +260,7 @@ describe("weir start", function () {
       }
     }));
 
-  it("gives the tour without a mount, says what it leaves out, and leaves nothing", () =>
+  it("runs the tour without a mount, lists the skipped steps, and cleans up", () =>
     withHome(async (home, starts) => {
       const data = join(home, "data");
       makeTree(data);
@@ -276,7 +279,7 @@ describe("weir start", function () {
 describe("weir start with a mount [needs: fuse]", function () {
   this.timeout(180 * seconds);
 
-  it("gives the tour: all six steps pass, and nothing is left", () =>
+  it("runs all six steps of the tour successfully and cleans up", () =>
     withHome(async (home, starts) => {
       const data = join(home, "data");
       makeTree(data);
@@ -297,7 +300,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       mkdirSync(join(layout.mountPoint, "a"));
       const before = processesOf(home);
       await first.end("SIGKILL");
-      // The mount's daemon and one worker as well; the others stay behind as orphans.
+      // Also kill the mount daemon and one worker. The other processes become orphans.
       for (const { name, identity } of readPidFiles(layout.run)) {
         if (name === "fuse" || name === "worker-1") process.kill(identity.pid, "SIGKILL");
       }
@@ -331,7 +334,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       assertWhole(home);
     }));
 
-  it("persists open files at weir stop, and names what the UFS did not take", () =>
+  it("persists open files at weir stop, and lists those that could not be persisted", () =>
     withHome(async (home, starts) => {
       const { mountPoint, root, memory } = layoutOf(home);
       const ufs = join(home, "ufs");
@@ -366,7 +369,7 @@ describe("weir start with a mount [needs: fuse]", function () {
       assert.equal(readFileSync(join(ufs, "new", "late"), "utf8"), "late");
     }));
 
-  it("does not hide files that lie at the mount point", () =>
+  it("does not hide existing files at the mount point", () =>
     withHome(async (home) => {
       mkdirSync(join(home, "mnt"));
       writeFileSync(join(home, "mnt", "precious"), "");
@@ -377,7 +380,7 @@ describe("weir start with a mount [needs: fuse]", function () {
     }));
 });
 
-/** A small tree with what trees have: directories, links that lead somewhere and nowhere, an empty file, odd names. */
+/** Creates a small tree with directories, valid and dangling links, an empty file and odd names. */
 function makeTree(data: string): void {
   for (let i = 0; i < 20; i++) {
     const directory = join(data, `package-${String(i)}`);
@@ -398,7 +401,7 @@ function assertRefusesSecond(home: string): void {
   );
 }
 
-/** Kills one process of each kind: each is started again, and what was written before is still there. */
+/** Kills one process of each kind, and checks that each restarts and no data is lost. */
 async function killSome(home: string): Promise<void> {
   writeFileSync(join(home, "text"), "hello\n");
   assert.equal(weir(home, "fs", "put", "text", "/text").status, 0);
@@ -428,7 +431,7 @@ async function killSome(home: string): Promise<void> {
   assert.equal(weir(home, "fs", "cat", "/text").output, "hello\n");
 }
 
-/** Kills the only holder of an output, with its memory: who reads it waits until the job has run again. */
+/** Kills an output's only holder and wipes its memory tier. A read must wait for recomputation. */
 function makeAgainWhatWasLost(home: string): void {
   writeFileSync(join(home, "text"), "b\na\n");
   assert.equal(weir(home, "fs", "put", "text", "/in").status, 0);

@@ -1,4 +1,4 @@
-/** Credentials of stores reach workers alone: real processes that share a secret, and callers that do not have it. */
+/** Tests with real processes that only workers with the shared secret get UFS credentials. */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -19,7 +19,7 @@ import { writeSecret } from "../../support/secrets.ts";
 const bucket = "weir-worker-secret";
 const planted = "planted-token-that-nobody-shall-see";
 
-describe("The secret of masters and workers [needs: s3]", function () {
+describe("The secret shared by masters and workers [needs: s3]", function () {
   this.timeout(120_000);
   let directory: string;
   let server: S3Server;
@@ -58,7 +58,7 @@ describe("The secret of masters and workers [needs: s3]", function () {
   const write = (path: string, text: string) =>
     client.writeFile(path, [Buffer.from(text)], { writeType: "CACHE_THROUGH" });
 
-  it("keeps credentials and the names of workers from every other caller, at each master", async () => {
+  it("protects credentials and worker identities from other callers on every master", async () => {
     await client.mounts.add("/s3", `s3://${bucket}/p`, { options: keys() });
     await write("/s3/a", "through a worker that proved itself");
     const connection = connectMasters(cluster.config);
@@ -97,7 +97,7 @@ describe("The secret of masters and workers [needs: s3]", function () {
     assert.deepEqual((await viewCluster(cluster.config)).workers.length, 1);
   });
 
-  it("is proved anew to each next leader", async () => {
+  it("is proved again to each new leader", async () => {
     for (const round of [1, 2]) {
       const { leader } = await eventually("a leader", async () => {
         const view = await viewCluster(cluster.config);
@@ -111,13 +111,13 @@ describe("The secret of masters and workers [needs: s3]", function () {
     }
   });
 
-  it("leaves no credentials to read in what masters keep", async () => {
+  it("keeps plaintext credentials out of the masters' files", async () => {
     const kept = await readdir(directory, { recursive: true, withFileTypes: true });
     let journals = 0;
     for (const entry of kept) {
       if (!entry.isFile() || entry.name.endsWith(".yaml")) continue;
       const bytes = await readFile(join(entry.parentPath, entry.name)).catch((error: unknown) => {
-        // What is written under another name first may have its own by now.
+        // A temporary file may have been renamed since the listing.
         const { code } = error as NodeJS.ErrnoException;
         if (entry.name.endsWith(".tmp") && code === "ENOENT") return Buffer.alloc(0);
         throw error;
@@ -128,7 +128,7 @@ describe("The secret of masters and workers [needs: s3]", function () {
     assert(journals >= 3, "each master has the mount");
   });
 
-  it("ends a worker that starts with another one, or with none, with the cure", async () => {
+  it("makes a worker exit with a hint if it is wrong or missing", async () => {
     const secretFile = join(directory, "other-secret");
     await writeSecret(secretFile);
     const tiersOf = async (name: string) => {
@@ -157,7 +157,7 @@ describe("The secret of masters and workers [needs: s3]", function () {
     }
   });
 
-  it("shows credentials in no log and no error, whatever fails", async () => {
+  it("keeps credentials out of logs and errors on any failure", async () => {
     const errors: string[] = [];
     const failing = async (call: Promise<unknown>) => {
       await assert.rejects(call, (thrown) => {

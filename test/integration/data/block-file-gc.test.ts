@@ -1,4 +1,4 @@
-/** Files that are overwritten for good take little more room than they have, whatever goes away meanwhile. */
+/** Tests that garbage collection bounds the space of overwritten files, even across crashes. */
 import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
@@ -15,10 +15,10 @@ import { killLeader } from "../support/kill-leader.ts";
 const mib = 1024 ** 2;
 const fileBytes = 4 * mib;
 const pageBytes = 4096;
-/** What a file loses before it is looked at, and twice what it has. */
+/** The garbage threshold that triggers collection, plus twice the file size. */
 const maxKeptBytes = 16 * mib + 2 * fileBytes;
 
-describe("A file that is overwritten again and again", function () {
+describe("A repeatedly overwritten file", function () {
   this.timeout(180_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -37,7 +37,10 @@ describe("A file that is overwritten again and again", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  /** Each round leaves one page of the round before, and writes all behind it. `between` comes after each, once it is committed. */
+  /**
+   * Each round keeps one page of the previous round and overwrites everything after it. `between`
+   * runs after each round is committed.
+   */
   async function overwrite(
     path: string,
     { rounds, between }: { rounds: number; between?: (round: number) => Promise<void> },
@@ -54,7 +57,7 @@ describe("A file that is overwritten again and again", function () {
     return { handle, wanted };
   }
 
-  /** Waits until no worker has much more of it than it is long. */
+  /** Waits until no worker stores much more than the file's size. */
   async function shrinks(path: string): Promise<void> {
     const { inode } = await client.stat(path);
     const heldBy = async (worker: string) => {
@@ -77,7 +80,7 @@ describe("A file that is overwritten again and again", function () {
     assert.ok(wanted.equals(Buffer.concat(parts)), "another content");
   }
 
-  it("gives back what it has lost while it stays open, though each block file has a page of it", async () => {
+  it("has its garbage reclaimed while open, even if each block file has a live page", async () => {
     // Three block files are left, of 17 rounds each.
     const { handle, wanted } = await overwrite("/open", { rounds: 52 });
     await shrinks("/open");
@@ -86,7 +89,7 @@ describe("A file that is overwritten again and again", function () {
     await assertContent("/open", wanted);
   });
 
-  it("is read on by who opened it before its bytes were moved, when it is written after that", async () => {
+  it("stays readable through an old handle after its data is moved and then overwritten", async () => {
     const { handle, wanted } = await overwrite("/read", { rounds: 15 });
     await handle.close();
     const { config } = cluster;
@@ -108,7 +111,7 @@ describe("A file that is overwritten again and again", function () {
   it("loses nothing when workers and leaders are killed meanwhile", async () => {
     const between = async (round: number) => {
       if (round % 17 !== 1 || round === 1) return;
-      // A block file was just left, and is about to be evacuated.
+      // The writer has just finished a block file, which is about to be garbage collected.
       const worker = cluster.workers[round % 2]!;
       await Promise.all([worker.kill(), killLeader(cluster)]);
       worker.start();

@@ -1,4 +1,4 @@
-/** Files of very many small extents, whose bytes workers put together, while they are read, and whatever goes away meanwhile. */
+/** Tests compaction of heavily fragmented files under concurrent reads and crashes. */
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -12,7 +12,7 @@ import { killLeader } from "../support/kill-leader.ts";
 
 const pageBytes = 4096;
 const writes = 1200;
-/** Of three pages one is written, in an order that joins nothing. */
+/** Every third page is written, in an order that prevents extents from merging. */
 const stride = 3 * pageBytes;
 
 describe("Compaction", function () {
@@ -41,14 +41,14 @@ describe("Compaction", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  /** The n-th page of a file, no two of which are equal. */
+  /** Returns unique content for the n-th page of a file. */
   function page(n: number): Buffer {
     const bytes = Buffer.alloc(pageBytes, n % 251);
     bytes.writeUInt32BE(n);
     return bytes;
   }
 
-  /** A file of scattered pages that no store has, and the bytes that it has. */
+  /** Writes an unpersisted file of scattered pages, and returns its content. */
   async function scattered(path: string, count = writes): Promise<Buffer> {
     const wanted = Buffer.alloc(count * stride);
     await client.writeFile(path, Buffer.alloc(0), { writeType: "MUST_CACHE" });
@@ -81,7 +81,7 @@ describe("Compaction", function () {
     );
   }
 
-  it("makes extents fewer by far, changes no byte and no version, and who reads reads on", async () => {
+  it("greatly reduces the extent count without affecting content, version or readers", async () => {
     const wanted = await scattered("/scattered");
     const { version } = await client.stat("/scattered");
     const handle = await other.open("/scattered");
@@ -89,7 +89,7 @@ describe("Compaction", function () {
     await isCompact("/scattered");
     assert.equal((await client.stat("/scattered")).version, version);
     assert.ok(wanted.equals(await contentOf("/scattered")), "another content");
-    // What it knew of is reclaimed by and by.
+    // The block files in the reader's cached layout are gradually reclaimed.
     for (let at = 0; at < wanted.length; at += stride * 97) {
       const found = await handle.read(at, pageBytes);
       assert.ok(wanted.subarray(at, at + pageBytes).equals(found), `byte ${String(at)} is another`);
@@ -97,7 +97,7 @@ describe("Compaction", function () {
     await handle.close();
   });
 
-  it("goes on when a worker, and then the leader, is killed in the middle of it", async () => {
+  it("continues when a worker and then the leader are killed", async () => {
     const wanted = await scattered("/killed");
     const max = await extentsOf("/killed");
     const isBelow = (count: number) =>
@@ -122,7 +122,7 @@ describe("Compaction", function () {
     );
   });
 
-  it("compacts what is not written of a file that is written all the time, and loses nothing", async () => {
+  it("compacts the idle ranges of a continuously written file without loss", async () => {
     const wanted = await scattered("/busy");
     const handle = await client.open("/busy", "r+");
     const hot = writes / 20;
@@ -145,7 +145,7 @@ describe("Compaction", function () {
     assert.ok(wanted.equals(await contentOf("/busy")), "another content");
   });
 
-  it("one write over very many extents is done in parts, and whole in the end", async () => {
+  it("completes a write over very many extents in several steps", async () => {
     const wanted = await scattered("/covered", 2 * writes);
     const bytes = Buffer.alloc(wanted.length, 7);
     const handle = await client.open("/covered", "r+");

@@ -1,4 +1,4 @@
-/** Jobs on the bytes of a tree: real processes, the leader killed in the middle. */
+/** Tests data jobs on a directory tree with real processes and a leader failover. */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -15,7 +15,7 @@ import { weir, weirJson } from "../support/weir-command.ts";
 const files = 320;
 const bytes = 10_000;
 const blockSizeBytes = 65_536;
-/** In ranges of 16 blocks. */
+/** This file is processed in ranges of 16 blocks. */
 const largeBytes = 8 * 1024 * 1024 + 5;
 
 interface Job {
@@ -27,7 +27,7 @@ interface Job {
   readonly openDirectories: number;
 }
 
-describe("Jobs on the bytes of a tree", function () {
+describe("Data jobs on a directory tree", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -58,7 +58,7 @@ describe("Jobs on the bytes of a tree", function () {
   const on = (...args: string[]) => weirJson<Job>(cluster.configPath, ...args);
   const jobOf = async (id: number) => (await client.treeOps.all()).find((each) => each.id === id)!;
 
-  /** Bytes that the workers have read from the store. */
+  /** Returns the number of bytes that workers have read from the UFS. */
   async function storeBytes(): Promise<number> {
     let sum = 0;
     for (const { address } of await client.replicas.workers()) {
@@ -71,7 +71,7 @@ describe("Jobs on the bytes of a tree", function () {
     return sum;
   }
 
-  it("go on when the leader is killed, load nothing twice, and end when they are cancelled", async () => {
+  it("survive a leader failover, load nothing twice, and can be cancelled", async () => {
     const all = files * bytes + largeBytes;
     const args = ["--limit", `${Math.round(all / 3)}B`, "--background"];
     const { id } = await on("fs", "load", "/s", ...args);
@@ -84,7 +84,7 @@ describe("Jobs on the bytes of a tree", function () {
     await cluster.masters.find(({ name }) => name === leader)!.kill();
     const { state, done, failed } = await on("tree", "wait", String(id));
     assert.deepEqual({ state, done, failed }, { state: "done", done: files + 1, failed: 0 });
-    // A worker that was silent when the next one began may have had a few blocks more than was known.
+    // The new leader may reload a few blocks that a worker had not yet reported.
     const twiceBytes = (await storeBytes()) - all;
     assert.ok(twiceBytes >= 0 && twiceBytes < 8 * blockSizeBytes, `${twiceBytes} bytes twice`);
     const { segments: ranges } = await client.replicas.locations("/s/large");
@@ -107,7 +107,7 @@ describe("Jobs on the bytes of a tree", function () {
     assert.ok(cancelled.done < files);
   });
 
-  it("write what no store has, and say of a pattern that it is none", async () => {
+  it("persist dirty files, and reject an invalid pattern", async () => {
     await client.mkdir("/s/new", { mode: 0o755 });
     for (const name of ["a", "b"]) {
       await client.writeFile(`/s/new/${name}`, Buffer.from(name), { writeType: "MUST_CACHE" });

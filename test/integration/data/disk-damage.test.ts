@@ -1,4 +1,4 @@
-/** Bytes that go bad on the disks of real workers. */
+/** Tests data corruption on the disks of real workers. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
@@ -13,7 +13,7 @@ import { weir } from "../support/weir-command.ts";
 
 const MiB = 1024 * 1024;
 
-describe("damage on the disks of workers", function () {
+describe("corruption on a worker's disk", function () {
   this.timeout(120_000);
   const content = randomBytes(3 * MiB + 5000);
   let directory: string;
@@ -26,7 +26,7 @@ describe("damage on the disks of workers", function () {
     return Buffer.concat(parts);
   };
 
-  /** The data files that a worker has of a file, where it was written. */
+  /** Returns the path of a worker's block file for an inode. */
   async function copyAt(worker: string, inode: number): Promise<string> {
     const blockFiles = join(directory, worker, "mem", "block-files");
     const names = (await readdir(blockFiles)).filter((name) => /^\d+\.\d+$/.test(name));
@@ -41,7 +41,7 @@ describe("damage on the disks of workers", function () {
       workers: 2,
       overrides: {
         worker: { heartbeatMs: 200, blockSizeBytes: MiB },
-        // Who reads the files of the tiers himself compares nothing.
+        // Short-circuit reads do not verify checksums.
         client: { shortCircuit: false },
       },
       startTimeoutMs: 60_000,
@@ -58,7 +58,7 @@ describe("damage on the disks of workers", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("is read past, repaired from the other copy, and told", async () => {
+  it("is hidden from readers, repaired from another replica, and reported", async () => {
     const options = { writeType: "MUST_CACHE", writeReplicas: 2 } as const;
     const { inode } = await client.writeFile("/kept", content, options);
     const replicas = await Promise.all(["worker-1", "worker-2"].map((name) => copyAt(name, inode)));
@@ -70,7 +70,7 @@ describe("damage on the disks of workers", function () {
     assert.ok((await read("/kept")).equals(content));
     const isWhole = async (path: string) => (await readFile(path)).equals(content);
 
-    // What nobody has read is found when the worker starts and looks through all that it has.
+    // The scrub at worker startup finds corruption in data that was never read.
     const [worker] = cluster.workers;
     await worker!.kill();
     await flipByte(first, MiB + 5);
@@ -83,7 +83,7 @@ describe("damage on the disks of workers", function () {
     });
   });
 
-  it("has a job run again that made the file, where there is no other copy", async () => {
+  it("triggers recomputation if there is no other replica", async () => {
     const argv = ["sh", "-c", 'seq 1 300000 > "$WEIR_OUT_0"'];
     const job = { argv, environment: {}, timeoutMs: 30_000, captureStdout: false };
     const lineage = await client.lineages.record({ inputs: [], outputs: ["/made"], job });
@@ -99,7 +99,7 @@ describe("damage on the disks of workers", function () {
     assert.equal((await client.lineages.get(lineage)).attempts.length, 2);
   });
 
-  it("of a cached copy costs a look into the store", async () => {
+  it("causes a UFS read if the replica was only cached", async () => {
     const { inode } = await client.writeFile("/stored", content, { writeType: "CACHE_THROUGH" });
     let replicas = 0;
     for (const { name } of cluster.workers) {

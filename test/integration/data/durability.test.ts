@@ -1,4 +1,4 @@
-/** What survives the loss of all memory tiers, after an fsync or after a clean shutdown. */
+/** Tests that data survives the loss of all memory tiers after fsync or a clean shutdown. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, mkdtemp, readFile, rename, rm, writeFile } from "node:fs/promises";
@@ -103,7 +103,7 @@ describe("dirty data", function () {
       await earlier.write(1000, content.subarray(1000));
       await earlier.sync();
       await earlier.close();
-      // A later write without fsync must not take the synced bytes with it.
+      // A later write without fsync must not put the synced bytes at risk.
       const later = await client.open("/down/d/earlier", "r+");
       await later.write(5, content.subarray(5, 10));
       await later.close();

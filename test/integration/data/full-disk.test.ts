@@ -1,4 +1,4 @@
-/** A master on a small disk of its own, which nothing but its journal fills. */
+/** Tests a master whose journal fills a small dedicated disk. */
 import assert from "node:assert/strict";
 import { execFile, spawnSync } from "node:child_process";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
@@ -19,11 +19,11 @@ const run = promisify(execFile);
 const mebibyte = 1024 * 1024;
 const diskBytes = 96 * mebibyte;
 
-describe("A master whose disk is full of its journal [needs: root]", function () {
+describe("A master whose journal fills its disk [needs: root]", function () {
   this.timeout(180_000);
   let cluster: MasterCluster;
   let disk = "";
-  /** No mount is left behind by a run that is told to end. */
+  /** Unmount even if the test run is interrupted. */
   const onSignal = () => {
     spawnSync("umount", ["--lazy", disk]);
     process.exit(143);
@@ -32,7 +32,7 @@ describe("A master whose disk is full of its journal [needs: root]", function ()
   beforeEach(async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-full-disk-"));
     const master = {
-      // More than the disk has: only what makes room when it is full keeps the master going.
+      // Retain more than fits, so that the master must free space when the disk is full.
       retainedEntries: 1_000_000,
       retainedBytes: 1024 * mebibyte,
       segmentBytes: 16 * mebibyte,
@@ -55,13 +55,13 @@ describe("A master whose disk is full of its journal [needs: root]", function ()
     }
   });
 
-  it("A5: makes room by itself, again and again, and loses nothing", async () => {
+  it("A5: repeatedly frees space by itself and loses nothing", async () => {
     const connection = cluster.connect();
     const session = await TestSession.open(connection);
     const worker = await ListingWorker.start(cluster);
     const { inode } = (await session.create(rootInodeId, "data", "directory")).status!;
     await worker.stop();
-    // All but the first are refused, and fill the journal alone.
+    // All commands but the first are rejected, so only the journal grows.
     const target = "x".repeat(4000);
     const commands = Array.from({ length: 100 }, (_each, i) => ({
       ...createCommand(inode, String(i)),
@@ -70,7 +70,7 @@ describe("A master whose disk is full of its journal [needs: root]", function ()
     }));
     let [written, refusals] = [0, 0];
     while (written < 3 * diskBytes) {
-      // In one piece, so that whole answers count.
+      // Retry the batch as a unit, so that only complete responses count.
       await eventually("space", async () => {
         try {
           await Promise.all([1, 2, 3, 4].map(() => session.send(commands)));

@@ -1,6 +1,6 @@
 /**
- * A client in a process of its own that holds a file: `held-file.ts CONFIG PATH TEXT` writes TEXT without publishing it and
- * says READY; at SIGUSR2 it publishes, twice, and prints what came of it.
+ * A client process that holds a write lease. `held-file.ts CONFIG PATH TEXT` writes TEXT without
+ * committing and prints READY. On SIGUSR2 it commits twice and prints the outcomes.
  */
 import { readFileSync } from "node:fs";
 import { WeirClient } from "../../../src/client/client.ts";

@@ -1,4 +1,4 @@
-/** Open files, while others overwrite and unlink them: what is read stays for as long as it is open, and no longer. */
+/** Tests that overwritten or unlinked data is retained exactly as long as it is open. */
 import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
@@ -15,10 +15,10 @@ import { ControlledProcess, LocalCluster } from "../../support/local-cluster.ts"
 
 const holding = join(import.meta.dirname, "holding-program.ts");
 
-describe("What was overwritten", function () {
+describe("Overwritten data", function () {
   this.timeout(120_000);
 
-  it("gives its room back long before its grace is over where tiers are crowded, unless it is read", async () => {
+  it("is reclaimed before its grace period ends if space is low, unless it is being read", async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-crowded-"));
     const mib = 1024 ** 2;
     const cluster = await LocalCluster.start({
@@ -33,7 +33,7 @@ describe("What was overwritten", function () {
       await write(0);
       const handle = await reader.open("/f");
       await handle.read(0, 1);
-      // Ten versions, of which the tiers have room for seven.
+      // Write ten versions. The tiers can hold seven.
       for (let byte = 1; byte < 10; byte++) {
         const isWritten = () => write(byte).then(Boolean, unlessFull);
         await eventually(`room for version ${String(byte)}`, isWritten, 30_000);
@@ -53,7 +53,7 @@ describe("What was overwritten", function () {
   }
 });
 
-describe("Versions that are open", function () {
+describe("Open file versions", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -79,20 +79,20 @@ describe("Versions that are open", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  /** Bytes that no store has, so that the worker's copy is the only one. */
+  /** Writes an unpersisted file, so that the worker has the only replica. */
   async function write(path: string, text: string): Promise<InodeId> {
     const status = await writer.writeFile(path, Buffer.from(text), { writeType: "MUST_CACHE" });
     return status.inode;
   }
 
-  /** Block files of a file that the worker has. */
+  /** Counts the worker's block files for an inode. */
   async function blockFilesOf(inode: InodeId): Promise<number> {
     const files = await readdir(join(directory, "worker-1"), { recursive: true });
     const own = files.map((file) => basename(file)).filter((name) => name.startsWith(`${inode}.`));
     return new Set(own.map((name) => name.split(".")[1])).size;
   }
 
-  /** What these take. */
+  /** Returns the total size of the worker's block files for an inode. */
   async function bytesOf(inode: InodeId): Promise<number> {
     const files = await readdir(join(directory, "worker-1"), { recursive: true });
     const own = files.filter((file) => basename(file).startsWith(`${inode}.`));
@@ -106,7 +106,7 @@ describe("Versions that are open", function () {
     return Buffer.from(await handle.read(0, 100)).toString();
   }
 
-  it("are read on after they were overwritten and after the grace, and reclaimed once they are closed", async () => {
+  it("stay readable beyond the grace period after an overwrite, and are reclaimed on close", async () => {
     const held = await write("/held", "the first content");
     const control = await write("/control", "the first content");
     const handle = await reader.open("/held");
@@ -123,7 +123,7 @@ describe("Versions that are open", function () {
     );
   });
 
-  it("are read on after another client unlinked the file, and reclaimed once they are closed", async () => {
+  it("stay readable after another client unlinks the file, and are reclaimed on close", async () => {
     const held = await write("/unlinked", "the content");
     const control = await write("/forgotten", "the content");
     const handle = await reader.open("/unlinked");
@@ -139,7 +139,7 @@ describe("Versions that are open", function () {
     );
   });
 
-  it("are read on after another client unlinked the file, though it is too large to be located ahead", async () => {
+  it("stay readable after an unlink even if the layout is too large to prefetch", async () => {
     const held = await write("/huge", "the content");
     await writer.inodes.truncate(held, 2 ** 37);
     const control = await write("/small", "the content");
@@ -154,13 +154,13 @@ describe("Versions that are open", function () {
     await eventually("what was read to be gone", async () => (await blockFilesOf(held)) === 0);
   });
 
-  it("do not pile up in one block file of who keeps a file open, and overwrites it again and again", async () => {
+  it("do not accumulate in one block file when an open file is repeatedly overwritten", async () => {
     const inode = await write("/table", "the content");
     const handle = await writer.inodes.open(inode, { read: true, write: true });
     const mib = 1024 ** 2;
     for (let byte = 1; byte <= 70; byte++) {
       await handle.write(0, Buffer.alloc(mib, byte));
-      // What is written meanwhile belongs to the next commit.
+      // A concurrent write belongs to the next commit.
       await Promise.all([handle.sync(), handle.write(mib, Buffer.from([byte]))]);
     }
     await eventually(
@@ -173,7 +173,7 @@ describe("Versions that are open", function () {
     await reading.close();
   });
 
-  it("do not pile up in one block file where a small part of a very large file is overwritten", async () => {
+  it("do not accumulate in one block file when a small part of a huge file is overwritten", async () => {
     const inode = await write("/huge", "the content");
     const handle = await writer.inodes.open(inode, { read: true, write: true });
     const page = Buffer.alloc(16 * 1024 ** 2);
@@ -183,7 +183,7 @@ describe("Versions that are open", function () {
       await handle.sync();
     }
     const isLittle = async () => {
-      // A lease that is not used ends, and its block file with it.
+      // An idle lease would be released, which would close its block file.
       await handle.write(0, page.subarray(0, 1));
       return (await bytesOf(inode)) < 2 * page.length;
     };
@@ -192,7 +192,7 @@ describe("Versions that are open", function () {
     await writer.remove("/huge");
   });
 
-  it("are read on by who opened the file as it lost its name", async () => {
+  it("stay readable if the open raced with an unlink", async () => {
     const held = await write("/late", "the content");
     await writer.remove("/late");
     const handle = await reader.inodes.open(held, { read: true, write: false });
@@ -206,7 +206,7 @@ describe("Versions that are open", function () {
     await handle.close();
   });
 
-  it("are reclaimed when who has them open is killed, and nothing is left that no file names", async () => {
+  it("are reclaimed when their reader is killed, leaving no orphaned data", async () => {
     const held = await write("/abandoned", "the content");
     const control = await write("/unread", "the content");
     const holder = new ControlledProcess({

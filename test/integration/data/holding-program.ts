@@ -1,4 +1,4 @@
-/** Has a file open until it is killed: `holding-program.ts CONFIG PATH`. */
+/** Keeps a file open until killed. Usage: `holding-program.ts CONFIG PATH`. */
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { configOfProcess, sayReady } from "../../../src/lib/os/process.ts";

@@ -1,4 +1,4 @@
-/** Files that a client writes into the tiers of real workers by itself. */
+/** Tests short-circuit writes into the tiers of real workers. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -11,7 +11,7 @@ import { LocalCluster } from "../../support/local-cluster.ts";
 
 const MiB = 1024 * 1024;
 
-describe("a file that is written on the machine of its workers", function () {
+describe("a write to co-located workers", function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -38,7 +38,7 @@ describe("a file that is written on the machine of its workers", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("has every acknowledged byte though a worker is killed meanwhile, and takes what follows", async () => {
+  it("keeps every acknowledged byte and continues when a worker is killed", async () => {
     const content = randomBytes(24 * MiB + 5000);
     const options = { uid: 0, gid: 0, mode: 0o644, exclusive: true };
     const file = await client.inodes.create(rootInodeId, "killed", options);
@@ -59,7 +59,7 @@ describe("a file that is written on the machine of its workers", function () {
     assert.ok((await read("/killed")).equals(content));
   });
 
-  it("needs no NATS for that", async () => {
+  it("works without NATS", async () => {
     await cluster.nats.kill();
     const content = randomBytes(3 * MiB);
     await client.writeFile("/alone", content, { writeReplicas: 1 });

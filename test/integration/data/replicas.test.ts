@@ -1,4 +1,4 @@
-/** Copies that policies ask for, on real processes that are killed. */
+/** Tests replication policies while real processes are killed. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -15,7 +15,7 @@ interface Replicas {
   readonly min: number;
 }
 
-describe("copies that policies ask for", function () {
+describe("replicas required by a policy", function () {
   this.timeout(300_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -29,7 +29,7 @@ describe("copies that policies ask for", function () {
     return stdout;
   };
 
-  /** Waits until all files have at least so many copies at workers that live, or exactly so many. */
+  /** Waits until every file has between `min` and `max` replicas on live workers. */
   async function have(min: number, max = Infinity): Promise<void> {
     for (const path of files.keys()) {
       await eventually(
@@ -79,7 +79,7 @@ describe("copies that policies ask for", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("are made when the policy comes after the files, and shown", async () => {
+  it("are created and reported for files that predate the policy", async () => {
     await ok("path", "replication", "--min", "2", "/data");
     await have(2);
     const { replicas } = await weirJson<{ replicas: Replicas }>(
@@ -89,7 +89,7 @@ describe("copies that policies ask for", function () {
     assert.match(await ok("path", "get", "/data/MUST_CACHE-0"), /replicas +2, expected at least 2/);
   });
 
-  it("are written within the time of one operation though a worker is silent", async () => {
+  it("are written within the operation timeout despite an unresponsive worker", async () => {
     const [silent] = cluster.workers;
     const config = { ...cluster.config };
     config.client = { ...config.client, operationTimeoutMs: 9000 };
@@ -107,7 +107,7 @@ describe("copies that policies ask for", function () {
     }
   });
 
-  it("are there again after a worker was killed, and so nothing is lost with the next one", async () => {
+  it("are restored after a worker is killed, so that a second failure loses nothing", async () => {
     const [first, second] = cluster.workers;
     await first!.kill();
     await eventually("the worker to be lost", async () => {
@@ -122,7 +122,10 @@ describe("copies that policies ask for", function () {
         ? true
         : undefined,
     );
-    assert.match(await ok("path", "replicas"), /MUST_CACHE-0 +1, expected at least 2 +no other worker/);
+    assert.match(
+      await ok("path", "replicas"),
+      /MUST_CACHE-0 +1, expected at least 2 +no other worker/,
+    );
     for (const worker of [first!, second!]) {
       worker.start();
       await worker.ready();
@@ -130,7 +133,7 @@ describe("copies that policies ask for", function () {
     await have(2);
   });
 
-  it("are fetched of what is pinned, though nobody has asked for it, and put where it is pinned", async () => {
+  it("are loaded into the pinned tier for pinned files that were never read", async () => {
     const store = join(directory, "store");
     await mkdir(join(store, "below"), { recursive: true });
     await writeFile(join(store, "below/x"), randomBytes(300_000));
@@ -145,7 +148,7 @@ describe("copies that policies ask for", function () {
     await eventually("the file to be in an SSD tier", async () =>
       (await usedOf("SSD")) === 300_000 ? true : undefined,
     );
-    // The room is taken before the bytes are there.
+    // Space is reserved before the data arrives.
     await eventually("the copy to be shown", async () => {
       const shown = await ok("path", "get", "/pinned/below/x");
       return /pin +in SSD.*\nreplicas +1, expected/.test(shown) ? true : undefined;
@@ -163,7 +166,7 @@ describe("copies that policies ask for", function () {
     await ok("path", "unpin", "/pinned");
   });
 
-  it("are made by the next leader when the one before is killed with a worker", async () => {
+  it("are created by the new leader when the old one is killed along with a worker", async () => {
     await ok("path", "replication", "--min", "3", "/data");
     const { members } = await weirJson<{
       members: readonly { readonly name: string; readonly isLeader: boolean }[];

@@ -1,4 +1,4 @@
-/** What readers that are slow, or stand still, cost a worker; each in the end has every byte. */
+/** Tests a worker's memory use with slow or stalled readers, which must still get all data. */
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -16,23 +16,23 @@ import { ControlledProcess, LocalCluster, programOf } from "../../support/local-
 const MiB = 1024 * 1024;
 const readers = 256;
 /**
- * NATS gives up who takes nothing for ten seconds. More of them by `WEIR_TEST_STALL_SECONDS`: after 30 the worker and the
- * masters give up who says nothing, too.
+ * NATS disconnects a consumer that stalls for ten seconds. Set `WEIR_TEST_STALL_SECONDS` above 30
+ * to also trigger the timeouts of the worker and the masters.
  */
 const stallSeconds = Number(process.env["WEIR_TEST_STALL_SECONDS"] ?? 11);
-/** Beyond what lies in the tiers: the whole process. */
+/** Memory limit for the worker process, excluding its tiers. */
 const maxResidentMiB = 256;
-/** To one connection, for all of its streams. */
+/** Limit per connection, across all its streams. */
 const maxInFlightMiB = 24;
 
 describe("Slow readers", function () {
   this.timeout((60 + stallSeconds) * 1000);
 
-  it("are served by a worker in 256 MiB, 256 at once, and one that stands still gets the rest later", async () => {
+  it("are served 256 at a time within 256 MiB, and a stalled one can resume", async () => {
     const directory = await mkdtemp("/dev/shm/weir-slow-");
     const cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 1 },
-      // As `weir start` runs workers.
+      // `weir start` uses the same setting for workers.
       environmentOf: () => ({ MALLOC_MMAP_THRESHOLD_: "131072" }),
     });
     const { config } = cluster;

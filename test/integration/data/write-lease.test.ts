@@ -1,4 +1,4 @@
-/** Two clients that write one file: who waits gets the lease from who has it, whatever that one does. */
+/** Tests that a waiting client gets the write lease whether or not its owner cooperates. */
 import assert from "node:assert/strict";
 import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -15,7 +15,7 @@ interface Members {
   readonly members: readonly { readonly name: string; readonly isLeader: boolean }[];
 }
 
-describe("The write lease between clients", function () {
+describe("The write lease", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -42,7 +42,7 @@ describe("The write lease between clients", function () {
     return client;
   }
 
-  /** Another process that has written `text` to the file and not published it. */
+  /** Starts a process that writes `text` to the file without committing it. */
   async function hold(path: string, text: string): Promise<() => Promise<string[]>> {
     const logPath = join(directory, "holder.log");
     const program = fileURLToPath(new URL("held-file.ts", import.meta.url));
@@ -59,7 +59,7 @@ describe("The write lease between clients", function () {
       });
   }
 
-  /** Kills whoever leads, and starts it again. */
+  /** Kills and restarts the leader. */
   async function restartLeader(): Promise<void> {
     const { members } = await weirJson<Members>(cluster.configPath, "cluster", "members");
     const { name } = members.find((member) => member.isLeader)!;
@@ -75,27 +75,27 @@ describe("The write lease between clients", function () {
     return Buffer.concat(parts).toString();
   }
 
-  it("goes from one that works to one that waits, and back, and nothing that was written is lost", async () => {
+  it("passes back and forth between active writers without losing data", async () => {
     const [a, b] = [await connect("a"), await connect("b")];
     await a.writeFile("/shared", Buffer.from(""), {});
     const [first, second] = [await a.open("/shared", "r+"), await b.open("/shared", "r+")];
     for (let round = 0; round < 3; round++) {
       await first.write(2 * round, Buffer.from("a"));
-      // The first one would keep its lease for as long as it writes.
+      // Without a recall, the first client would keep its lease as long as it writes.
       await second.write(2 * round + 1, Buffer.from("b"));
     }
     await Promise.all([first.close(), second.close()]);
     assert.equal(await contentOf(a, "/shared"), "ababab");
   });
 
-  describe("ends without putting back a time of modification", () => {
+  describe("is released without restoring an mtime", () => {
     const path = "/timed";
     const [early, later] = [
       { sec: 42, nsec: 0 },
       { sec: 4242, nsec: 0 },
     ];
 
-    /** Writes to the file, does something, and closes it; its time then. */
+    /** Writes to the file, runs `use`, closes the file and returns its mtime. */
     async function timeAfter(use: (own: WeirClient, file: FileHandle) => Promise<void>) {
       const own = await connect("own");
       await own.writeFile(path, Buffer.from(""), {});
@@ -106,7 +106,7 @@ describe("The write lease between clients", function () {
       return (await (await connect("looking")).stat(path)).mtime;
     }
 
-    it("that a cut has overtaken", async () => {
+    it("that a truncate has superseded", async () => {
       const mtime = await timeAfter(async (own, file) => {
         await own.setAttributes(path, { mtime: early });
         await file.truncate(4);
@@ -115,7 +115,7 @@ describe("The write lease between clients", function () {
     });
 
     for (const when of ["never", "before", "after"]) {
-      it(`that another client has changed behind a sync, where the writer set one ${when}`, async () => {
+      it(`that another client changed after a sync (writer sets mtime: ${when})`, async () => {
         const other = await connect("other");
         const mtime = await timeAfter(async (own, file) => {
           if (when === "before") await own.setAttributes(path, { mtime: early });
@@ -128,7 +128,7 @@ describe("The write lease between clients", function () {
     }
   });
 
-  it("is taken from a stopped client, and what that one publishes later fails for good", async () => {
+  it("is revoked from a paused client, whose later commits fail permanently", async () => {
     const client = await connect("a");
     await client.writeFile("/held", Buffer.from("before"), {});
     const ended = await hold("/held", "STALE");
@@ -142,7 +142,7 @@ describe("The write lease between clients", function () {
     assert.equal(await contentOf(client, "/held"), "after!");
   });
 
-  it("is taken from a stopped client by the next leader, when the one that was asked dies", async () => {
+  it("is revoked from a paused client even if the leader dies during the recall", async () => {
     const client = await connect("a");
     await client.writeFile("/failover", Buffer.from("before"), {});
     const ended = await hold("/failover", "STALE");

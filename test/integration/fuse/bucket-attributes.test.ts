@@ -45,7 +45,7 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
       .map(({ path }) => path)
       .filter((path) => path !== `/${Bucket}/`);
 
-  /** Mounts the bucket at a new path, where nothing of it is known. */
+  /** Mounts the bucket at a new path, so that no metadata is cached. */
   async function mount(more: Record<string, string> = {}): Promise<string> {
     const at = `/m${mounts++}`;
     await client.mounts.add(at, `s3://${Bucket}`, {
@@ -112,7 +112,7 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
     assert.equal(await sh(at, "ls"), "d\nempty\nopen\nsecret\n");
     assert.match(await cli("ls", at), /^-\?{9} .* secret$/m);
     assert.equal(await sh(at, "stat -c '%a %u:%g %Y' secret"), "600 7:8 1700000000\n");
-    // Directories below are listed ahead, which reads the targets of links.
+    // Subdirectory listings are prefetched, which reads link targets.
     assert.deepEqual(
       objectRequests().filter((path) => !path.endsWith("link")),
       [`/${Bucket}/secret`],

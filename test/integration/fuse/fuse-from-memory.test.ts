@@ -1,4 +1,7 @@
-/** Reads through a mount without passthrough, of a tier on tmpfs: these are answered at once, from the block file's own pages. */
+/**
+ * Tests reads from a tmpfs tier without passthrough. The mount serves them synchronously from the
+ * block file's pages.
+ */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
@@ -17,7 +20,7 @@ import { type ControlledProcess, LocalCluster } from "../../support/local-cluste
 
 const mebibyte = 1024 * 1024;
 
-describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function () {
+describe("a mount co-located with a memory tier [needs: fuse] [needs: root]", function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -51,7 +54,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
 
   const pathOf = (name: string) => join(cluster.config.fuse.mountPoint, name);
 
-  /** Past the kernel's pages: each read comes to the mount as it is made. */
+  /** Opens a file bypassing the page cache, so that each read reaches the mount unchanged. */
   async function openDirect(name: string): Promise<FileHandle> {
     opened.push(await open(pathOf(name), constants.O_RDWR | constants.O_DIRECT));
     return opened.at(-1)!;
@@ -62,7 +65,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
     return buffer.subarray(0, bytesRead);
   }
 
-  /** What the mount's process has copied into its memory, by read(2) and its like. */
+  /** Returns the bytes that the mount process has copied with read(2) and similar calls. */
   async function copiedBytes(): Promise<number> {
     const counts = await readFile(`/proc/${String(mount.servers[0]!.pid)}/io`, "utf8");
     return Number(/^rchar: (\d+)/.exec(counts)![1]);
@@ -105,7 +108,7 @@ describe("a mount beside a tier in memory [needs: fuse] [needs: root]", function
     await check();
   });
 
-  it("fails a read of a block file that was cut short, and gives other files as they are", async () => {
+  it("fails reads of a truncated block file without affecting other files", async () => {
     const blockFiles = join(directory, "worker-1", "mem", "block-files");
     const content = randomBytes(mebibyte);
     await writeFile(pathOf("whole"), content);

@@ -1,4 +1,7 @@
-/** Programs on a mount whose serving process is killed or restarted, and readers that follow writers. */
+/**
+ * Programs on a mount whose serving process is killed or restarted, and readers that follow
+ * writers.
+ */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";

@@ -1,4 +1,4 @@
-/** Real programs on a mount of a whole cluster: three masters, two workers, nats-server, each a process. */
+/** Runs real programs on a mount of a full cluster: three masters, two workers and nats-server. */
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -80,13 +80,13 @@ describe("a mount of a cluster [needs: fuse]", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("shows a directory of under storage as it is, to diff -r, cold and warm", async () => {
+  it("matches the UFS directory under diff -r, with a cold and a warm cache", async () => {
     await client.mounts.add("/data", `file://${join(directory, "tree")}`, { readOnly: true });
     await sh("diff -r --no-dereference tree mnt/data; diff -r --no-dereference tree mnt/data");
     await assert.rejects(sh("echo x > mnt/data/new"), /Read-only file system/);
   });
 
-  it("takes a tree from cp -a and one from tar, and gives them back", async () => {
+  it("round-trips trees written by cp -a and tar", async () => {
     await sh("cp -a tree mnt/copy; diff -r --no-dereference tree mnt/copy");
     await sh(
       "tar -C tree -cf tree.tar .; mkdir mnt/tar; tar -C mnt/tar -xf tree.tar; diff -r --no-dereference tree mnt/tar",
@@ -114,15 +114,15 @@ describe("a mount of a cluster [needs: fuse]", function () {
     assert.equal(await sh(script, join(mnt, "posix")), await sh(script, join(directory, "local")));
   });
 
-  it("tells who has a directory open what it was, when it is removed [needs: root]", async () => {
+  it("returns the attributes of a removed directory that is still open [needs: root]", async () => {
     const script = `
       mkdir gone; exec 3<gone; chmod 750 gone; rmdir gone
       stat -L --cached=never -c '%F %a %h' /proc/self/fd/3`;
     assert.equal(await sh(script, mnt), "directory 750 0\n");
   });
 
-  it("does not take back what a program changes while it reads the directory [needs: root]", async () => {
-    // A few names at a time, as the libraries of Go and musl read them.
+  it("does not revert changes that a program makes while listing a directory [needs: root]", async () => {
+    // Read a few entries at a time, as Go and musl do.
     const script = `
 import ctypes, os
 os.mkdir("listed"); os.chdir("listed")
@@ -137,7 +137,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     assert.equal((await run("python3", ["-c", script], { cwd: mnt })).stdout, "False 7\n");
   });
 
-  it("has published a synchronous write when that returns, to a new file and to an old one [needs: root]", async () => {
+  it("commits a synchronous write before it returns, for new and existing files [needs: root]", async () => {
     let written = "";
     for (const text of ["first", "second"]) {
       const file = await open(join(mnt, "journal"), "as");
@@ -157,7 +157,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     );
   });
 
-  it("answers a long read with a few threads, that stay", async () => {
+  it("serves a long read with a few long-lived threads", async () => {
     await sh("head -c 64M /dev/zero > mnt/long");
     await mount.stop();
     mount.start();
@@ -171,8 +171,8 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     assert.ok(seen.size < 50, `${String(seen.size)} threads`);
   });
 
-  it("loses no write to files that are emptied while others read them", async () => {
-    // Opening with O_TRUNC finds the file shared with readers whose last handle closes just then.
+  it("loses no write to files that are truncated while being read", async () => {
+    // The open with O_TRUNC races with the close of the last reader's handle.
     const paths = [0, 1, 2].map((i) => join(mnt, `emptied-${String(i)}`));
     let writing = true;
     const readers = paths.map(async (path) => {
@@ -188,7 +188,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     for (const path of paths) assert.equal(await readFile(path, "utf8"), `content 59 of ${path}`);
   });
 
-  it("shows to other clients what is closed, and sees what they closed", async () => {
+  it("provides close-to-open consistency with other clients", async () => {
     await sh("echo from the mount > mnt/meet");
     const chunks = [];
     for await (const chunk of client.readFile("/meet")) chunks.push(chunk);
@@ -203,7 +203,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     ["kernel", " [needs: root]"],
     ["native", ""],
   ] as const) {
-    it(`shows at once to who opens a file what was closed on another mount, ${transport}${needs}`, async () => {
+    it(`provides close-to-open consistency between mounts, ${transport}${needs}`, async () => {
       const mounts = ["one", "two"].map((name) => {
         const by = { WEIR_FUSE_TRANSPORT: transport };
         return cluster.process(name, "fuse", ["--mount", join(directory, name)], by);
@@ -217,7 +217,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
         held = await open(two);
         assert.equal((await held.readFile()).toString(), "version 0");
         for (let i = 1; i <= 12; i++) {
-          // Every other one is longer than the kernel believes the file to be; the rest differ in their bytes alone.
+          // Every second version exceeds the kernel's cached size. The rest differ only in content.
           const text = `version ${String(i % 10).repeat(10 * Math.ceil(i / 2))}`;
           const [writer, reader] = i % 2 === 0 ? [one, two] : [two, one];
           await stat(reader);
@@ -228,7 +228,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
           assert.equal(await readFile(reader, "utf8"), text);
           assert.equal(await readFile(reader, "utf8"), text);
         }
-        // Who has it open reads it to its end, whatever has its name by then.
+        // An open handle can read the whole file even after the file is replaced.
         await writeFile(one, "the last but one");
         await held.close();
         held = await open(two);
@@ -244,7 +244,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     });
   }
 
-  it("has the kernel read an immutable file by itself, to its end though it is unmarked and replaced [needs: root]", async () => {
+  it("reads an immutable file by passthrough, even once unmarked and replaced [needs: root]", async () => {
     const [before, after] = [Buffer.alloc(3_000_000, "before"), Buffer.alloc(2_000_000, "after")];
     await client.writeFile("/passed", before, { writeType: "MUST_CACHE" });
     await client.policies.set("/passed", { immutable: true });
@@ -267,10 +267,11 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     }
   });
 
-  it("is made by who is not root through libfuse and fusermount, and says why [needs: root]", async () => {
+  it("falls back to libfuse and fusermount for non-root users, and logs why [needs: root]", async () => {
     const home = join(directory, "nobody");
-    // The device is open to all on most machines. Where it is not, it stays so: this user gets his own, in a namespace of mounts.
-    // The right to read is for the code, wherever that lies.
+    // /dev/fuse is usually world-accessible. To avoid changing the host where it is not, the user
+    // gets a private device in a mount namespace. The read capability gives access to the source
+    // code.
     const script = `
       mkdir ${home}; mount -t tmpfs none ${home}; mknod -m 666 ${home}/fuse c 10 229; mount --bind ${home}/fuse /dev/fuse
       exec setpriv --reuid ${nobody} --regid ${nobody} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search "$@"`;
@@ -297,13 +298,13 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     }
   });
 
-  it("persists what it wrote to under storage", async () => {
+  it("persists written files to the UFS", async () => {
     await sh("mkdir mnt/kept; cp tree/large mnt/kept/; echo small > mnt/kept/small");
     await client.replicas.persist("/kept", { wait: true });
     await sh("cmp tree/large root/kept/large; cat root/kept/small");
   });
 
-  it("keeps every file acknowledged while the leading master is killed", async () => {
+  it("keeps every acknowledged file when the leader is killed", async () => {
     const creating = sh("mkdir kill; for i in $(seq 150); do echo $i > kill/f$i; done", mnt);
     await sh("until [ -e mnt/kill/f40 ]; do sleep 0.02; done");
     const roles = await Promise.all(
@@ -322,7 +323,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await leader.ready(60_000);
   });
 
-  it("writes a file whole although a worker of its chain is killed in the middle", async () => {
+  it("completes a write when a worker in its chain is killed", async () => {
     await sh("head -c 60000000 /dev/urandom > random");
     const [victim] = cluster.workers;
     const copying = sh("(head -c 30000000; sleep 1; cat) < random > mnt/random");
@@ -336,7 +337,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await victim!.ready(60_000);
   });
 
-  it("has an fsync wait while all workers that keep the file are being restarted", async () => {
+  it("blocks fsync while all holders of the file restart", async () => {
     await client.writeFile("/unstored", Buffer.from("in no store"), { writeType: "MUST_CACHE" });
     const file = await open(join(mnt, "unstored"), "r+");
     await Promise.all(cluster.workers.map((each) => each.kill()));
@@ -345,7 +346,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await Promise.all([syncing, ...cluster.workers.map((each) => each.ready(60_000))]);
   });
 
-  it("has programs wait that need NATS while it is gone, and go on when it is back", async () => {
+  it("blocks programs that need NATS during an outage, and resumes them afterwards", async () => {
     const far = cluster.process("far", "fuse", ["--mount", join(directory, "far")], {
       WEIR_CLIENT_SHORT_CIRCUIT: "false",
     });
@@ -358,7 +359,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
         sh("cmp far-away far/far-away"),
         sh("cp far-away far/new; cmp far-away mnt/new"),
       ];
-      // What needs no bytes of others goes on meanwhile.
+      // Operations that need no remote data still work.
       await sh("mkdir far/made; ls far/made; rmdir far/made");
       cluster.nats.start();
       await Promise.all(programs);
@@ -367,7 +368,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     }
   });
 
-  it("A2: gives errors to programs with open files when it is killed, and works at the same place once it is started again", async () => {
+  it("A2: fails open files when it is killed, and works at the same path after a restart", async () => {
     await writeFile(join(mnt, "held"), "kept");
     const [reader, writer] = [await open(join(mnt, "held")), await open(join(mnt, "torn"), "w")];
     await mount.kill();
@@ -382,7 +383,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     assert.equal(await readFile(join(mnt, "after"), "utf8"), "new");
   });
 
-  it("lets others have at once what was locked on a mount that was killed, when it is there again [needs: root]", async () => {
+  it("releases its old locks as soon as it restarts after a kill [needs: root]", async () => {
     const script =
       "import fcntl, sys; f = open('locked', 'w'); fcntl.lockf(f, fcntl.LOCK_EX | fcntl.LOCK_NB); print('has it', flush=True); sys.stdin.read()";
     const owner = spawn("python3", ["-c", script], {
@@ -400,13 +401,13 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     await once(owner, "exit");
   });
 
-  describe("and others, from the command line", () => {
+  describe("with additional mounts from the command line", () => {
     const weir = (...args: readonly string[]) =>
       run(process.execPath, [...programOf("cli"), ...args], {
         env: { ...process.env, LC_ALL: "C" },
       });
     const others: string[] = [];
-    /** The place of a further mount, that is gone at the end. */
+    /** Returns an additional mount point that is cleaned up afterwards. */
     const place = (name: string) => {
       others.push(join(directory, name));
       return join(directory, name);
@@ -423,7 +424,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       }
     });
 
-    it("come in the background, are listed, and go when nobody uses them; dead ones are marked and cleaned up", async () => {
+    it("starts them in the background, lists them, unmounts idle ones and cleans up dead ones", async () => {
       const at = place("of a directory");
       await sh("mkdir mnt/shown; echo 1 > mnt/shown/file");
       const log = join(directory, "other.log");
@@ -461,7 +462,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       assert.match((await umount()).stderr, /it is not a Weir mount/);
     });
 
-    it("come by mount(8) and /etc/fstab, and go by umount(8) [needs: root]", async () => {
+    it("supports mount(8), /etc/fstab and umount(8) [needs: root]", async () => {
       const at = place("of-mount-8");
       const type = `weir-test-${String(process.pid)}`;
       const helper = `/sbin/mount.${type}`;
@@ -490,7 +491,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     });
   });
 
-  it("is gone at SIGTERM, with what was written published", async () => {
+  it("commits pending writes and unmounts on SIGTERM", async () => {
     await sh("echo last words > mnt/last");
     assert.equal(await mount.stop(), 0);
     assert.equal(await mountedAt(mnt), undefined);

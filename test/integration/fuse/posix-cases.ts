@@ -1,11 +1,12 @@
 /**
- * What POSIX and Linux say of metadata, as calls for posix.pl: each is made on a mount and on a local directory, and has to come
- * to the same. They follow pjdfstest, call by call. User 15001 is in groups 15001 and 15010, 15002 only in his own.
+ * POSIX and Linux metadata cases for posix.pl, modelled on pjdfstest. Each call must give the same
+ * result on a mount and in a local directory. User 15001 is in groups 15001 and 15010; user 15002
+ * is only in group 15002.
  */
 const ann = "@15001:15001,15010";
 const bob = "@15002:15002";
 
-/** Where nothing may be written: each comes to EROFS. There are a file `f` and an empty directory `d`. */
+/** Calls that must fail with EROFS. They assume a file `f` and an empty directory `d`. */
 export const readOnlyCases = `
 open f WRONLY
 open f RDWR

@@ -1,4 +1,4 @@
-/** What POSIX promises to programs, on two mounts of one cluster. */
+/** Tests POSIX semantics across two mounts of one cluster. */
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -14,7 +14,7 @@ import { posixCases, readOnlyCases } from "./posix-cases.ts";
 
 const run = promisify(execFile);
 
-/** Counts up in a file that it keeps open, in place: nothing but the lock tells that it changed. */
+/** Increments a counter in a file that stays open, so only the lock can trigger revalidation. */
 const counter = String.raw`
   use strict; use Fcntl qw(:DEFAULT :flock);
   my ($path, $how, $times) = @ARGV;
@@ -30,7 +30,7 @@ const counter = String.raw`
   }
   close($f) or die "close: $!";`;
 
-/** One file by two mounts, kept open by the one while the other appends. */
+/** Keeps a file open on one mount while appending to it on the other. */
 const growing = String.raw`
 import mmap, os, sys, time
 one, two = sys.argv[1:]
@@ -83,7 +83,7 @@ with open(two, "wb") as file:
     file.write(b"begun anew")
 until(lambda: os.pread(reader, 100, 0) == b"begun anew")`;
 
-/** What came of the calls, a line each. */
+/** Runs the calls and returns one result line for each. */
 async function outcomesOf(cases: string, cwd: string): Promise<string[]> {
   const helper = run("perl", [join(import.meta.dirname, "posix.pl")], { cwd });
   helper.child.stdin!.end(cases);
@@ -122,7 +122,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("lose no step when they count in one file and take turns by flock or fcntl", async () => {
+  it("lose no increment of a shared counter guarded by flock or fcntl", async () => {
     const count = async (how: string) => {
       await writeFile(at("one", how), "00000000");
       const paths = [at("one", how), at("two", how)];
@@ -132,15 +132,15 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
     await Promise.all([count("flock"), count("fcntl")]);
   });
 
-  it("find what others append to files that they keep open, and lose none of it", async () => {
+  it("see all data that others append to their open files", async () => {
     await run("python3", ["-c", growing, at("one", "growing"), at("two", "growing")]);
   });
 
-  describe("of which one is killed", () => {
+  describe("when one mount is killed", () => {
     let holder: ChildProcess;
     let waiting: Promise<{ stdout: string }>;
 
-    // It takes as long as a session lives until others get its locks: what one mount is enough for is done meanwhile.
+    // Its locks are released only when its session expires. Single-mount tests run meanwhile.
     before(async () => {
       await writeFile(at("one", "held"), "");
       holder = spawn("flock", [at("one", "held"), "sh", "-c", "echo; exec sleep 60"]);
@@ -165,7 +165,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       assert.deepEqual(outcomes[1], outcomes[0]);
     });
 
-    it("are told that a file system is read-only, whatever they would change", async () => {
+    it("get EROFS for any change to a read-only file system", async () => {
       const store = join(directory, "store");
       await mkdir(join(store, "d"), { recursive: true });
       await writeFile(join(store, "f"), "text");
@@ -181,7 +181,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       );
     });
 
-    it("make holes, and find them", async () => {
+    it("create and find holes", async () => {
       const script = `
       mib() { head -c "$1M" /dev/zero | tr '\\0' "$2"; }
       size() { du -k "$1" | cut -f 1; }
@@ -198,7 +198,7 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
       assert.deepEqual(stdout.trim().split("\n"), kib);
     });
 
-    it("get the locks that programs had there", async () => {
+    it("acquire the locks that were held on the killed mount", async () => {
       assert.equal((await waiting).stdout, "mine\n");
     });
   });

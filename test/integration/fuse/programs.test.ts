@@ -1,4 +1,4 @@
-/** Real programs, shortly, on a mount by each transport: `npm run programs` gives them more to do. */
+/** Runs real programs briefly on each FUSE transport. `npm run programs` runs longer workloads. */
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,13 +8,13 @@ import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 
 const transports = ["kernel", "native"] as const;
-/** By the kernel transport alone: what takes long, and random calls, which soon meet a limit of libfuse 2. */
+/** Kernel transport only: slow workloads, and random calls that hit the limits of libfuse 2. */
 const onKernelAlone = ["git", "fio", "lanes", "calls"];
-/** Seconds of those that find what they do by chance. Who waits for the tests at a terminal gets one of each. */
+/** Duration of the randomized workloads in seconds. Interactive runs use one second each. */
 const longer: Readonly<Record<string, number>> =
   process.env.CI === "true" ? { calls: 120, appends: 30 } : {};
 
-describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
+describe("a mount behaves like a local disk [needs: fuse] [needs: root] [needs: programs]", function () {
   this.timeout(180_000 + 1000 * (longer.calls ?? 0));
   let directory: string;
   let cluster: LocalCluster;
@@ -24,7 +24,7 @@ describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: progr
     directory = await mkdtemp(join(tmpdir(), "weir-programs-"));
     cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
-      // The locks of a mount that is killed are in the way for so long.
+      // The locks of a killed mount remain until this timeout.
       overrides: { master: { sessionTimeoutMs: 3000 } },
       beside: (of) => (mounts = transports.map((transport) => mountBy(transport, of))),
     });
@@ -41,9 +41,9 @@ describe("a mount does as a local disk [needs: fuse] [needs: root] [needs: progr
   });
 
   for (const [name, program] of Object.entries(programs)) {
-    // It installs some ten thousand files.
+    // Skip npm, which installs thousands of files.
     if (name === "npm") continue;
-    it(`to ${name}: ${program.does}`, async () => {
+    it(`for ${name}: ${program.does}`, async () => {
       const seconds = longer[name] ?? 1;
       const trial = new Trial(directory, { seconds, seed: 1, isShort: true });
       const running = transports.map(async (transport, i) => {

@@ -1,4 +1,4 @@
-/** What programs on a mount meet where quotas hold: errors at the calls that POSIX gives them to, and room as df shows it. */
+/** Tests quotas through a mount: which calls fail, and the space that df reports. */
 import assert from "node:assert/strict";
 import {
   mkdtemp,
@@ -55,7 +55,7 @@ describe("quotas on a mount [needs: fuse]", function () {
   /** EDQUOT, for which Node has no name. */
   const isOver = { errno: -122 };
 
-  it("fail the sync or the close of what is too much, and nothing of it counts", async () => {
+  it("fail the sync or close of an oversized write, and charge nothing for it", async () => {
     const synced = await open(at("inner/a"), "w");
     await synced.write(Buffer.alloc(700 * kB));
     await assert.rejects(synced.sync(), isOver);
@@ -73,7 +73,7 @@ describe("quotas on a mount [needs: fuse]", function () {
     await writeFile(at("inner/a"), Buffer.alloc(600 * kB, 1));
   });
 
-  it("hold for all that lies below, however it comes there", async () => {
+  it("apply to the whole subtree, however data enters it", async () => {
     await writeFile(at("other/b"), Buffer.alloc(400 * kB));
     await assert.rejects(writeFile(at("other/c"), "x"), isOver);
     await writeFile(join(mnt, "outside"), "x");
@@ -84,7 +84,7 @@ describe("quotas on a mount [needs: fuse]", function () {
     await assert.rejects(writeFile(at("inner/c"), Buffer.alloc(101 * kB)), isOver);
   });
 
-  it("refuse new names of any kind beyond their number", async () => {
+  it("reject new entries of any type beyond the name limit", async () => {
     await rm(at("inner"), { recursive: true });
     await mkdir(at("inner"));
     await client.policies.set("/outer/inner", { quota: { bytes: undefined, inodes: 4 } });
@@ -99,7 +99,7 @@ describe("quotas on a mount [needs: fuse]", function () {
     await writeFile(at("inner/2"), "");
   });
 
-  it("are the room that df shows below them, the tightest one first", async () => {
+  it("determine the space that df shows, using the tightest quota", async () => {
     const space = async (path: string) => {
       const { bsize, blocks, bfree, files, ffree } = await statfs(path);
       return { bytes: bsize * blocks, free: bsize * bfree, files, ffree };

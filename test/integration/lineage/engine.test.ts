@@ -27,7 +27,7 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
   });
   after(() => slurm.stop());
 
-  it("makes a lost output again there", () =>
+  it("recomputes a lost output on the engine", () =>
     withTempDir(async (directory) => {
       const own = join(directory, "worker-1");
       await mkdir(own);
@@ -40,7 +40,7 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
         await withClient(cluster, async (client) => {
           await client.writeFile("/in", Buffer.from("b\na\n"), { writeType: "CACHE_THROUGH" });
           await client.lineages.record({ inputs: ["/in"], outputs: ["/sorted"], job });
-          // What another job reads does not go to the store by itself.
+          // An output that another job reads is not persisted automatically.
           await client.lineages.record({ inputs: ["/sorted"], outputs: ["/later"], job });
           assert.equal(await text(client.readFile("/sorted")), "a\nb\n");
         });
@@ -51,7 +51,7 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
         worker.start();
         await worker.ready();
 
-        // Another client, which holds nothing of the file.
+        // Use a new client that has nothing cached.
         await withClient(cluster, async (client) => {
           assert.equal(await text(client.readFile("/sorted")), "a\nb\n");
         });

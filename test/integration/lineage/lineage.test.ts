@@ -44,7 +44,7 @@ describe("Recorded jobs", function () {
     });
   const sort = ["sort", "-o", "{out}", "{in}"];
 
-  it("make more than the tiers hold, of which what lies between goes to its store", () => {
+  it("can produce more than the tiers hold, by persisting intermediate outputs", () => {
     const mebibyte = 2 ** 20;
     const small = {
       ...({ directory: join(directory, "small"), masters: 1, workers: 1 } as const),
@@ -92,7 +92,7 @@ describe("Recorded jobs", function () {
       ],
     );
     assert.equal(await contentOf("/both"), "a\nb\nb\na\n");
-    // Nobody could make it again for who reads it, who has waited until it was stored.
+    // The file could not be recomputed, so its consumer waited until it was persisted.
     assert.equal((await client.stat("/down")).persistence, "persisted");
     const again = await apply();
     assert.deepEqual(
@@ -117,7 +117,7 @@ describe("Recorded jobs", function () {
     assert.equal(await client.exists("/fine"), false);
   });
 
-  it("are run, planned, kept in their stores and forgotten from the command line", async () => {
+  it("are run, planned, checkpointed and deleted from the command line", async () => {
     const command = (...args: string[]) => weir(cluster.configPath, ...args);
     const run = (output: string, ...argv: string[]) =>
       weirIn({}, [
@@ -127,7 +127,7 @@ describe("Recorded jobs", function () {
     const failed = await run("/sorted", "sh", "-c", "echo so far; echo no >&2; exit 3");
     assert.match(failed.stderr, /status 3: no; its standard output ended with: so far/);
     assert.equal(failed.status, 15);
-    // Nothing stands in the way of the next try.
+    // The failure leaves nothing that blocks a retry.
     const done = await run("/sorted", ...sort);
     assert.equal(done.status, 0, done.stderr);
     const { id } = JSON.parse(done.stdout) as { id: number };
@@ -149,7 +149,7 @@ describe("Recorded jobs", function () {
     const forgotten = await command("lineage", "rm", String(id), "--cascade");
     assert.equal(forgotten.stdout, `Removed lineage ${id}\n`, forgotten.stderr);
     assert.equal((await client.stat("/sorted")).persistence, "persisted");
-    // It is made first, of what has outlived its job.
+    // The output is computed first, from an input whose own job was deleted.
     assert.equal((await command("lineage", "checkpoint", "/again")).stdout, "1 file persisted\n");
     assert.equal(await contentOf("/again"), "a\nb\n");
     const invalidated = await command("lineage", "invalidate", String(later));
@@ -164,7 +164,7 @@ describe("Recorded jobs", function () {
     assert.equal(await client.exists("/two"), false);
   });
 
-  it("L2: have the end of both of their streams kept, however much they print", async () => {
+  it("L2: keep the tail of stdout and stderr, however much they print", async () => {
     const script = 'seq 100000; echo careful >&2; : > "$0"';
     const id = await record([], "/chatty", ["sh", "-c", script, "{out}"]);
     await client.lineages.run(id);
@@ -172,20 +172,20 @@ describe("Recorded jobs", function () {
     assert.match(stdout, /Job output:\n…[\d\n]{494}100000\ncareful\n$/);
   });
 
-  it("L10: are all listed though files of theirs were deleted", async () => {
+  it("L10: are all listed even if their files were deleted", async () => {
     const ids = [await record(["/in"], "/gone", sort), await record(["/gone"], "/stays", sort)];
     await client.remove("/gone");
     const listed = await weirJson<{ id: number }[]>(cluster.configPath, "lineage", "ls");
     assert.deepEqual(listed.map(({ id }) => id).slice(-2), ids);
   });
 
-  it("get their files at no other mount point than that of the worker", async () => {
+  it("can use only the worker's mount point for their files", async () => {
     const job = ["--mount-point", "/usr", "--attempts", "1", "--out", "/never", "true"];
     const { stderr } = await weir(cluster.configPath, "run", ...job);
     assert.match(stderr, /its files at "\/usr": this worker shows them at ".*" alone/);
   });
 
-  it("tell who waits for them how far they are", async () => {
+  it("report progress to waiting readers", async () => {
     const told = join(directory, "told");
     await record([], "/first", ["sh", "-c", `until cp ${told} "$0"; do sleep 0.1; done`, "{out}"]);
     await record(["/first"], "/second", sort);
@@ -203,7 +203,7 @@ describe("Recorded jobs", function () {
     );
   });
 
-  it("run before a part of their output is changed, and not for who replaces it", async () => {
+  it("run before a partial write to their output, but not before a full overwrite", async () => {
     await record(["/in"], "/log", sort);
     await client.writeFile("/log", Buffer.from("c\n"), { append: true });
     assert.equal(await contentOf("/log"), "a\nb\nc\n");
@@ -213,7 +213,7 @@ describe("Recorded jobs", function () {
     assert.deepEqual((await client.lineages.get(replaced)).attempts, []);
   });
 
-  it("end where they run when they are invalidated, and begin anew", async () => {
+  it("are stopped and restarted when they are invalidated", async () => {
     const pids = join(directory, "pids");
     const script = `echo $$ >> ${pids}; [ $(wc -l < ${pids}) = 1 ] && exec sleep 600; cp "$2" "$1"`;
     const id = await record(["/in"], "/slow", ["sh", "-c", script, "sh", "{out}", "{in}"]);
@@ -225,7 +225,7 @@ describe("Recorded jobs", function () {
     assert.throws(() => process.kill(Number(first), 0), { code: "ESRCH" });
   });
 
-  it("run on when their leader is killed: who reads the output waits, and gets what the one run made", async () => {
+  it("survive a leader failover and run only once, while readers wait for the output", async () => {
     const [runs, go] = [join(directory, "runs"), join(directory, "go")];
     const script = `echo run >> ${runs}; while [ ! -e ${go} ]; do sleep 0.05; done; sort -o "$1" "$2"`;
     await record(["/in"], "/out", ["sh", "-c", script, "sh", "{out}", "{in}"]);
@@ -258,7 +258,7 @@ describe("Recorded jobs", function () {
     });
     after(() => daemon.stop());
 
-    it("are not recorded where a second run would not make the same, and keep what they wrote", async () => {
+    it("are not recorded if they are not reproducible, but keep their output", async () => {
       const all = () => weirJson(cluster.configPath, "lineage", "ls");
       const before = await all();
       const said = async (script: string) => (await trace("--shell", script)).stderr;
@@ -267,7 +267,7 @@ describe("Recorded jobs", function () {
         /"\/project\/now" is made: a second run made other/,
       );
       assert.match(await said("sed -i s/^/at/ now"), /it changed its input "\/project\/now"/);
-      // As a database is opened that is only asked.
+      // Open read-write without writing, as a database does for a query.
       const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
       assert.match(asked.stderr, /wrote no file/);
       assert.match(await said("cat now"), /wrote no file/);
@@ -301,7 +301,7 @@ describe("Recorded jobs", function () {
       return { id, home };
     }
 
-    it("run again on new inputs, and see the directories that they list as they are", async () => {
+    it("rerun on new inputs and see current directory listings", async () => {
       const script = "mkdir o; test -e absent; { echo d/*.new; cat d/*.in; } > o/t; mv o/t o/all";
       const { id, home } = await rerun(script, { "d/1.in": "uno\n", "d/a.new": "" });
       assert.equal(await contentOf(`${home}/o/all`), "d/a.new\nuno\n");
@@ -327,7 +327,7 @@ describe("Recorded jobs", function () {
         assert.rejects(rerun(script, changes), { code: "JobFailed", message }));
     }
 
-    it("have what their children opened as their files, and make them again when all workers are lost", async () => {
+    it("include the files that child processes open, and rerun when all workers are lost", async () => {
       const script = `#!/bin/sh -e
 mkdir out; cd out
 sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up

@@ -1,4 +1,4 @@
-/** Masters and workers whose log goes nowhere: a full disk, a pipe whose reader is gone. */
+/** Tests masters and workers that cannot write their logs, due to a full disk or a broken pipe. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { closeSync, constants, openSync } from "node:fs";
@@ -11,7 +11,7 @@ import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
-/** Starts a process, which does not run, with an output at the place of its log that takes nothing. */
+/** Starts a stopped process with an unwritable destination at its log path. */
 type Start = (each: ControlledProcess, logPath: string) => Promise<void>;
 
 const starts: Readonly<Record<string, Start>> = {
@@ -21,14 +21,14 @@ const starts: Readonly<Record<string, Start>> = {
   },
   "a pipe without a reader": async (each, logPath) => {
     await promisify(execFile)("mkfifo", [logPath]);
-    // Without a reader it could not be opened.
+    // A FIFO cannot be opened for writing without a reader.
     const reader = openSync(logPath, constants.O_RDONLY | constants.O_NONBLOCK);
     each.start();
     closeSync(reader);
   },
 };
 
-describe("A cluster whose logs are lost", function () {
+describe("A cluster that cannot write its logs", function () {
   this.timeout(90_000);
 
   for (const [name, start] of Object.entries(starts)) {

@@ -1,4 +1,4 @@
-/** Trees as deep as may be, on real processes: everything works there, and what a store cannot have is told. */
+/** Tests trees of maximum depth on real processes, including paths that the UFS cannot store. */
 import assert from "node:assert/strict";
 import { mkdtemp } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -11,7 +11,7 @@ import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
 
-describe("the deepest trees", function () {
+describe("trees of maximum depth", function () {
   this.timeout(300_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -30,12 +30,12 @@ describe("the deepest trees", function () {
   after(async () => {
     await client?.close();
     await cluster?.close();
-    // What is deeper than a path may be long is removed by moving it up, level by level: rm(1) does.
+    // Use rm(1), which can remove trees deeper than PATH_MAX.
     const { execFileSync } = await import("node:child_process");
     if (directory !== undefined) execFileSync("rm", ["-rf", directory]);
   });
 
-  /** Makes directories in one another, each by its parent, until that is refused; returns their path. */
+  /** Creates nested directories by parent inode until that fails, and returns the deepest path. */
   async function deepest(name: string): Promise<string> {
     let at: InodeId = rootInodeId;
     for (let path = ""; ; path += `/${name}`) {
@@ -63,7 +63,7 @@ describe("the deepest trees", function () {
     assert.equal(await client.exists("/moved"), false);
   });
 
-  it("are not seen in flat ones that were moved into one another again and again", async () => {
+  it("are not falsely detected when shallow trees are repeatedly moved into each other", async () => {
     for (const path of ["/one/stays", "/two/stays"]) await client.mkdir(path, { parents: true });
     for (let round = 0; round < 40; round++) {
       const [moved, other] = round % 2 === 0 ? ["one", "two"] : ["two", "one"];

@@ -1,4 +1,4 @@
-/** What an inode is beyond its bytes, by the command line, the SDK and a mount of a cluster of processes. */
+/** Tests inode metadata through the CLI, the SDK and a mount of a real cluster. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -15,7 +15,7 @@ import { weir, weirJson } from "../support/weir-command.ts";
 
 const run = promisify(execFile);
 
-describe("metadata of a cluster [needs: fuse]", function () {
+describe("a cluster's metadata layer [needs: fuse]", function () {
   this.timeout(120_000);
   let directory: string;
   let mnt: string;
@@ -69,7 +69,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in an unknown namespace/);
   });
 
-  it("gives to the SDK what it set", async () => {
+  it("returns the values that were set through the SDK", async () => {
     await sdk.mkdir("/sdk");
     await sdk.setXattr("/sdk", "user.a", "text", "create");
     await assert.rejects(sdk.setXattr("/sdk", "user.a", "", "create"), { code: "AlreadyExists" });
@@ -86,7 +86,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     assert.deepEqual(await sdk.getAcls("/sdk"), { access: aclOfMode(0o770), defaults: undefined });
   });
 
-  it("shows and changes access control lists, and hands them on to what is made below", async () => {
+  it("shows and changes ACLs, which new children inherit", async () => {
     await fs("mkdir", "/acl");
     await fs("setfacl", "--modify", "u:1001:rwx,g:2000:r", "/acl");
     await fs("setfacl", "--default", "--modify", "g:2000:rw,m::r", "/acl");
@@ -101,7 +101,8 @@ describe("metadata of a cluster [needs: fuse]", function () {
     ].join("\n");
     assert.equal(await fs("getfacl", "/acl"), head + access + defaults);
     assert.match(await fs("ls", "/"), /drwxrwxr-x\+ .* acl\n/);
-    // A default list takes the place of the umask. libfuse does not say that, and the kernel has taken it from the mode by then.
+    // A default ACL overrides the umask. With libfuse, the kernel has already applied the umask to
+    // the mode.
     await sh("umask 002; echo x > acl/file; mkdir acl/below; umask 077; echo x > acl/private");
     assert.match(await fs("getfacl", "/acl/file"), /group:2000:rw-\t#effective:r--\nmask::r--\n/);
     const left = process.getuid?.() === 0 ? /mask::r--\nother::r--\n/ : /mask::---\nother::---\n/;
@@ -118,7 +119,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     assert.match(await fs("setfacl", "/acl"), /expected --modify/);
   });
 
-  it("moves access times of what is read when they lag behind, unless the client is told not to", async () => {
+  it("updates outdated access times on read, unless the client disables that", async () => {
     await sdk.writeFile("/read", "content");
     const before = await sdk.stat("/read");
     for (const [atime, moves] of [
@@ -141,7 +142,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     }
   });
 
-  it("takes a path that ends in a slash for that of a directory, and no name that is too long", async () => {
+  it("requires a directory for a trailing slash, and rejects overlong names", async () => {
     await sdk.mkdir("/slash/d/", { parents: true });
     await sdk.writeFile("/slash/f", "x");
     const long = "n".repeat(256);
@@ -163,7 +164,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     await sdk.remove("/slash/e/");
   });
 
-  it("has a file and a directory change places, in the store too, whenever the master dies", async () => {
+  it("exchanges a file and a directory, also in the UFS, whenever the master dies", async () => {
     await sdk.mkdir("/swap/d", { parents: true });
     for (const path of ["/swap/d/below", "/swap/f"]) {
       await sdk.writeFile(path, path, { writeType: "CACHE_THROUGH" });
@@ -191,7 +192,7 @@ describe("metadata of a cluster [needs: fuse]", function () {
     assert.match(await fs("mv", "--exchange", "/swap/d", "/swap/none"), /does not exist/);
   });
 
-  it("has fifos, sockets, devices and links that a mount can see, and stores none of them", async () => {
+  it("exposes FIFOs, sockets, devices and links on a mount without persisting them", async () => {
     await fs("mkdir", "/nodes");
     await fs("mkfifo", "--mode", "600", "/nodes/pipe");
     await fs("mknod", "/nodes/null", "c", "1", "3");

@@ -1,4 +1,4 @@
-/** What `weir path` and the commands around usage do, on real processes. */
+/** Tests `weir path` and the space usage commands on real processes. */
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -45,7 +45,7 @@ describe("paths", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("are counted as they change, whoever leads", async () => {
+  it("have up-to-date usage counts across leader changes", async () => {
     await ok("fs", "mkdir", "--parents", "/count/below");
     await client.writeFile("/count/below/x", bytes(3000), { writeType: "THROUGH" });
     await client.writeFile("/count/y", bytes(500), { writeType: "MUST_CACHE" });
@@ -71,7 +71,7 @@ describe("paths", function () {
     assert.equal((await look()).bytes, 500);
   });
 
-  it("have quotas that a write meets with an error that names them", async () => {
+  it("have quotas, which are named in the error when a write exceeds them", async () => {
     await ok("fs", "mkdir", "/limited");
     await ok("path", "quota", "set", "/limited", "--bytes", "1KiB", "--inodes", "2");
     await client.writeFile("/limited/a", bytes(1024));
@@ -91,7 +91,7 @@ describe("paths", function () {
     await client.writeFile("/limited/c", bytes(5000));
   });
 
-  it("say how files below are written and read, and show where that is said", async () => {
+  it("set write and read types for their subtree, and show where each is inherited from", async () => {
     await ok("fs", "mkdir", "--parents", "/said/below");
     await ok("path", "write-type", "/said", "CACHE_THROUGH");
     await ok("path", "read-type", "/said", "NO_CACHE");
@@ -119,7 +119,7 @@ describe("paths", function () {
     assert.match(await ok("path", "ls", "/said"), /\/said +pin +yes/);
   });
 
-  it("A18: end by their time to live: copies by default, files only when asked, whoever leads", async () => {
+  it("A18: expire by TTL across leader changes: replicas by default, files only on request", async () => {
     await ok("fs", "mkdir", "/kept");
     await ok("fs", "mkdir", "/scratch");
     await client.writeFile("/kept/x", bytes(100), { writeType: "CACHE_THROUGH" });
@@ -148,7 +148,7 @@ describe("paths", function () {
     assert.match(await ok("path", "clock"), /trusted +yes/);
   });
 
-  it("are looked at, copied and touched", async () => {
+  it("can be inspected, copied and touched", async () => {
     await ok("fs", "mkdir", "--parents", "/files/d");
     await client.writeFile("/files/d/x", Buffer.from("first line\nlast line\n"));
     await client.symlink("x", "/files/d/link");

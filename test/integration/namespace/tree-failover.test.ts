@@ -1,4 +1,4 @@
-/** Changes of whole trees on real masters, whose leader is killed in the middle of them. */
+/** Tests recursive operations on real masters across a leader failover. */
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -19,7 +19,7 @@ const files = directories * filesPerDirectory;
 const options = { deadlineMs: 30_000, idempotent: true };
 const attempts = 5;
 
-/** What a leader does in the background. */
+/** A background operation on the leader. */
 interface Work {
   readonly hasBegun: () => Promise<boolean>;
   readonly isOver: () => Promise<boolean>;
@@ -66,7 +66,10 @@ describe("A tree that is changed when the leader is killed", function () {
     }
   }
 
-  /** Kills the leader once the work has begun, and starts it again. Answers whether the next leader was seen to have some left. */
+  /**
+   * Kills and restarts the leader once the work has begun. Returns whether the new leader was seen
+   * with work remaining.
+   */
   async function killLeader({ hasBegun, isOver }: Work): Promise<boolean> {
     const { leader } = await status();
     const master = cluster.masters.find(({ name }) => name === leader)!;
@@ -79,7 +82,7 @@ describe("A tree that is changed when the leader is killed", function () {
     return wasLeft;
   }
 
-  /** Does work on a new tree until a leader was killed in the middle of it, which it may outrun; answers the path of that tree. */
+  /** Repeats the work on new trees until a failover interrupts it, and returns that tree's path. */
   async function acrossFailover(begin: (path: string) => Promise<Work>): Promise<string> {
     for (let attempt = 0; attempt < attempts; attempt++) {
       const path = `/tree-${String(trees++)}`;
@@ -114,7 +117,7 @@ describe("A tree that is changed when the leader is killed", function () {
     await acrossFailover(async (path) => {
       const { inodes: made } = await status();
       await client.remove(path, { recursive: true });
-      // The trash is made with the first tree that goes there, so there may be one more.
+      // The trash directory is created on first use, which may add one inode.
       const left = made - files - directories;
       return {
         hasBegun: async () => (await status()).inodes < made,

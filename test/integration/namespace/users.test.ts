@@ -1,4 +1,4 @@
-/** Several users of one machine on a whole cluster: their programs run under their own ids. */
+/** Tests a full cluster with several local users, whose programs run under their own uids. */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -14,11 +14,11 @@ import { LocalCluster, programOf } from "../../support/local-cluster.ts";
 const root: Caller = { uid: 0, gid: 0, groups: [] };
 const ann: Caller = { uid: 15_001, gid: 15_001, groups: [] };
 const bob: Caller = { uid: 15_002, gid: 15_002, groups: [] };
-/** In the group of ann. */
+/** A member of ann's group. */
 const mate: Caller = { uid: 15_003, gid: 15_001, groups: [] };
-/** Whom jobs run as. */
+/** The user that jobs run as. */
 const jobs: Caller = { uid: 15_004, gid: 15_004, groups: [] };
-/** Exit status of what is not permitted. */
+/** Exit status for a permission error. */
 const denied = 77;
 
 describe("users of a cluster [needs: root]", function () {
@@ -29,7 +29,7 @@ describe("users of a cluster [needs: root]", function () {
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-users-"));
-    // The configuration is for all of them to read.
+    // All users must be able to read the configuration.
     await chmod(directory, 0o755);
     const overrides = { worker: { jobUser: jobs.uid, jobCgroup: join(directory, "none") } };
     cluster = await LocalCluster.start({
@@ -83,7 +83,7 @@ describe("users of a cluster [needs: root]", function () {
     await assert.rejects(called, (thrown) => hasCode(thrown, code), `wanted ${code}`);
   }
 
-  it("own what they make, and keep others out as their modes say", async () => {
+  it("own the files they create, and restrict access by mode", async () => {
     await done(ann, ["fs", "mkdir", "/home/ann"]);
     await done(ann, ["fs", "put", "-", "/home/ann/diary"], "dear diary");
     const { uid, gid, mode } = await client.stat("/home/ann/diary");
@@ -99,7 +99,7 @@ describe("users of a cluster [needs: root]", function () {
     assert.equal(await done(root, ["fs", "cat", "/home/ann/diary"]), "dear diary");
   });
 
-  it("share with their groups what they say, and no more", async () => {
+  it("give their groups only the access they grant", async () => {
     await done(ann, ["fs", "mkdir", "--parents", "/home/shared/sub"]);
     await done(ann, ["fs", "put", "-", "/home/shared/sub/text"], "ours");
     await done(ann, ["fs", "chmod", "--recursive", "u=rwX,g=rX,o=", "/home/shared"]);
@@ -114,7 +114,7 @@ describe("users of a cluster [needs: root]", function () {
     await refused(ann, ["fs", "cat", "/home/shared/sub/text"]);
   });
 
-  it("remove their own trees, and nothing of others from a sticky directory", async () => {
+  it("can remove their own trees, but not others' files in a sticky directory", async () => {
     await done(ann, ["fs", "mkdir", "--parents", "/home/tree/a/b"]);
     await done(ann, ["fs", "put", "-", "/home/tree/a/b/one"], "1");
     await done(ann, ["fs", "put", "-", "/home/tree/two"], "2");
@@ -125,7 +125,7 @@ describe("users of a cluster [needs: root]", function () {
     assert.ok(!(await client.exists("/home/tree")));
   });
 
-  it("do not administer the cluster, and are nobody else but by root's word", async () => {
+  it("cannot administer the cluster or impersonate others unless they are root", async () => {
     await refused(ann, ["fs", "mount", "/home/store", `file://${directory}`]);
     await refused(ann, ["lineage", "ls"]);
     await refused(ann, ["cluster", "transfer"]);
@@ -142,7 +142,7 @@ describe("users of a cluster [needs: root]", function () {
     assert.equal((await client.stat("/home/by-root")).uid, ann.uid);
   });
 
-  it("get no more from one program that asks for several of them", async () => {
+  it("gain no access through a program that acts for several users", async () => {
     const [forAnn, forBob] = [client.as(ann), client.as(bob)];
     await forAnn.mkdir("/home/private", { mode: 0o700 });
     await forAnn.writeFile("/home/private/file", Buffer.from("mine"));
@@ -159,7 +159,7 @@ describe("users of a cluster [needs: root]", function () {
     await client.remove("/home/private", { recursive: true });
   });
 
-  it("have their jobs run by a user who sees the files of each alone", async () => {
+  it("have their jobs run as a user that sees only each job's files", async () => {
     await client.writeFile("/words", Buffer.from("b\na\n"), { writeType: "CACHE_THROUGH" });
     const text = `sort "$WEIR_IN_0"; id -u; ls ${cluster.configPath} 2>&1; true`;
     const job = { argv: [text], environment: {}, timeoutMs: 60_000, captureStdout: true };
@@ -169,11 +169,14 @@ describe("users of a cluster [needs: root]", function () {
     const told: Uint8Array[] = [];
     for await (const chunk of client.readFile("/told")) told.push(chunk);
     assert.match(Buffer.concat(told).toString(), /^a\nb\n15004\n.*No such file or directory\n$/);
-    // Here nothing could hold a job to its limits.
+    // Resource limits cannot be enforced in this setup.
     const limited = await client.lineages.record({
       ...{ inputs: [], outputs: ["/limited"] },
       job: { ...job, argv: ["true"], memoryBytes: 2 ** 30, attempts: 1 },
     });
-    await assert.rejects(client.lineages.run(limited), /not a cgroup of version 2; expected a worker/);
+    await assert.rejects(
+      client.lineages.run(limited),
+      /not a cgroup of version 2; expected a worker/,
+    );
   });
 });

@@ -1,8 +1,8 @@
-/** The end of whichever master leads. */
+/** Forces a leader failover in tests. */
 import type { LocalCluster } from "../../support/local-cluster.ts";
 import { weirJson } from "./weir-command.ts";
 
-/** Kills it, and resolves when it is there again. */
+/** Kills the leader, and resolves once it has restarted. */
 export async function killLeader(cluster: LocalCluster): Promise<void> {
   const { members } = await weirJson<{
     members: readonly { readonly name: string; readonly isLeader: boolean }[];

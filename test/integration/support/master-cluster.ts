@@ -1,6 +1,6 @@
 /**
- * Three real master processes on loopback and what a test needs around them: a worker that only lists directories, and a
- * client that only speaks the RPC.
+ * A test cluster of real master processes on loopback, with a minimal worker that only lists
+ * directories and a raw RPC client.
  */
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -38,7 +38,7 @@ export interface MasterConfig {
 export class MasterCluster {
   readonly directory: string;
   readonly configPath: string;
-  /** Both in the order in which the masters were defined. */
+  /** Both arrays are in the order in which the masters were defined. */
   readonly masters: ControlledProcess[] = [];
   readonly configs: MasterConfig[] = [];
   readonly #master: object;
@@ -53,7 +53,10 @@ export class MasterCluster {
     return this.configs.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
   }
 
-  /** Starts `count` masters with their files below `directory`; the root is mounted on `directory`/root. */
+  /**
+   * Starts `count` masters with their files below `directory`; the root is mounted on
+   * `directory`/root.
+   */
   static async start(
     directory: string,
     options: { count?: number; master?: object } = {},
@@ -68,7 +71,7 @@ export class MasterCluster {
     return cluster;
   }
 
-  /** As `start`, but no process runs yet. */
+  /** Like `start`, but starts no process. */
   static async prepare(
     directory: string,
     options: { count?: number; master?: object } = {},
@@ -89,7 +92,7 @@ export class MasterCluster {
     return cluster;
   }
 
-  /** Lists one more master in the configuration, at free ports; its process is not started. */
+  /** Adds a master on free ports to the configuration, without starting it. */
   async define(name: string): Promise<ControlledProcess> {
     const [rpcPort, raftPort] = await freePorts(2);
     const process = this.#define({
@@ -102,18 +105,18 @@ export class MasterCluster {
     return process;
   }
 
-  /** Writes the configuration with the masters defined so far, or those of these names only. */
+  /** Writes the configuration with all defined masters, or only those in `names`. */
   async writeConfig(names?: readonly string[]): Promise<void> {
     const masters = this.configs.filter(({ name }) => names?.includes(name) ?? true);
     await writeFile(this.configPath, stringify({ masters, master: this.#master }));
   }
 
-  /** The data directory of the master at a place. */
+  /** Returns the data directory of the master at index `place`. */
   dataDir(place: number): string {
     return join(this.directory, this.configs[place]!.name);
   }
 
-  /** Starts a master that has no data while others have: it listens for the others and says no READY until it is added. */
+  /** Starts an empty master beside an existing cluster. It prints READY only after it is added. */
   async startEmpty(name: string): Promise<ControlledProcess> {
     const place = this.configs.findIndex((each) => each.name === name);
     const { host, raftPort: port } = this.configs[place]!;
@@ -130,7 +133,7 @@ export class MasterCluster {
     return this.masters[place]!;
   }
 
-  /** What the master at a place has logged since it was last started. */
+  /** Returns the log of the master at index `place` since its last start. */
   async log(place: number): Promise<string> {
     return readFile(join(this.directory, `${this.configs[place]!.name}.log`), "utf8");
   }
@@ -166,7 +169,7 @@ export class MasterCluster {
     });
   }
 
-  /** Place of the master that leads, as soon as one says so and is ready. */
+  /** Waits for a ready leader and returns its index. */
   async leader(connection: MasterConnection): Promise<number> {
     return eventually("a leader", async () => {
       for (const [place, master] of connection.each.entries()) {
@@ -178,8 +181,8 @@ export class MasterCluster {
   }
 
   /**
-   * What all masters say of themselves once they are at one index, with their state hashes as of it. No state of theirs may
-   * have findings.
+   * Waits until all masters reach the same log index, and returns their statuses and state hashes.
+   * Asserts that each state passes the consistency check.
    */
   async settled(connection: MasterConnection): Promise<readonly MasterStatus[]> {
     const states = await this.#atOneIndex(connection);
@@ -199,7 +202,7 @@ export class MasterCluster {
     });
   }
 
-  /** Kills all masters, and looks whether the state was whole before. */
+  /** Checks the state for consistency, then kills all masters. */
   async end(): Promise<void> {
     const masters = this.addresses.map((address, place) => ({
       ...{ ...address, dataDir: this.dataDir(place), process: this.masters[place]! },
@@ -207,7 +210,7 @@ export class MasterCluster {
     assert.deepEqual(await damageAtTheEnd(masters), []);
   }
 
-  /** The same, and removes everything. */
+  /** Like `end`, but also removes all files. */
   async close(): Promise<void> {
     await this.end().finally(() => rm(this.directory, { recursive: true, force: true }));
   }
@@ -217,12 +220,12 @@ async function statusOf(master: RpcClient, exact = false): Promise<MasterStatus 
   return master.call(masterApi.status, { exact }, { deadlineMs: 2000 }).catch(() => undefined);
 }
 
-/** A worker that takes no work but listing directories of its stores. */
+/** A worker that only executes UFS listing tasks. */
 export class ListingWorker {
   readonly #connection: MasterConnection;
   readonly #stopping = new AbortController();
   #loops: Promise<void>[] = [];
-  /** What it was asked to list, one for each page, and in which term; what was handed over again counts once. */
+  /** The path and leader term of each requested page. A redelivered task counts once. */
   readonly listed: { readonly path: string; readonly term: number }[] = [];
   readonly #known = new Set<number>();
 
@@ -288,7 +291,7 @@ export class ListingWorker {
     };
     if (task.kind === "listDirectory") {
       const { after, limit, path, mount } = task;
-      // Ids begin with the term.
+      // The high part of a task id is the term.
       if (!this.#known.has(taskId)) this.listed.push({ path, term: Math.floor(taskId / 2 ** 32) });
       this.#known.add(taskId);
       try {
@@ -313,7 +316,7 @@ export class ListingWorker {
   }
 }
 
-/** A session that numbers its requests and sends each again until it is answered. */
+/** A session that numbers its requests and retries each until it gets a response. */
 export class TestSession {
   readonly connection: MasterConnection;
   readonly id: SessionId;

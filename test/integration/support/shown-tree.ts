@@ -1,12 +1,12 @@
-/** A tree as clients were told that it is, as the namespace shows it, and as a store has it: each a line for a path. */
+/** Comparable descriptions of the expected tree, the namespace and the UFS, one line per path. */
 import type { WeirClient } from "../../../src/client/client.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import type { TreeNode } from "./tree-workload.ts";
 
-/** By path, in the order of the paths. */
+/** Descriptions keyed and sorted by path. */
 export type ShownTree = Readonly<Record<string, string>>;
 
-/** Without `hasModes`: of a store that keeps none. */
+/** Describes the expected tree. `hasModes` is false for a UFS that stores no modes. */
 export function toldTree(nodes: Iterable<[string, TreeNode]>, hasModes: boolean): ShownTree {
   const lines = [...nodes].map(([path, of]) => [path, lineOf(of, hasModes)] as const);
   return Object.fromEntries(lines.sort(([a], [b]) => (a < b ? -1 : 1)));
@@ -36,7 +36,7 @@ async function nodeOf(
   return { kind: "file", mode, content: Buffer.concat(pieces).toString("latin1") };
 }
 
-/** What the namespace shows below `root`, that included, with the bytes of all files. */
+/** Describes the namespace at and below `root`, including file contents. */
 export async function namespaceTree(
   client: WeirClient,
   root: string,
@@ -48,7 +48,7 @@ export async function namespaceTree(
   return nodes;
 }
 
-/** What a store has at and below `path`, with `at` before each path. */
+/** Describes the UFS at and below `path`, prefixing each path with `at`. */
 export async function storeTree(
   ufs: UnderFileSystem,
   path: string,

@@ -1,16 +1,16 @@
 /**
- * A client that changes a tree of its own by chance, and knows how the tree must be: what was acknowledged, no more and no less.
- * Its changes follow from its seed alone, however long each takes.
+ * A client that makes random changes to its own tree and keeps a model of the acknowledged state.
+ * The changes depend only on the seed, not on timing.
  */
 import type { WeirClient } from "../../../src/client/client.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 
 const names = ["a", "b", "c", "d", "é"];
 const modes = { file: [0o600, 0o640, 0o644, 0o755], directory: [0o700, 0o750, 0o755] } as const;
-/** Few enough that names are used again soon. */
+/** Small enough that names are soon reused. */
 const maxPaths = 40;
 
-/** What a path leads to; paths of one file share it. */
+/** An inode in the model. Hard links share one node. */
 export type TreeNode =
   | { readonly kind: "file"; content: string; mode: number }
   | { readonly kind: "directory"; mode: number }
@@ -22,14 +22,14 @@ export class TreeWorkload {
   readonly #client: WeirClient;
   readonly #random: Random;
   readonly root: string;
-  /** By path, the root included. */
+  /** The expected nodes by path, including the root. */
   readonly tree = new Map<string, TreeNode>();
-  /** The last changes, for the report of a failure. */
+  /** Recent changes, for failure reports. */
   readonly done: string[] = [];
   #writes = 0;
   #lastWritten = "";
 
-  /** `root`: a directory of mode 755, and nobody else's. */
+  /** `root` must be a directory of mode 755 that only this workload uses. */
   constructor(client: WeirClient, random: Random, root: string) {
     this.#client = client;
     this.#random = random;
@@ -37,7 +37,7 @@ export class TreeWorkload {
     this.tree.set(root, { kind: "directory", mode: 0o755 });
   }
 
-  /** One change that must succeed. */
+  /** Makes one random change, which must succeed. */
   async act(): Promise<void> {
     while (!(await this.#choose()(this.#anyPath()))) {
       // Not every change can be made to every path.
@@ -45,8 +45,8 @@ export class TreeWorkload {
   }
 
   /**
-   * Something else happens at once to what is at a path: it is written anew, moved or deleted. Where there is nothing, it
-   * happens to the file that was written last, which may be on its way.
+   * Overwrites, renames or deletes `path`. If it does not exist, uses the most recently written
+   * file, whose write-back may be in flight.
    */
   async disturb(path: string): Promise<void> {
     const changes = [this.#overwrite, this.#move, this.#unlink] as const;
@@ -132,7 +132,7 @@ export class TreeWorkload {
     const [source, target] = [this.tree.get(path), this.tree.get(to)];
     if (source === undefined || target === undefined || source === target) return false;
     if ((source.kind === "directory") !== (target.kind === "directory")) return false;
-    // Only an empty directory is replaced; a path and what is below it are no two.
+    // A rename can only replace an empty directory, and cannot target the source's subtree.
     if (path === this.root || this.#below(to).length > 1 || to.startsWith(`${path}/`)) return false;
     const move = () => this.#client.rename(path, to);
     return this.#do(`rename ${path} onto ${to}`, move, () => this.#moved(path, to));
@@ -163,7 +163,7 @@ export class TreeWorkload {
   };
 
   readonly #removeTree: Change = async (path) => {
-    // Now and then: else there would be little left.
+    // Do this only occasionally, or the tree would stay nearly empty.
     if (path === this.root || this.#random.below(3) > 0) return false;
     return this.#remove("rm -r", path);
   };
@@ -184,7 +184,7 @@ export class TreeWorkload {
     return true;
   }
 
-  /** A path and all below it. */
+  /** Returns a path and all its descendants. */
   #below(path: string): string[] {
     return [...this.tree.keys()].filter((each) => `${each}/`.startsWith(`${path}/`));
   }

@@ -1,6 +1,6 @@
 /**
- * Faults that hit masters and workers at a chosen step of a side effect on a store. Workers ask at a gate before they go on with
- * the store; there the effect stays until its leader or its worker was killed or stopped.
+ * Injects faults into masters and workers at a chosen step of a write-back operation. A gate blocks
+ * the worker's UFS call until the leader or the worker has been killed or paused.
  */
 import type { WeirClient } from "../../../src/client/client.ts";
 import type { Random } from "../../../src/lib/clock.ts";
@@ -10,8 +10,8 @@ import type { ControlledProcess, LocalCluster } from "../../support/local-cluste
 import type { StoreCall, StoreGate } from "../../support/store-gate.ts";
 
 /**
- * How far the effect has come: a worker has it, and has changed nothing; the store has a part of it; the store has it all, and no
- * master knows; the leader knows, and no other master.
+ * The steps of an operation: assigned to a worker but not started; partly applied to the UFS; fully
+ * applied but not reported; reported to the leader but not replicated.
  */
 export const steps = ["handed over", "executing", "executed", "reported"] as const;
 export type Step = (typeof steps)[number];
@@ -21,14 +21,14 @@ export const victims = [["worker"], ["leader"], ["leader", "worker"]] as const;
 export interface Fault {
   readonly step: Step;
   readonly victims: (typeof victims)[number];
-  /** Who is killed is started again; who is stopped goes on when the others have gone on without it. */
+  /** A killed process is restarted. A paused one resumes after the cluster has failed over. */
   readonly signal: "SIGKILL" | "SIGSTOP";
 }
 
-/** Which call of a worker to its store means that an effect has come to a step. */
+/** For each step, a predicate for the UFS call that marks it. */
 export type Moments = Readonly<Record<Exclude<Step, "reported">, (call: StoreCall) => boolean>>;
 
-/** Short silences, since a test waits for each to be noticed; and a leader that leads on for a while when nobody hears it. */
+/** Short failure timeouts to keep tests fast. An isolated leader still stays leader for a while. */
 export const impatience = {
   master: { workerTimeoutMs: 2000, electionTicks: 32, retiredGraceMs: 2000 },
   worker: { heartbeatMs: 250 },
@@ -46,7 +46,7 @@ export class StoreFaults {
     client: WeirClient;
     gate: StoreGate;
     moments: Moments;
-    /** Where a signal would be too blunt. */
+    /** Pauses a worker in cases where a signal is too imprecise. */
     stopWorker?: ((place: number) => void) | undefined;
   }) {
     this.#cluster = options.cluster;
@@ -57,18 +57,18 @@ export class StoreFaults {
       options.stopWorker ?? ((place) => this.#cluster.workers[place]!.signal("SIGSTOP"));
   }
 
-  /** Resolves when nothing is queued for a store. */
+  /** Resolves when the write-back queue is empty. */
   async quiet(): Promise<void> {
     const isQuiet = async () => (await this.#client.writeback.count()) === 0;
     await eventually("the store to have everything", isQuiet, 60_000);
   }
 
-  /** Resolves when the next effect has come to the step; there it stays until `inflict`. */
+  /** Resolves when the next operation reaches `step`, and blocks it there until `inflict`. */
   reach(step: Step): Promise<StoreCall> {
     return this.#gate.holdNext(this.#moments[step === "reported" ? "executed" : step]);
   }
 
-  /** Does it to those who are busy with `call`, and resolves when all are back. */
+  /** Applies the fault to the processes handling `call`, and resolves when all have recovered. */
   async inflict({ step, victims, signal }: Fault, call: StoreCall): Promise<void> {
     const leader = await this.#leader();
     const others = this.#cluster.masters.filter((master) => master !== leader);
@@ -90,7 +90,7 @@ export class StoreFaults {
     for (const process of hit) process.resume();
   }
 
-  /** Lets the worker report to a leader whom the other masters do not hear. */
+  /** Lets the worker report to a leader that cannot reach the other masters. */
   async #report(leader: ControlledProcess, others: readonly ControlledProcess[]): Promise<void> {
     const master = this.#client.masters.each[this.#cluster.masters.indexOf(leader)]!;
     const lastIndex = async () =>
@@ -106,7 +106,7 @@ export class StoreFaults {
     );
   }
 
-  /** The process that leads, and is not `than`. */
+  /** Waits for a leader other than `than`, and returns its process. */
   async #leader(than?: ControlledProcess): Promise<ControlledProcess> {
     return eventually("a leader", async () => {
       for (const [place, process] of this.#cluster.masters.entries()) {
@@ -122,7 +122,7 @@ export class StoreFaults {
     });
   }
 
-  /** Resolves when the masters have given up a worker. */
+  /** Resolves when the masters have declared a worker lost. */
   async #loss(): Promise<void> {
     await eventually("a worker to be lost", async () =>
       (await this.#client.replicas.workers()).some(({ state }) => state === "lost"),
@@ -136,7 +136,7 @@ async function restart(process: ControlledProcess): Promise<void> {
   await process.ready();
 }
 
-/** Signals by chance. */
+/** Assigns a random signal to each fault. */
 export function faultsOf(random: Random, all: readonly Pick<Fault, "step" | "victims">[]): Fault[] {
   return all.map((fault) => ({
     ...fault,

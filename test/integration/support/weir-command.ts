@@ -1,4 +1,4 @@
-/** The command line as tests run it: the whole program in this process, on a configuration file. */
+/** Runs the CLI inside the test process with a given configuration file. */
 import type { CliContext } from "../../../src/cli/context.ts";
 import { runProgram } from "../../../src/cli/program.ts";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -15,7 +15,7 @@ export function weir(configPath: string, ...args: readonly string[]): Promise<En
   return weirIn({}, [...args, "--config", configPath]);
 }
 
-/** Runs `weir ARGS` with some parts of its context given. */
+/** Runs `weir ARGS` with overrides for parts of its context. */
 export async function weirIn(given: Partial<CliContext>, args: readonly string[]): Promise<Ended> {
   let stdout = "";
   let stderr = "";
@@ -36,8 +36,8 @@ export async function weirIn(given: Partial<CliContext>, args: readonly string[]
 }
 
 /**
- * What a command that must succeed prints as JSON.
- * @throws Error with what it said instead
+ * Runs a command and returns its parsed JSON output.
+ * @throws Error with the command's output if it fails
  */
 export async function weirJson<T>(configPath: string, ...args: readonly string[]): Promise<T> {
   const { status, stdout, stderr } = await weir(configPath, ...args, "--json");

@@ -1,4 +1,4 @@
-/** Commands around stores, on real processes: mounts in layers, looking again, policies, and changes that were given up. */
+/** Tests UFS commands on real processes: union mounts, sync, policies and failed write-backs. */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdir, mkdtemp, readdir, rm, stat, writeFile } from "node:fs/promises";
@@ -18,7 +18,7 @@ interface WritebackLine {
   readonly path: string;
 }
 
-describe("The commands around stores", function () {
+describe("The UFS commands", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -48,7 +48,7 @@ describe("The commands around stores", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("change a mount in use: its layers, their order, and what it takes", async () => {
+  it("change the layers, layer order and options of a mount in use", async () => {
     assert.deepEqual(await shown(), ["first"]);
     await writeFile(at("new", "first"), "another one");
     await ok("fs", "update-mount", "/m", "--add-layer", uri("new"), "--order", "new,hot,cold");
@@ -61,7 +61,7 @@ describe("The commands around stores", function () {
     await ok("fs", "mkdir", "/m/d");
   });
 
-  it("look again at a store when they are told to, where it is never asked by itself", async () => {
+  it("sync on request with a UFS that is never synced automatically", async () => {
     await ok("fs", "sync-interval", "/m", "never");
     assert.match(await ok("fs", "sync-interval", "/m"), /never .*set on \/m/);
     await shown();
@@ -71,7 +71,7 @@ describe("The commands around stores", function () {
     assert.equal((await shown()).includes("second"), true);
   });
 
-  it("set, list and forget policies of paths and of data", async () => {
+  it("set, list and remove path policies and data policies", async () => {
     await ok("path", "set", "/m", "--pin", "MEM", "--bytes", "1MiB", "--inodes", "100");
     await ok("path", "owner", "/m", "--uid", "7", "--umask", "007");
     for (const args of [["get", "/m"], ["ls"]]) {
@@ -86,7 +86,7 @@ describe("The commands around stores", function () {
     assert.match(await ok("fs", "df"), /^tiers .*\n(.*\n)*not persisted/);
   });
 
-  it("try again, or forget, what a store refused for good [needs: root]", async () => {
+  it("retry or discard permanently failed write-back operations [needs: root]", async () => {
     const givenUp = () => json<WritebackLine[]>("writeback", "--failed");
     const names = ["kept", "dropped"];
     for (const name of names) await writeFile(at("single", name), name);

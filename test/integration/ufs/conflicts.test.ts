@@ -47,7 +47,7 @@ describe("A conflict with an outside change", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("moves an open writer to the copy, and is reported until the copy is renamed", async () => {
+  it("moves an open writer to the conflict copy, and is reported until that is renamed", async () => {
     await read("open");
     const handle = await client.open("/d/open", "a");
     await handle.write(undefined, Buffer.from("+one"));
@@ -66,7 +66,7 @@ describe("A conflict with an outside change", function () {
     assert.deepEqual(await problems(), []);
   });
 
-  it("keeps appended bytes whose base is gone, and says so until it is dismissed", async () => {
+  it("keeps appended bytes whose base object is gone, and is reported until dismissed", async () => {
     const handle = await client.open("/d/uncached", "a");
     await handle.write(undefined, Buffer.from("+ours"));
     await writeFile(inUfs("uncached"), "theirs");

@@ -1,4 +1,4 @@
-/** Files that go from one store to another while they are read: real processes, the leader killed in the middle. */
+/** Tests moving files between UFS layers during reads and a leader failover. */
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { mkdir, mkdtemp, readdir, rm, utimes, writeFile } from "node:fs/promises";
@@ -72,7 +72,7 @@ describe("Data policies on a union mount", function () {
   };
   const on = (...args: string[]) => weirJson<Run>(cluster.configPath, ...args);
 
-  it("says in a trial what would go, moves it whole though the leader dies, and tells what it came to", async () => {
+  it("preview a move in a dry run, complete it across a failover, and report the result", async () => {
     const rule = ["--from", "hot", "--to", "cold", "--older-than", "30d"];
     const set = await weir(cluster.configPath, "policy", "set", "cool", "/u", ...rule);
     assert.equal(set.status, 0, set.stderr);
@@ -98,7 +98,7 @@ describe("Data policies on a union mount", function () {
     );
     const leader = cluster.masters.find((each) => each.name === name)!;
     await leader.kill();
-    // Whatever is where by now, it is read whole.
+    // Every file reads correctly, whichever layer it is in by now.
     for (let i = 0; i < files; i += 7) assert.equal(await read(pathOf(i)), hashOf(i), pathOf(i));
     await eventually(
       "the end of the run",
@@ -123,7 +123,7 @@ describe("Data policies on a union mount", function () {
     await leader.ready(60_000);
   });
 
-  it("moves again what came into the write layer with a renamed directory", async () => {
+  it("move files again after a directory rename puts them in the write layer", async () => {
     await client.mkdir("/u/d");
     await client.mkdir("/u/d/below");
     await client.writeFile("/u/d/below/f", contentOf(1), { writeType: "CACHE_THROUGH" });
@@ -136,14 +136,23 @@ describe("Data policies on a union mount", function () {
     assert.equal(await read("/u/e/below/f"), hashOf(1));
   });
 
-  it("refuses what cannot be, in words that name it", async () => {
+  it("reject invalid settings with a specific error", async () => {
     const refused = async (wanted: RegExp, ...args: string[]) => {
       const { status, stderr } = await weir(cluster.configPath, "policy", ...args);
       assert.notEqual(status, 0);
       assert.match(stderr, wanted);
     };
     const way = ["--from", "hot", "--to", "cold"];
-    await refused(/the mount has no layer "warm"/, "set", "x", "/u", "--from", "warm", "--to", "cold");
+    await refused(
+      /the mount has no layer "warm"/,
+      "set",
+      "x",
+      "/u",
+      "--from",
+      "warm",
+      "--to",
+      "cold",
+    );
     await refused(/expected a mount with layers/, "set", "x", "/", ...way);
     await refused(/expected a duration such as/, "set", "x", "/u", ...way, "--older-than", "soon");
     await refused(/a "\[" has no "\]"/, "set", "x", "/u", ...way, "--pattern", "[a");

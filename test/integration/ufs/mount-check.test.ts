@@ -1,4 +1,4 @@
-/** Mounting stores that are there and stores that are not, on real processes. */
+/** Tests mounting reachable and unreachable UFSs on real processes. */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -12,7 +12,7 @@ import { LocalCluster } from "../../support/local-cluster.ts";
 import { serveDirectory } from "../../support/servers/static-server.ts";
 import { WebHdfsServer } from "../../support/servers/webhdfs-server.ts";
 
-describe("Mounting a store", function () {
+describe("Mounting a UFS", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -35,7 +35,7 @@ describe("Mounting a store", function () {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("is refused with the store's own error when it could not be read, and leaves nothing", async () => {
+  it("fails with the UFS's error if it is unreadable, and leaves nothing behind", async () => {
     const [port] = await freePorts(1);
     const keys = { accessKey: "a", secretKey: "b" };
     const refused = async (
@@ -63,7 +63,7 @@ describe("Mounting a store", function () {
     assert.equal((await client.stat("/m")).mountPoint, true);
   });
 
-  it("brings what a web server has, to read only, and what lies in HDFS, to be written too", async () => {
+  it("works read-only for a web server and read-write for HDFS", async () => {
     const [pages, hdfs] = [join(directory, "pages"), join(directory, "hdfs")];
     await Promise.all([mkdir(pages), mkdir(join(hdfs, "data"), { recursive: true })]);
     await writeFile(join(pages, "a b.txt"), "from the web");

@@ -1,4 +1,7 @@
-/** Several stores under one namespace, one of which falls silent: real processes, a real S3 server behind a proxy. */
+/**
+ * Tests several UFS mounts in one namespace. A proxy in front of a real S3 server makes one of them
+ * unresponsive.
+ */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -17,7 +20,7 @@ import { weir } from "../support/weir-command.ts";
 
 const bucket = `weir-mounts-${String(Date.now())}`;
 
-describe("Mounts of several stores [needs: s3]", function () {
+describe("A cluster with several UFS mounts [needs: s3]", function () {
   this.timeout(120_000);
   let directory: string;
   let server: S3Server;
@@ -65,7 +68,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     return names;
   };
 
-  it("holds the others up in nothing when one falls silent, says so, and has it back by itself", async () => {
+  it("isolates and reports an unresponsive UFS, and recovers automatically", async () => {
     await client.mounts.add("/one", `file://${join(directory, "one")}`);
     await client.mounts.add("/one/s3", `s3://${bucket}/p`, { options: optionsOfBucket() });
     await write("/one/a", "local");
@@ -92,7 +95,7 @@ describe("Mounts of several stores [needs: s3]", function () {
         return true;
       },
     );
-    // More effects than a worker takes at once wait for the silent one.
+    // Queue more operations for the unresponsive UFS than a worker runs concurrently.
     for (let i = 0; i < 40; i++) {
       await client.writeFile(`/one/s3/f${i}`, [Buffer.from("x")], { writeType: "ASYNC_THROUGH" });
     }
@@ -124,7 +127,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     assert((await list("/view")).includes("f39"));
   });
 
-  it("goes on with changed options, credentials first, and shows none of them", async () => {
+  it("applies changed mount options and credentials without revealing them", async () => {
     await client.mounts.add("/two", `s3://${bucket}/two`, { options: optionsOfBucket() });
     await write("/two/a", "before");
     const wrong = { accessKey: "nobody", secretKey: "hush-hush-hush" };
@@ -146,7 +149,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     await client.mounts.remove("/two");
   });
 
-  it("has several stores under one path, with one written and one that may be away", async () => {
+  it("supports a union with one writable layer and one optional layer", async () => {
     for (const name of ["hot", "old"]) await mkdir(join(directory, name));
     await writeFile(join(directory, "old", "from-before"), "old");
     const layers = [
@@ -202,7 +205,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     await client.mounts.remove("/u");
   });
 
-  it("unmounts what no store has only by force, from the command line too", async () => {
+  it("requires force to unmount unpersisted data, also from the command line", async () => {
     await mkdir(join(directory, "three"));
     await client.mounts.add("/three", `file://${join(directory, "three")}`);
     await client.writeFile("/three/a", [Buffer.from("cached")], { writeType: "MUST_CACHE" });
@@ -226,7 +229,7 @@ describe("Mounts of several stores [needs: s3]", function () {
     master.close();
   });
 
-  it("refuses a store that another mount has, with the place and the way out", async () => {
+  it("rejects a UFS that is already mounted, naming that mount and giving a hint", async () => {
     const uri = `file://${join(directory, "two")}`;
     await client.mounts.add("/m", uri);
     await assert.rejects(

@@ -99,7 +99,7 @@ describe("Small tiers [needs: s3]", function () {
     assert.ok(capacityBytes > 160 * MiB);
   });
 
-  it("take writes while a long read has filled them with cache", async () => {
+  it("accept writes after a long read has filled them with cached data", async () => {
     const ufs = await mountLocal("read");
     const readers: FileHandle[] = [];
     // Neighbouring inodes are cached on different workers.
@@ -148,7 +148,7 @@ describe("Small tiers [needs: s3]", function () {
     assert.equal(await blocks("/sparse"), 8);
   });
 
-  it("take a file ten times their size, which can be read, renamed, overwritten and synced meanwhile", async () => {
+  it("accept a file ten times their size, with concurrent read, rename, overwrite and sync", async () => {
     const ufs = await mountLocal("large");
     const content = randomBytes(160 * MiB);
     const file = await create("/large", "partial");
@@ -166,7 +166,7 @@ describe("Small tiers [needs: s3]", function () {
     assert.ok(content.equals(await readFile(join(ufs, "whole"))));
   });
 
-  it("take files from several writers at once, for a bucket and a union", async () => {
+  it("accept files from concurrent writers, for a bucket and a union", async () => {
     const { s3, Bucket } = await mountBucket("/s3");
     const layers = ["lower", "upper"].map((name) => ({ name, uri: `file://${directory}/${name}` }));
     for (const { name } of layers) await mkdir(join(directory, name));
@@ -234,7 +234,7 @@ describe("Small tiers [needs: s3]", function () {
     await client.remove("/held/f");
   });
 
-  it("take the output of a job that is larger than they are", async () => {
+  it("accept a job output that exceeds their capacity", async () => {
     await mountLocal("job");
     const argv = ["sh", "-c", `yes | head -c ${20 * MiB} >"$0"`, "{out}"];
     const job = { argv, environment: {}, timeoutMs: 60_000, captureStdout: false };
@@ -257,7 +257,7 @@ describe("Small tiers [needs: s3]", function () {
     await client.remove("/memory");
   });
 
-  it("say so when the UFS does not take staging objects", async () => {
+  it("report a UFS that rejects staging objects", async () => {
     const ufs = await mountLocal("broken");
     await writeFile(join(ufs, stagingDirectory), "");
     const impatient = await connect({ operationTimeoutMs: 3000 });
@@ -268,7 +268,7 @@ describe("Small tiers [needs: s3]", function () {
     await client.mounts.remove("/broken", { force: true });
   });
 
-  it("lose no spilled byte with all workers, and leave nothing after a forced unmount", async () => {
+  it("keep spilled data when all workers are lost, and leave nothing after a forced unmount", async () => {
     const ufs = await mountLocal("lost");
     const content = randomBytes(20 * MiB);
     const file = await create("/lost", "f");

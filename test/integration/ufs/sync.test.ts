@@ -18,7 +18,7 @@ import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
 
-describe("What changes in a store behind the cluster", function () {
+describe("An external change to a UFS", function () {
   this.timeout(120_000);
   let directory: string;
   let store: string;
@@ -58,7 +58,7 @@ describe("What changes in a store behind the cluster", function () {
     return all;
   };
 
-  it("is shown after a sync: names that came, changed and went, and what is nowhere else stays", async () => {
+  it("appears after a sync, which adds, updates and removes names but keeps dirty files", async () => {
     await mkdir(join(store, "d/e"), { recursive: true });
     for (const name of ["a", "b", "d/c", "d/e/f"]) await writeFile(join(store, name), name);
     await mount();
@@ -92,7 +92,7 @@ describe("What changes in a store behind the cluster", function () {
     await assert.rejects(client.stat(`${at}/b`), (error) => hasCode(error, "NotFound"));
   });
 
-  it("is shown by itself where an interval says so, by the nearest one, and at a path alone", async () => {
+  it("appears automatically by the nearest sync interval, and only for the accessed path", async () => {
     await mkdir(join(store, "slow"));
     await mkdir(join(store, "fast"));
     await mount({ syncIntervalMs: "0" });
@@ -119,14 +119,14 @@ describe("What changes in a store behind the cluster", function () {
     assert.deepEqual(await names(`${at}/slow`), ["x", "y"]);
   });
 
-  it("A14: never comes from old blocks: a read that meets a changed object loads it and goes on", async () => {
+  it("A14: is never served from stale blocks: a read that detects it reloads and continues", async () => {
     const file = join(store, "f");
     const at1 = new Date(1_700_000_000_000);
     await writeFile(file, "first version");
     await utimes(file, at1, at1);
     await mount();
     const read = async () => {
-      // One that has no block of it open.
+      // Use a client that has no block of the file open.
       const fresh = await connect();
       try {
         return await text(`${at}/f`, fresh);
@@ -134,17 +134,17 @@ describe("What changes in a store behind the cluster", function () {
         await fresh.close();
       }
     };
-    // A worker tells of its copies with its next heartbeat.
+    // A worker reports its replicas in its next heartbeat.
     const freed = () =>
       eventually("a copy to be dropped", async () => (await client.replicas.free(`${at}/f`)) > 0);
     assert.equal(await read(), "first version");
-    // The same length, the same second; nobody is told, and the blocks are cached.
+    // Replace the cached file externally, with the same length and within the same second.
     await unlink(file);
     await writeFile(file, "other version");
     await utimes(file, at1, at1);
     await freed();
     assert.equal(await read(), "other version");
-    // Written in place, with its times set back: no read can tell, a sync can.
+    // Overwrite in place and restore the timestamps. Only a sync can detect this, not a read.
     await writeFile(file, "third version");
     await utimes(file, at1, at1);
     assert.equal(await read(), "other version");
@@ -161,7 +161,7 @@ describe("What changes in a store behind the cluster", function () {
     await assert.rejects(client.stat(`${at}/f`), (error) => hasCode(error, "NotFound"));
   });
 
-  it("takes the place of what it is no more: a file of a directory and the other way round", async () => {
+  it("can replace a directory with a file and vice versa", async () => {
     await mkdir(join(store, "d"));
     await writeFile(join(store, "d/x"), "x");
     await writeFile(join(store, "f"), "f");
@@ -177,7 +177,7 @@ describe("What changes in a store behind the cluster", function () {
     assert.deepEqual(await names(`${at}/f`), ["y"]);
   });
 
-  it("keeps nobody from what is known while the store is away, and takes nothing away for that", async () => {
+  it("that makes it unreachable neither blocks nor removes cached entries", async () => {
     await writeFile(join(store, "a"), "a");
     await mkdir(join(store, "d"));
     await writeFile(join(store, "d/b"), "b");
@@ -240,7 +240,7 @@ describe("A bucket that others write to [needs: s3]", function () {
     return Buffer.concat(pieces).toString();
   };
 
-  /** Every file by its path below the mount, with its content. */
+  /** Returns the content of every file, keyed by its path below the mount. */
   async function filesBelow(): Promise<Map<string, string>> {
     const files = new Map<string, string>();
     for await (const { path, status } of client.walk("/b")) {
@@ -249,7 +249,7 @@ describe("A bucket that others write to [needs: s3]", function () {
     return files;
   }
 
-  it("A14: is shown as it is after a sync, keys that are no paths included", async () => {
+  it("A14: is shown accurately after a sync, including keys that are not valid paths", async () => {
     const keys = ["a", "a/b", "a//c", "/d", "e/./f", "g/full/", "h"];
     for (const key of keys) await put(key, key);
     await client.sync("/b", { recursive: true });
@@ -266,12 +266,12 @@ describe("A bucket that others write to [needs: s3]", function () {
     assert.deepEqual([done.failed, done.changed], [0, 2]);
     const wanted = ["A//C", "H", "a/b", "e/./f", "g/full/", "new//key"];
     assert.deepEqual([...(await filesBelow()).values()].sort(), wanted.sort());
-    // Once more: nothing is found to be gone that only comes elsewhere in a listing.
+    // Sync again: keys that only sort differently in a listing must not appear deleted.
     const again = await client.sync("/b", { recursive: true });
     assert.deepEqual([again.added, again.changed, again.removed, again.kept], [0, 0, 0, 0]);
   });
 
-  it("loses nothing to what is done here: each path is its key", async () => {
+  it("loses no object to changes through Weir, because each path maps to its own key", async () => {
     await put("x//y", "odd");
     await put("x/z", "even");
     await client.sync("/b", { recursive: true });

@@ -1,4 +1,4 @@
-/** When the UFS gets a file, and when Weir looks at the UFS first; through both FUSE transports. */
+/** Tests when files are written back and revalidated, through both FUSE transports. */
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -42,7 +42,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     }
     return files;
   }
-  /** For content that depends on RELEASE, which follows close(2). */
+  /** Polls the UFS, for content written on RELEASE, which arrives after close(2) returns. */
   const untilStored = (name: string, text: string) =>
     eventually(`"${text}" in ${name}`, async () => (await stored())[name] === text || undefined);
 
@@ -82,7 +82,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
       const run = (script: string) =>
         promisify(execFile)("bash", ["-ec", script], { cwd: mounted() });
 
-      /** Runs a script, and calls `check` where it says `pause`. */
+      /** Runs a script, and calls `check` at its `pause` command. */
       async function pausing(script: string, check: () => Promise<void>): Promise<void> {
         const text = `exec 9>&1; pause() { echo >&9; read || :; }; ${script}`;
         const shell = spawn("bash", ["-ec", text], { cwd: mounted() });
@@ -268,7 +268,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     assert.equal(await size(), 22);
   });
 
-  it("revalidates the target of a rename, but no new name in a directory of its own", async () => {
+  it("revalidates a rename target, but not a new name in a directory that Weir created", async () => {
     await fs.writeFile(inUfs("g"), "theirs");
     const renamed = client.rename(inWeir("f"), inWeir("g"), { noReplace: true });
     await assert.rejects(renamed, { code: "AlreadyExists" });

@@ -1,6 +1,7 @@
 /**
- * Stores, while those who change them are killed and stopped at each step of their work: they end up as clients were told, byte
- * for byte. A failure says its seed: `WRITEBACK_SEED=N` gives the same faults, and changes that begin alike.
+ * Kills and pauses masters and workers at each step of write-back. The UFS must end up matching the
+ * acknowledged state exactly. A failure prints its seed: `WRITEBACK_SEED=N` replays the same faults
+ * and the same initial changes.
  */
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readdir, rm } from "node:fs/promises";
@@ -32,7 +33,7 @@ import {
 import { TreeWorkload } from "../support/tree-workload.ts";
 
 const seed = Number(process.env["EFFECTS_SEED"] ?? Date.now() % 1_000_000);
-/** Changes of each client before a fault, and again while that is healed. */
+/** Number of changes per client before a fault, and again during recovery. */
 const changesAtOnce = 6;
 
 interface Told {
@@ -40,13 +41,13 @@ interface Told {
   readonly moments: Moments;
   readonly stopWorker?: (place: number) => void;
   readonly faults: readonly Fault[];
-  /** Where the store is mounted: "" for the root. */
+  /** Mount path of the UFS, or "" for the root. */
   readonly at: string;
   readonly store: Parameters<typeof openUfs>[0];
   readonly hasModes: boolean;
 }
 
-/** Two clients change a store, each a tree of its own, while the faults come; then all of them must be told the truth. */
+/** Runs two clients on separate trees under faults, then verifies all acknowledged changes. */
 async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Told): Promise<void> {
   const { gate, moments, stopWorker, at, hasModes } = told;
   const faults = new StoreFaults({ cluster, client, gate, moments, stopWorker });
@@ -63,7 +64,7 @@ async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Tol
   try {
     for (const { root } of workloads) await client.mkdir(root);
     for (fault of told.faults) {
-      // Whatever touches a quiet store next is the beginning of an effect.
+      // Once the queue is empty, the next UFS call is the start of an operation.
       if (fault.step === "handed over") await faults.quiet();
       let isReached = false;
       const reached = faults.reach(fault.step).finally(() => (isReached = true));
@@ -95,7 +96,7 @@ async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Tol
   }
 }
 
-describe("Whoever dies at whatever step of a change of a store", function () {
+describe("Write-back with a crash at any step", function () {
   this.timeout(300_000);
   let directory: string;
   let gate: StoreGate;
@@ -128,7 +129,7 @@ describe("Whoever dies at whatever step of a change of a store", function () {
     return { cluster, client };
   };
 
-  it("a local directory has what clients were told, and nothing that they deleted", async () => {
+  it("leaves exactly the acknowledged state in a local directory", async () => {
     const root = join(directory, "root");
     const server = await GateServer.start(gate);
     closing.push(() => server.close());
@@ -156,7 +157,7 @@ describe("Whoever dies at whatever step of a change of a store", function () {
     });
   });
 
-  it("so has a bucket [needs: s3]", async () => {
+  it("leaves exactly the acknowledged state in a bucket [needs: s3]", async () => {
     const { endpoint, accessKey, secretKey } = await s3Server();
     const bucket = "weir-effects";
     const direct = new S3Client({
@@ -167,7 +168,7 @@ describe("Whoever dies at whatever step of a change of a store", function () {
     });
     await direct.send(new CreateBucketCommand({ Bucket: bucket }));
     direct.destroy();
-    // Each worker has an address of its own for the server, so that one knows who calls.
+    // Each worker gets its own proxy address, so that the test can identify the caller.
     const taps = await Promise.all([0, 1].map(() => S3Tap.start(endpoint)));
     for (const [worker, tap] of taps.entries()) {
       closing.push(() => tap.close());

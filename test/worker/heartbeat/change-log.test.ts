@@ -4,7 +4,7 @@ import { blockFileName } from "../../../src/blocks/types.ts";
 import { type Change, ChangeLog, ChangeReader } from "../../../src/worker/heartbeat/change-log.ts";
 import { blockFileOf } from "../tools.ts";
 
-/** A log of `count` block files that counts the changes which readers walk over. */
+/** A change log of `count` block files that counts the entries visited by readers. */
 class WalkedLog extends ChangeLog {
   steps = 0;
 
@@ -27,7 +27,7 @@ class WalkedLog extends ChangeLog {
 }
 
 describe("change log", () => {
-  it("is not walked through again for a master that does not answer", () => {
+  it("is not rescanned for an unresponsive master", () => {
     const log = new WalkedLog(10_000);
     const reader = new ChangeReader(log);
     let told = reader.first(20_000).at(-1)!.sequence;
@@ -45,7 +45,7 @@ describe("change log", () => {
     assert(log.steps < 200, `${log.steps} steps`);
   });
 
-  it("brings a reader that takes pages at any time to the present state", () => {
+  it("brings a reader up to date however its pages interleave with changes", () => {
     const step = fc.record({
       inode: fc.nat(9),
       removed: fc.boolean(),

@@ -3,8 +3,8 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { type HeartbeatOptions, WorkerHeartbeat } from "../../../src/worker/heartbeat/heartbeat.ts";
 import { openStore, temporaryDirectory, twoTiers } from "../tools.ts";
 
-describe("a worker's line to the masters", () => {
-  it("ends at once though it is not known yet what the disks hold", async () => {
+describe("a worker's heartbeat loop", () => {
+  it("stops immediately even during the startup scan", async () => {
     const root = await temporaryDirectory();
     const { blockStore } = await openStore(twoTiers(root.path, [1e6, 1e6]));
     const scanning = Object.create(blockStore) as typeof blockStore;

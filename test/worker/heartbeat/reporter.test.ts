@@ -12,7 +12,7 @@ import { blockFileOf, openStore, temporaryDirectory, twoTiers } from "../tools.t
 
 const worker = 1 as WorkerId;
 
-describe("what a master is told of a worker's block files", () => {
+describe("a worker's block report", () => {
   let directory: Awaited<ReturnType<typeof temporaryDirectory>>;
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
@@ -37,7 +37,7 @@ describe("what a master is told of a worker's block files", () => {
     await sink.close({ keep: true });
   }
 
-  /** A report that arrives; its answer may be lost. */
+  /** Delivers a report, optionally dropping the response. */
   function report({ isAnswered = true } = {}): void {
     const beat = reporter.next();
     const rest = { usedBytes: [], freeSlots: 1, waitMs: 0, jobs: true };
@@ -51,7 +51,7 @@ describe("what a master is told of a worker's block files", () => {
 
   const known = () => [1, 2].filter((inode) => locations.blockFilesOf(blockFileOf(inode).inode)[0]);
 
-  it("comes to an end with many block files, whatever went before it began", () => {
+  it("completes for many block files, regardless of earlier removals", () => {
     const changes = new ChangeLog();
     const note = (inode: number, removed: boolean) => {
       changes.note(String(inode), blockFileOf(inode), removed);
@@ -75,7 +75,7 @@ describe("what a master is told of a worker's block files", () => {
     assert.equal(told.size, 6_000);
   });
 
-  it("is what has to be kept, again and again, all of it in turn", () => {
+  it("repeatedly cycles through all dirty block files", () => {
     const keptInTurn = function* () {
       for (let inode = 1; inode <= 1200; inode++) {
         yield { ...blockFileOf(inode), blocks: [0], kept: true, length: 1 };
@@ -99,7 +99,7 @@ describe("what a master is told of a worker's block files", () => {
 
   for (const isEmpty of [false, true]) {
     const first = isEmpty ? "one that tells of the first block files" : "the first one";
-    it(`leaves out nothing that went while the answer to a report was lost: ${first}`, async () => {
+    it(`includes removals that happened while a response was lost: ${first}`, async () => {
       if (isEmpty) report();
       await write(1);
       await write(2);

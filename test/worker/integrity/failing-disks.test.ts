@@ -25,7 +25,7 @@ import {
 const MiB = 1024 * 1024;
 const ioError = () => Object.assign(new Error("EIO: i/o error, write"), { code: "EIO" });
 
-describe("disks that fail", () => {
+describe("failing disks", () => {
   let root: { path: string; remove(): Promise<void> };
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
@@ -47,7 +47,7 @@ describe("disks that fail", () => {
     await open();
     ending = new AbortController();
   });
-  /** Ends a hang: a process cannot end with it. */
+  /** Unblocks the hung disk, which would otherwise keep the process from exiting. */
   let answer = () => Promise.resolve();
   afterEach(async () => {
     await answer();
@@ -59,7 +59,7 @@ describe("disks that fail", () => {
   });
   const empty = () =>
     emptyFailingDisks({ blockStore, clock: systemClock, logger: silentLogger }, ending.signal);
-  /** Nothing is there, and nothing on its way. */
+  /** Returns whether the directory has no data and no transfer in flight. */
   const isEmptied = (directory: TierDirectory) =>
     [...blockStore.blockFiles].every((each) => each.directory !== directory && each.writers === 0);
   const inodesIn = (directory: TierDirectory) =>
@@ -67,7 +67,7 @@ describe("disks that fail", () => {
       .filter((each) => each.directory === directory)
       .map(({ id }): number => id.inode);
 
-  it("are emptied: what is kept is moved as far as it can be read, what is cached goes", async () => {
+  it("are drained: readable dirty data is moved and cached data is dropped", async () => {
     for (const inode of [1, 2, 3, 4, 5, 6]) await write(writers, blockFileOf(inode), bytes);
     const [failing, other] = blockStore.tiers[0]!.directories as [TierDirectory, TierDirectory];
     const [whole, cached, lost] = inodesIn(failing) as [number, number, number];
@@ -103,7 +103,7 @@ describe("disks that fail", () => {
     }
   });
 
-  it("keep what has no other place, not even where memory has room, and say so", async () => {
+  it("retain and report data that fits on no other disk, even if memory is free", async () => {
     await blockStore.close();
     ({ blockStore, writers } = await openStore([
       { medium: "MEM", directories: [join(root.path, "m")], quotaBytes: 3 * MiB },
@@ -127,7 +127,7 @@ describe("disks that fail", () => {
     await until(() => isEmptied(failing), "what others keep to go");
   });
 
-  it("are out of service while they hang, lose nothing, and are used again when they answer", async () => {
+  it("go out of service while they hang, lose nothing, and return when they respond", async () => {
     await blockStore.close();
     const directories = ["h", "i"].map((name) => join(root.path, name));
     const tiers = [{ medium: "SSD" as const, directories, quotaBytes: 64 * MiB }];
@@ -176,7 +176,7 @@ describe("disks that fail", () => {
     assert.equal((await readdir(hanging.blockFilesPath)).length, 2);
   });
 
-  it("are used as long as they lose a few blocks alone", async () => {
+  it("stay in service if only a few blocks are bad", async () => {
     const [directory] = blockStore.tiers[0]!.directories;
     for (let i = 0; i < 4; i++) directory!.noteError(ioError(), "read");
     directory!.noteError(new Error("something else"), "write");
@@ -185,7 +185,7 @@ describe("disks that fail", () => {
     assert.ok(directory!.failure !== undefined);
   });
 
-  it("are out of service from the start where they take nothing any more, and give what they have", async () => {
+  it("start out of service if they are unwritable, but still serve reads", async () => {
     await write(writers, blockFileOf(1), bytes);
     const { directory } = blockStore.peek(blockFileOf(1))!;
     await blockStore.close();
@@ -199,7 +199,7 @@ describe("disks that fail", () => {
     assert.ok((await read(1, 1)).equals(bytes.subarray(MiB)));
   });
 
-  it("are given up until the next start where they hang before it is known whose data they have", async () => {
+  it("are disabled until restart if they hang before their identity is read", async () => {
     await write(writers, blockFileOf(1), bytes);
     const { directory } = blockStore.peek(blockFileOf(1))!;
     directory.giveUp();
@@ -208,7 +208,7 @@ describe("disks that fail", () => {
     assert.equal(blockStore.diskTrouble!.failing[0]!.hangs, true);
   });
 
-  it("do not take the worker's identity with them, whether they fail, are replaced or go to another worker", async () => {
+  it("do not change the worker's identity when they fail, are replaced or move elsewhere", async () => {
     const [ssds, hdds] = blockStore.tiers as [Tier, Tier];
     const [first, second] = ssds.directories as [TierDirectory, TierDirectory];
     const disk = (directory: TierDirectory) =>
@@ -229,11 +229,11 @@ describe("disks that fail", () => {
     const split = await workerUuid([disk(second)], "renamed");
     const moved = await workerUuid([hdds], "there");
     assert.equal(new Set([uuid, split, moved]).size, 3);
-    // The first disk of another worker in the place of the own one.
+    // Replace this worker's first disk with that of another worker.
     assert.equal(await workerUuid([hdds, disk(second)], "renamed"), split);
   });
 
-  it("leave the tiers below to those who write, and say so when none is left", async () => {
+  it("redirect writes to lower tiers, with an error when none is left", async () => {
     for (const directory of blockStore.tiers[0]!.directories)
       directory.noteError(ioError(), "write");
     await write(writers, blockFileOf(1), bytes);

@@ -22,7 +22,7 @@ describe("scrubber", () => {
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
   let ending: AbortController;
-  /** Sleeps take no time, and are counted; that to the next round has no end. */
+  /** Total simulated sleep. Sleeps return immediately, but the one between rounds never does. */
   let sleptMs: number;
   const clock: Clock = {
     monotonicMs: () => sleptMs,
@@ -49,7 +49,7 @@ describe("scrubber", () => {
     await root.remove();
   });
 
-  it("finds damage that nobody has met, no faster than it may read", async () => {
+  it("finds corruption in unread data within its rate limit", async () => {
     for (const inode of [1, 2, 3]) {
       await write(writers, blockFileOf(inode), randomBytes(2 * MiB));
       await flipByte(blockStore.peek(blockFileOf(inode))!.path, MiB + 500_000);
@@ -71,7 +71,7 @@ describe("scrubber", () => {
     await scrubbing;
   });
 
-  it("comes back to what is being written, or repaired, when it gets there", async () => {
+  it("revisits block files that were being written or repaired", async () => {
     await write(writers, blockFileOf(1), randomBytes(MiB));
     const blockFile = blockStore.peek(blockFileOf(1))!;
     await flipByte(blockFile.path, 500_000);
@@ -85,7 +85,7 @@ describe("scrubber", () => {
     await scrubbing;
   });
 
-  it("begins the next round in time though something is written all the time", async () => {
+  it("starts the next round on time despite continuous writes", async () => {
     for (const inode of [1, 2]) await write(writers, blockFileOf(inode), randomBytes(MiB));
     blockStore.peek(blockFileOf(1))!.writers += 1;
     const scrubbing = run(MiB);
@@ -97,7 +97,7 @@ describe("scrubber", () => {
     await scrubbing;
   });
 
-  it("reads nothing when it may not", async () => {
+  it("reads nothing when disabled", async () => {
     await write(writers, blockFileOf(1), randomBytes(MiB));
     await flipByte(blockStore.peek(blockFileOf(1))!.path, 0);
     await run(0);

@@ -6,8 +6,8 @@ import { promisify } from "node:util";
 import { openOutput } from "../../../src/worker/jobs/attempt.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
-describe("what a job leaves in the place of an output", () => {
-  it("is taken where it is a regular file of the job's user, and nothing else", () =>
+describe("a job's output", () => {
+  it("is accepted only if it is a regular file owned by the job's user", () =>
     withTempDir(async (directory) => {
       const at = (name: string) => join(directory, name);
       await writeFile(at("file"), "made");

@@ -7,7 +7,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { openRunner, type OwnRunner } from "../../../src/worker/jobs/runner.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
-describe("a worker whose jobs have a user of their own [needs: root]", () => {
+describe("a worker that runs jobs as a separate user [needs: root]", () => {
   const open = (scratchDir: string, settings: Record<string, unknown> = {}): Promise<OwnRunner> => {
     const { worker } = loadConfig({ flags: { "worker.jobUser": 15_001 } });
     return openRunner({ ...worker, ...settings }, join(scratchDir, "worker-1"), silentLogger);
@@ -18,12 +18,12 @@ describe("a worker whose jobs have a user of their own [needs: root]", () => {
       return thrown.message.startsWith(`Cannot use "${setting}"`);
     });
 
-  it("does not let them see all of the machine where nothing runs in what they are to see", () =>
+  it("rejects unusable worker.jobPaths instead of exposing the whole host", () =>
     withTempDir((directory) =>
       refuses(open(join(directory, "scratch"), { jobPaths: ["/opt"] }), "worker.jobPaths"),
     ));
 
-  it("gives and removes nothing in a directory of somebody else's", () =>
+  it("rejects a scratch directory that another user could control", () =>
     withTempDir(async (directory) => {
       const [shared, link] = [join(directory, "shared"), join(directory, "link")];
       await mkdir(shared);
@@ -33,7 +33,7 @@ describe("a worker whose jobs have a user of their own [needs: root]", () => {
       await refuses(open(shared), "worker.scratchDir");
     }));
 
-  it("makes directories that they can pass, whatever the umask", () =>
+  it("creates directories that jobs can traverse under any umask", () =>
     withTempDir(async (directory) => {
       const scratchDir = join(directory, "scratch");
       const umask = process.umask(0o077);

@@ -10,7 +10,7 @@ import { withTempDir } from "../../support/temp-dir.ts";
 const user = { uid: 15_001, gid: 15_002 };
 const view = { paths: ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc"], network: false };
 
-/** Runs a script that is its own input, as `/data/tool`, and is to make `/made/out`. */
+/** Runs a script that is staged as the input `/data/tool` and must create `/made/out`. */
 async function run(directory: string, script: string, confinement: Confinement) {
   await chmod(directory, 0o711);
   const job = {
@@ -29,7 +29,7 @@ describe("a job with its files at a mount point [needs: root]", function () {
 
   const ways = { "as the worker": {}, "as a user": { user }, "in a view": { user, view } };
   for (const [way, confinement] of Object.entries(ways)) {
-    it(`finds them there and no others, and nobody else does, ${way}`, () =>
+    it(`sees only its own files there, hidden from other processes, ${way}`, () =>
       withTempDir(async (directory) => {
         const point = join(directory, "mnt");
         await mkdir(join(point, "other"), { recursive: true });
@@ -44,7 +44,7 @@ describe("a job with its files at a mount point [needs: root]", function () {
   }
 
   for (const [status, deed] of ["read", "remove"].entries()) {
-    it(`has the worker ${deed} nothing by way of a link`, () =>
+    it(`cannot make the worker ${deed} a file through a symbolic link`, () =>
       withTempDir(async (directory) => {
         await writeFile(join(directory, "out"), "secret");
         const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;

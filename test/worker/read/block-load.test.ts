@@ -4,7 +4,10 @@ import type { TierFile } from "../../../src/lib/os/guarded-file.ts";
 import { Load } from "../../../src/worker/read/block-load.ts";
 import { eventually } from "../../support/eventually.ts";
 
-/** A load into a file that notes each write as `position: text`; the first one ends as `first` does. */
+/**
+ * Returns a load that records each write as `position: text`. `first` decides how the first write
+ * ends.
+ */
 function loadInto(writes: string[], first: () => Promise<void>): Load {
   const writev = async (pieces: readonly Uint8Array[], position: number) => {
     const text = Buffer.concat(pieces).toString();
@@ -18,8 +21,8 @@ function loadInto(writes: string[], first: () => Promise<void>): Load {
   return load;
 }
 
-describe("a block on its way into its file", () => {
-  it("goes there in one write for all that came in one turn", async () => {
+describe("a block load", () => {
+  it("combines the chunks of one event loop iteration into one write", async () => {
     const writes: string[] = [];
     async function* chunks() {
       for (const text of ["a", "b", "c"]) yield Buffer.from(text);
@@ -28,7 +31,7 @@ describe("a block on its way into its file", () => {
     assert.deepEqual(writes, ["0: abc"]);
   });
 
-  it("has no later bytes in the place of those that the disk refused", async () => {
+  it("does not put later bytes at the offset of a failed write", async () => {
     const writes: string[] = [];
     let hasAllCome = false;
     const load = loadInto(writes, async () => {

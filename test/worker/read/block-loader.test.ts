@@ -30,7 +30,7 @@ import {
 const MiB = 1024 * 1024;
 setMaxListeners(0, never);
 
-describe("blocks from under storage", () => {
+describe("the block loader", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
   let blockStore: BlockStore;
@@ -49,7 +49,7 @@ describe("blocks from under storage", () => {
         storeReads.push({ offset: options.offset, length: options.length });
         for await (const chunk of ufs.read(path, options)) {
           await gate;
-          // As those of a bucket: in memory of their own, which is given back.
+          // Like S3 chunks, each chunk has its own buffer, which is released after use.
           const own = new Uint8Array(chunk);
           markPassing(own);
           yield own;
@@ -79,7 +79,7 @@ describe("blocks from under storage", () => {
     await ufs.close();
     await root.remove();
   });
-  /** It is here whole, and nobody is at it any more: who reads while the load ends still reads what the load holds. */
+  /** Waits until the load has fully ended. Until then, reads are served from the load's buffers. */
   const loaded = (inode: number) => {
     const id = blockFileOf(inode);
     const isOver = () => blockStore.report(id) !== undefined && blockStore.peek(id)?.writers === 0;
@@ -96,7 +96,7 @@ describe("blocks from under storage", () => {
     return bytes.subarray(at, at + length);
   };
 
-  it("loads a missing block once for many readers, who get their ranges at once", async () => {
+  it("loads a missing block once for many concurrent readers", async () => {
     await start([16 * MiB, MiB]);
     const readers = Array.from({ length: 40 }, (_, i) =>
       read(1, 1, i * 1000, 20_000).then((got) => {
@@ -116,7 +116,7 @@ describe("blocks from under storage", () => {
     assert.equal(storeReads.length, 1);
   });
 
-  it("holds sparse blocks, the short last one as well, and serves them after a restart", async () => {
+  it("caches non-adjacent blocks and a short last block, and serves them after a restart", async () => {
     await start([16 * MiB, MiB]);
     for (const index of [3, 0]) {
       const length = index === 3 ? 5000 : MiB;
@@ -133,7 +133,7 @@ describe("blocks from under storage", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, MiB + 5000);
   });
 
-  it("reads without caching when the tiers are full of kept data", async () => {
+  it("reads without caching when the tiers are full of dirty data", async () => {
     await start([MiB, 1]);
     await write(writers, blockFileOf(9), randomBytes(MiB));
     assert.ok((await read(1, 0, 10, 100)).equals(expected(0, 10, 100)));
@@ -141,7 +141,7 @@ describe("blocks from under storage", () => {
     assert.equal(blockStore.report(blockFileOf(1)), undefined);
   });
 
-  it("reads a small block once for all who want it at a time, though no tier takes it", async () => {
+  it("reads a small block once for concurrent readers, even if no tier can cache it", async () => {
     await start([MiB, 1]);
     await write(writers, blockFileOf(9), randomBytes(MiB));
     const readers = Array.from({ length: 10 }, (_, i) =>
@@ -154,7 +154,7 @@ describe("blocks from under storage", () => {
     assert.equal(blockStore.report(blockFileOf(1)), undefined);
   });
 
-  it("keeps a small block for its readers when it is in its file", async () => {
+  it("keeps a small block's buffers valid for readers after writing it to disk", async () => {
     await start([8 * MiB, MiB]);
     const length = 100 * 1024;
     const range = { blockIndex: 0, offset: 0, length, blockLength: length };
@@ -165,7 +165,7 @@ describe("blocks from under storage", () => {
     assert.ok(Buffer.concat(pieces).equals(expected(0, 0, length)));
   });
 
-  it("evicts cached copies for newer ones, within the quota", async () => {
+  it("evicts cached replicas for newer ones, within the quota", async () => {
     await start([2 * MiB, 1]);
     for (let inode = 1; inode <= 5; inode++) {
       assert.ok((await read(inode, 0, 0, MiB)).equals(expected(0, 0, MiB)));
@@ -211,7 +211,7 @@ describe("blocks from under storage", () => {
     await until(() => blockStore.usage[0]!.usedBytes === 0, "its room is free again");
   });
 
-  it("lets a reader in the middle of a block follow its load", async () => {
+  it("serves a reader in the middle of a block as the load progresses", async () => {
     await start([16 * MiB, MiB]);
     let go = (): void => undefined;
     gate = new Promise((resolve) => {
@@ -224,7 +224,7 @@ describe("blocks from under storage", () => {
     assert.equal(storeReads.length, 1);
   });
 
-  it("falls back to under storage in the middle of a damaged copy: no flipped byte reaches a reader", async () => {
+  it("falls back to the UFS partway through a corrupt replica, returning no corrupt byte", async () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
@@ -236,7 +236,7 @@ describe("blocks from under storage", () => {
     assert.ok((await read(1, 0, at - 5, 10)).equals(expected(0, at - 5, 10)));
   });
 
-  it("gives all bytes to readers though the disk here takes none of them", async () => {
+  it("serves all data even if every local disk write fails", async () => {
     await start([16 * MiB, MiB]);
     const { blockFilesPath } = blockStore.tiers[0]!.directories[0]!;
     await symlink("/dev/full", join(blockFilesPath, "1.100"));
@@ -245,7 +245,7 @@ describe("blocks from under storage", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, 0);
   });
 
-  it("falls back to under storage where the disk does not give a copy, and has it anew", async () => {
+  it("falls back to the UFS for an unreadable replica, and caches it again", async () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
@@ -257,7 +257,7 @@ describe("blocks from under storage", () => {
     assert.equal(storeReads.length, before);
   });
 
-  it("A15: goes back to under storage when a copy is gone from the disk", async () => {
+  it("A15: falls back to the UFS when a replica is missing from disk", async () => {
     await start([16 * MiB, MiB]);
     await read(1, 0, 0, MiB);
     await loaded(1);
@@ -267,7 +267,7 @@ describe("blocks from under storage", () => {
     assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
   });
 
-  it("says NotFound for what is neither here nor in a store", async () => {
+  it("fails with NotFound for a block that is neither local nor in a UFS", async () => {
     await start([16 * MiB, MiB]);
     const request = readOf(blockFileOf(1), { length: 10 });
     await assert.rejects(collect(service.read(request, never)), (error) =>

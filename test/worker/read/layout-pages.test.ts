@@ -1,4 +1,4 @@
-/** The layout of a file of very many extents, as a worker asks for it while it reads the file. */
+/** Tests how a worker pages through the layout of a heavily fragmented file while reading it. */
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
@@ -9,7 +9,7 @@ import { type LayoutSourceOptions, readWholeFile } from "../../../src/worker/rea
 const writeId = 7 as WriteId;
 const going = new AbortController().signal;
 
-/** A master whose answers tell of `perPage` bytes, each an extent of its own, of a file of `size`. */
+/** Fakes a master for a file of `size` one-byte extents, with `perPage` extents per response. */
 function master({
   size,
   perPage,
@@ -23,7 +23,7 @@ function master({
   const page = (offset: number): FileLayout => {
     const end = Math.min(size, offset + perPage);
     const segments = Array.from({ length: end - offset }, (_, i): Segment => {
-      // In the reverse order in its block: no extent follows another one.
+      // Reverse the order within the block, so that no extents are contiguous.
       const block = { writeId, blockIndex: 0, offset: size - 1 - offset - i, length: size };
       return { fileOffset: offset + i, length: 1, block, locations: [] };
     });
@@ -40,7 +40,7 @@ function master({
   return { first: page(0), ask, asked };
 }
 
-/** A worker that has all bytes itself: byte n of the block file is n. */
+/** Fakes a worker that has all data locally. Byte n of its block file has the value n. */
 function worker(ask: LayoutSourceOptions["ask"]): LayoutSourceOptions {
   return {
     ask,
@@ -52,8 +52,8 @@ function worker(ask: LayoutSourceOptions["ask"]): LayoutSourceOptions {
   };
 }
 
-describe("A file whose layout comes in pages", () => {
-  it("is read to its end, every byte once and in order", async () => {
+describe("Reading a file with a paginated layout", () => {
+  it("returns every byte once and in order", async () => {
     const { first, ask } = master({ size: 200, perPage: 7 });
     const parts: Uint8Array[] = [];
     for await (const part of readWholeFile(first, worker(ask), going)) parts.push(part);
@@ -61,7 +61,7 @@ describe("A file whose layout comes in pages", () => {
     assert.ok(wanted.equals(Buffer.concat(parts)));
   });
 
-  it("says why the worker could not read it itself, where no other one has it", async () => {
+  it("reports the local error if no other worker has the data", async () => {
     const { first, ask } = master({ size: 200, perPage: 7 });
     const read = () => assert.fail("the store refuses");
     const reading = readWholeFile(first, { ...worker(ask), read }, going)[Symbol.asyncIterator]();
@@ -71,7 +71,7 @@ describe("A file whose layout comes in pages", () => {
     );
   });
 
-  it("is never a mix of two versions: the read ends", async () => {
+  it("fails instead of mixing two versions", async () => {
     const { first, ask } = master({ size: 200, perPage: 7, versionAt: 100 });
     let read = 0;
     await assert.rejects(
@@ -83,7 +83,7 @@ describe("A file whose layout comes in pages", () => {
     assert.ok(read < 107, "bytes of another version were read");
   });
 
-  it("tells of all its pages how much of it is holes", async () => {
+  it("counts holes across all pages", async () => {
     const { first, ask } = master({ size: 200, perPage: 7 });
     const isHole = (offset: number) => offset % 3 === 0;
     const sparse = (page: FileLayout): FileLayout => ({
@@ -96,11 +96,11 @@ describe("A file whose layout comes in pages", () => {
     assert.equal(await holeBytesOf(sparse(first), asking, going), 67);
   });
 
-  it("takes a bounded part of it into memory, however long the file is", async () => {
+  it("uses bounded memory for any file size", async () => {
     const { first, ask, asked } = master({ size: 10_000, perPage: 10 });
     let read = 0;
     for await (const page of layoutPages(first, ask, going)) {
-      // The layout is asked for as far ahead as it may be.
+      // Let the layout prefetch reach its limit.
       for (let turns = 0; turns < 100; turns++) await Promise.resolve();
       read++;
       assert.ok(asked.length <= read + 16, `${String(asked.length)} pages after ${String(read)}`);

@@ -1,4 +1,4 @@
-/** Cold files as a client of the same machine reads them: from the files that a worker is loading, with real parts of both. */
+/** Tests short-circuit reads of blocks that are still loading, with real client and worker code. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
@@ -27,7 +27,7 @@ const MiB = KiB * KiB;
 const blockBytes = 4 * MiB;
 const worker = 1 as WorkerId;
 
-describe("a cold file beside the worker that loads it", () => {
+describe("an uncached file read through a co-located worker", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
   let blockStore: BlockStore;
@@ -38,14 +38,14 @@ describe("a cold file beside the worker that loads it", () => {
   let local: LocalStorage;
   let reader: FileReader;
   const bytes = randomBytes(3 * blockBytes + 12_345);
-  /** The store gives what lies before it, and the rest when it is raised. */
+  /** The UFS serves bytes below this offset, and blocks on the rest until it is raised. */
   let tide: number;
-  /** Where the store was asked to read. */
+  /** Offsets of the UFS reads. */
   let asked: number[];
-  /** Reads that were asked of the worker as a stream. */
+  /** Number of streaming reads sent to the worker. */
   let streamed: number;
 
-  /** A further worker that has all blocks, and what it gave. */
+  /** A second worker that has all blocks, and a record of the data it served. */
   const other = 2 as WorkerId;
   let copiedBytes: number;
   const others = {
@@ -57,7 +57,9 @@ describe("a cold file beside the worker that loads it", () => {
     },
   };
 
-  /** Of a file of another `size` than all bytes the other worker streams what it is asked for. */
+  /**
+   * If `size` differs from the full content size, the second worker also serves streaming reads.
+   */
   const start = async (
     quotas: [number, number],
     locations: readonly WorkerId[] = [],
@@ -152,7 +154,7 @@ describe("a cold file beside the worker that loads it", () => {
     };
   };
 
-  it("is read from its beginning without a stream, and read from the store once", async () => {
+  it("is read sequentially without streaming, and fetched from the UFS once", async () => {
     await start([64 * MiB, MiB]);
     for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
     assert.equal(streamed, 0);
@@ -163,13 +165,13 @@ describe("a cold file beside the worker that loads it", () => {
     );
   });
 
-  it("is copied from another worker that has it, once, and not read from the store", async () => {
+  it("is copied once from another worker instead of from the UFS", async () => {
     await start([64 * MiB, MiB], [other]);
     for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
     assert.deepEqual([streamed, loader.storeBytes, copiedBytes], [0, 0, bytes.length]);
   });
 
-  it("is copied from another machine once it was read whole, if it is small, and not read from the store", async () => {
+  it("is copied from another host after a full read if it is small, without UFS access", async () => {
     const size = 10 * KiB;
     await start([64 * MiB, MiB], [other], size);
     await read(4 * KiB, 6 * KiB);
@@ -184,7 +186,7 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(streamed, before, "it is read here now");
   });
 
-  it("gives what is there while the rest still comes, to many readers at once", async () => {
+  it("is served to concurrent readers while it is still loading", async () => {
     await start([64 * MiB, MiB]);
     tide = 2 * MiB;
     const pieces = Array.from({ length: 8 }, (_, i) => i * 128 * KiB);
@@ -197,7 +199,7 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(streamed, 0);
   });
 
-  it("has the more blocks loaded side by side, the more was read in a row", async () => {
+  it("loads more blocks concurrently as a sequential read gets longer", async () => {
     await start([64 * MiB, MiB]);
     tide = blockBytes;
     let at = 0;
@@ -218,7 +220,7 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(loader.storeBytes, 3 * blockBytes);
   });
 
-  it("has blocks loaded ahead of who reads those that are whole, and asks for none of these", async () => {
+  it("is prefetched ahead of a reader of cached blocks, without requesting those again", async () => {
     await start([64 * MiB, MiB]);
     for (const blockIndex of [0, 1]) {
       const { ufs: source, ...block } = await blockOf(1, blockIndex);
@@ -229,7 +231,7 @@ describe("a cold file beside the worker that loads it", () => {
     assert.equal(local.openedBlock(await blockOf(1, 1)), undefined);
   });
 
-  it("has no block loaded ahead by a worker that loads many, but once it is read", async () => {
+  it("is loaded only on demand if the worker is busy with many loads", async () => {
     await start([64 * MiB, MiB]);
     tide = 0;
     for (let inode = 1; inode <= 8; inode++) {
@@ -241,19 +243,19 @@ describe("a cold file beside the worker that loads it", () => {
     await until(() => asked.length === 9, "the store to be asked for it");
   });
 
-  it("is not loaded for reads here and there", async () => {
+  it("is not loaded for random reads", async () => {
     await start([64 * MiB, MiB]);
     for (const at of [9 * MiB, 5 * MiB, 11 * MiB]) await assert.rejects(read(at, 4 * KiB));
     assert.equal(streamed > 0, true);
     assert.equal(loader.storeBytes, 0);
   });
 
-  it("comes as a stream where the tiers have no room for it", async () => {
+  it("is streamed if the tiers have no space for it", async () => {
     await start([MiB, MiB]);
     await assert.rejects(read(0, 128 * KiB), /Nothing is streamed here/);
   });
 
-  it("is read on when a load broke off", async () => {
+  it("stays readable after an interrupted load", async () => {
     await start([64 * MiB, MiB]);
     tide = MiB;
     await read(0, 128 * KiB);
@@ -263,7 +265,7 @@ describe("a cold file beside the worker that loads it", () => {
     for (let at = 128 * KiB; at < bytes.length; at += 128 * KiB) {
       await read(at, 128 * KiB).then(
         () => (whole += 1),
-        // Once in between it is asked for as a stream.
+        // The reader falls back to streaming once in between.
         (error: unknown) => assert.match(String(error), /Nothing is streamed here/),
       );
     }

@@ -1,4 +1,4 @@
-/** What is read from a store for what a client asks, with the client's reader, the worker's loader and real files. */
+/** Tests UFS read amplification with the real client reader, worker loader and files. */
 import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
 import { mkdir, open } from "node:fs/promises";
@@ -20,7 +20,7 @@ const blockBytes = 64 * MiB;
 const size = 2 * blockBytes;
 setMaxListeners(0, never);
 
-describe("what is read of a large cold file", () => {
+describe("reading a large uncached file", () => {
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;
   let blockStore: BlockStore;
@@ -31,7 +31,7 @@ describe("what is read of a large cold file", () => {
     root = await temporaryDirectory();
     const under = join(root.path, "under");
     await mkdir(under);
-    // Each page of a sparse file says where it lies, where it says anything.
+    // Each non-empty page of this sparse file contains its own offset.
     const file = await open(join(under, "file"), "w");
     await file.truncate(size);
     for (let at = 0; at < size; at += MiB) await file.write(pageAt(at), 0, 8, at);
@@ -68,7 +68,7 @@ describe("what is read of a large cold file", () => {
   };
   const cached = () => blockStore.report(blockFileOf(1, writeId))?.blocks ?? [];
 
-  it("A22: random small reads take from the store a few times what they ask, not whole blocks", async () => {
+  it("A22: fetches a small multiple of the requested bytes for random reads, not whole blocks", async () => {
     const random = seededRandom(22);
     const count = 400;
     for (let i = 0; i < count; i++) await read(random.below(size / 4096) * 4096, 4096);
@@ -77,16 +77,16 @@ describe("what is read of a large cold file", () => {
     assert.ok(loader.storeBytes <= 5 * asked, `${loader.storeBytes} bytes for ${asked}`);
   });
 
-  it("A22: what is read from its beginning is read from the store once, and cached", async () => {
+  it("A22: fetches and caches the data once for a sequential read", async () => {
     for (let at = 0; at < size; at += MiB) await read(at, MiB);
     await until(() => cached().length === 2, "both blocks to be here");
     assert.equal(loader.storeBytes, size);
   });
 
-  it("A22: a block is cached when the same part of it is read again and again", async () => {
+  it("A22: caches a block when the same range is read repeatedly", async () => {
     for (let times = 0; cached().length === 0; times++) {
       assert.ok(times < 1000, "it is never cached");
-      // Two places, far enough from each other to be no stream, and more of them than a reader remembers.
+      // The offsets are too far apart to look sequential, and more than a reader tracks.
       for (const place of [5, 15, 25, 35, 45]) await read(place * MiB, 4096);
     }
     const before = loader.storeBytes;
@@ -95,7 +95,7 @@ describe("what is read of a large cold file", () => {
   });
 });
 
-/** What the first bytes at `offset` are. */
+/** Returns the expected leading bytes of the page at `offset`. */
 function pageAt(offset: number): Buffer {
   const page = Buffer.alloc(8);
   page.writeBigUInt64BE(BigInt(offset) + 1n);

@@ -65,7 +65,7 @@ describe("block store", () => {
     );
   });
 
-  it("counts the bytes that it has to keep, as they come, go and are kept no more", async () => {
+  it("tracks dirty bytes as they are written, removed and released", async () => {
     const { blockStore, writers } = await openWith([MiB, 16 * MiB]);
     const summed = () => {
       const kept = [...blockStore.blockFiles].filter((each) => each.kept);
@@ -80,7 +80,7 @@ describe("block store", () => {
     assert.equal(blockStore.dirtyBytes, 12_000);
     await sink.close({ keep: false });
     assert.deepEqual([blockStore.dirtyBytes, summed()], [5000, 5000]);
-    // It outgrows its tier, and lies in the other one from then on.
+    // This block file outgrows its tier and moves to the other one.
     await write(writers, blockFileOf(4), Buffer.alloc(2 * MiB));
     assert.deepEqual([blockStore.dirtyBytes, summed()], [5000 + 2 * MiB, 5000 + 2 * MiB]);
     await blockStore.release(blockFileOf(4));
@@ -88,7 +88,7 @@ describe("block store", () => {
     assert.equal(blockStore.dirtyBytes, 0);
   });
 
-  it("lends memory to who sends what it reads, in pieces that can leave, and to nobody else", async () => {
+  it("lends buffers only to streaming readers, in pieces sized to their demand", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const bytes = randomBytes(blockSizeBytes);
     await write(writers, blockFileOf(1), bytes);
@@ -135,7 +135,7 @@ describe("block store", () => {
     assert.ok((await collect(blockStore.read(id, 0, whole))).equals(bytes));
   });
 
-  it("takes back what a writer disowns, and refuses to resume elsewhere than at the end", async () => {
+  it("discards bytes that a writer retracts, and resumes only at the end", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const sink = await writers.open(id, { resumeAt: 0 });
@@ -164,7 +164,7 @@ describe("block store", () => {
     assert.ok((await collect(blockStore.read(id, 0, { offset: 0, length: 500 }))).equals(bytes));
   });
 
-  it("A7: never evicts what it keeps: full tiers say NoSpace, released data makes room", async () => {
+  it("A7: never evicts dirty data: full tiers fail with NoSpace until data is released", async () => {
     const { blockStore, writers } = await openWith([3 * MiB, 2 * MiB]);
     for (let inode = 1; inode <= 5; inode++) {
       await write(writers, blockFileOf(inode), randomBytes(MiB));
@@ -184,7 +184,7 @@ describe("block store", () => {
     assert.equal(blockStore.space.evictions, 1);
   });
 
-  it("puts copies where they are pinned, before which others give way, and who reads reads on", async () => {
+  it("moves replicas to their pinned tier, displacing others without disturbing readers", async () => {
     const { blockStore, writers } = await openWith([2 * MiB, 9 * MiB]);
     const bytes = randomBytes(3 * MiB);
     const ids = [1, 2, 3].map((inode) => blockFileOf(inode));
@@ -231,7 +231,7 @@ describe("block store", () => {
     );
   });
 
-  it("moves zeros as well, whatever of them is at the end", async () => {
+  it("preserves zeros in a move, including trailing ones", async () => {
     const { blockStore, writers } = await openWith([3 * MiB, 9 * MiB]);
     const id = blockFileOf(1);
     const bytes = Buffer.concat([randomBytes(MiB + 5), Buffer.alloc(2 * MiB - 5)]);
@@ -245,7 +245,7 @@ describe("block store", () => {
     assert.ok(Buffer.concat(await Promise.all(parts)).equals(bytes));
   });
 
-  it("moves no copy that is damaged: it stays where it is", async () => {
+  it("does not move a corrupt replica", async () => {
     const { blockStore, writers } = await openWith([3 * MiB, 3 * MiB]);
     const id = blockFileOf(1);
     await write(writers, id, randomBytes(MiB));
@@ -262,7 +262,7 @@ describe("block store", () => {
     assert.deepEqual(await readdir(blockStore.tiers[1]!.directories[0]!.blockFilesPath), []);
   });
 
-  it("writes on where a call wrote less than it was given", async () => {
+  it("continues after a short write", async () => {
     const target = Buffer.alloc(1010);
     const file = {
       write: async (bytes: Buffer, offset: number, length: number, position: number) => {
@@ -275,7 +275,7 @@ describe("block store", () => {
     assert.ok(target.subarray(10).equals(bytes));
   });
 
-  it("lets a writer go on where the copy lies then, when it is put elsewhere", async () => {
+  it("lets a writer continue at the new location of a moved replica", async () => {
     const { blockStore, writers } = await openWith([90 * MiB, 90 * MiB]);
     const begun = 40 * MiB;
     const bytes = randomBytes(begun + 5000);
@@ -297,7 +297,7 @@ describe("block store", () => {
     assert.ok(bytes.subarray(begun).equals(last));
   });
 
-  it("keeps pinned copies from loads, and gives their room to what nobody else has", async () => {
+  it("evicts pinned replicas for dirty data, but not for cache loads", async () => {
     const { blockStore, writers } = await openWith([3 * MiB, 1]);
     for (let inode = 1; inode <= 3; inode++) {
       await write(writers, blockFileOf(inode), randomBytes(MiB));
@@ -324,7 +324,7 @@ describe("block store", () => {
     assert.equal(blockStore.report(blockFileOf(3)), undefined);
   });
 
-  it("A17: takes room as data arrives and never beyond a quota", async () => {
+  it("A17: reserves space as data arrives, never exceeding a quota", async () => {
     const { blockStore, writers } = await openWith([4 * MiB, 16 * MiB]);
     const sinks = await Promise.all(
       [1, 2, 3, 4].map((inode) => writers.open(blockFileOf(inode), { resumeAt: 0 })),
@@ -362,7 +362,7 @@ describe("block store", () => {
     );
   });
 
-  it("reads on from a file that was evicted meanwhile", async () => {
+  it("continues a read of a file that is evicted meanwhile", async () => {
     const { blockStore, writers } = await openWith([4 * MiB, 1]);
     const bytes = randomBytes(MiB);
     await write(writers, blockFileOf(1), bytes);
@@ -402,7 +402,7 @@ describe("block store", () => {
     }
   });
 
-  it("goes on to give all that is kept but the bytes that are damaged, and says which blocks are whole", async () => {
+  it("serves the intact parts of a corrupt dirty replica, and reports the intact blocks", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 1]);
     const id = blockFileOf(1);
     const bytes = randomBytes(2 * MiB + 300_000);
@@ -449,7 +449,7 @@ describe("block store", () => {
     );
   });
 
-  it("knows of no damage any more in bytes that a writer took back", async () => {
+  it("forgets corruption in bytes that a writer retracted", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 1]);
     const id = blockFileOf(1);
     await write(writers, id, randomBytes(MiB));
@@ -465,7 +465,7 @@ describe("block store", () => {
     assert.equal(blockStore.peek(id)!.blocks.size, 1);
   });
 
-  it("does not take damage of a file that a block file has left for that of its new one", async () => {
+  it("does not attribute corruption at a block file's old location to its new one", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const bytes = randomBytes(MiB);
@@ -477,7 +477,7 @@ describe("block store", () => {
     await reading.next();
     assert.equal(await blockStore.placement.place(blockFile, "HDD"), true);
     await flipByte(former, MiB - 5);
-    // What is whole before the damage comes first.
+    // The intact data before the corruption is returned first.
     await reading.next();
     await assert.rejects(reading.next(), (error) => hasCode(error, "Corrupt"));
     assert.deepEqual(blockStore.report(id)!.blocks, [0]);
@@ -486,7 +486,7 @@ describe("block store", () => {
     blockStore.settleLeases(blockFile);
   });
 
-  it("keeps no block file of which all turned out to be damaged while it was moved", async () => {
+  it("drops a block file that is found entirely corrupt during a move", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     await write(writers, id, randomBytes(5000));
@@ -502,7 +502,7 @@ describe("block store", () => {
     }
   });
 
-  it("takes no more than the damaged block out of a cached copy, which is no whole copy then", async () => {
+  it("drops only the corrupt block of a cached replica, which becomes partial", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 1]);
     const id = blockFileOf(1);
     const bytes = randomBytes(2 * MiB + 300_000);
@@ -526,7 +526,7 @@ describe("block store", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, 0);
   });
 
-  it("drops a cached copy that is damaged, and one that is kept and damaged when it need not be", async () => {
+  it("drops a corrupt replica if it is cached, or once it is no longer dirty", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 1]);
     const ids = [1, 2].map((inode) => blockFileOf(inode));
     const [cached, kept] = ids as [BlockFileId, BlockFileId];
@@ -548,7 +548,7 @@ describe("block store", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, 0);
   });
 
-  it("serves again after a restart what was flushed, kept as before, and cleans the rest", async () => {
+  it("recovers flushed data and its dirty state after a restart, and removes the rest", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const [kept, cached] = [randomBytes(150_000), randomBytes(2000)];
     await write(first.writers, blockFileOf(1), kept);
@@ -562,7 +562,7 @@ describe("block store", () => {
     await partly.append(kept.subarray(1000, 3000));
     const { blockFilesPath } = first.blockStore.tiers[0]!.directories[0]!;
     await writeFile(join(blockFilesPath, "9.9.meta.tmp"), "leftover");
-    // As after a kill: nothing is closed or aborted; only the lock goes, with the process.
+    // Simulate a kill: release the directory lock without closing or aborting any writer.
     await first.blockStore.close();
     opened.length = 0;
 
@@ -590,11 +590,11 @@ describe("block store", () => {
     await resumed.append(kept.subarray(1000, 3000));
     await resumed.close({ keep: true });
     assert.ok((await read(4, 3000)).equals(kept.subarray(0, 3000)));
-    // The "killed" process is this one: let go of what it had open.
+    // The "killed" process is this one, so close the files it left open.
     await Promise.all([unfinished.abort(), partly.abort()]);
   });
 
-  it("gives what is asked for at once after a restart, while it still looks through what the disks hold", async () => {
+  it("serves reads during the startup scan", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const inodes = Array.from({ length: 400 }, (_, i) => i + 1);
     for (const inode of inodes)
@@ -611,7 +611,7 @@ describe("block store", () => {
       .find((inode) => blockStore.peek(blockFileOf(inode)) === undefined)!;
     const range = { offset: 0, length: 1 };
     assert.equal((await collect(blockStore.read(blockFileOf(last), 0, range)))[0], last % 256);
-    // To write on is as good, and no other block file is made in the place of one that is there.
+    // Resuming a write also works, and an existing block file is never replaced by a new one.
     const before = inodes.find((inode) => blockStore.peek(blockFileOf(inode)) === undefined)!;
     const sink = await new BlockFileWriters(blockStore).open(blockFileOf(before), { resumeAt: 1 });
     await sink.close({ keep: true });
@@ -623,7 +623,7 @@ describe("block store", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, inodes.length);
   });
 
-  it("does not say that it has told all when it is closed before it has looked at all", async () => {
+  it("does not report the startup scan as complete if it is closed early", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const inodes = Array.from({ length: 100 }, (_, i) => i + 1);
     for (const inode of inodes) await write(first.writers, blockFileOf(inode), Buffer.from([1]));
@@ -637,7 +637,7 @@ describe("block store", () => {
     assert.equal(new Reporter(blockStore).next().complete, false);
   });
 
-  it("keeps at the start what is intact of a file that is shorter than it should be", async () => {
+  it("keeps the intact part of a truncated file at startup", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const bytes = randomBytes(MiB + 200_000);
@@ -654,7 +654,7 @@ describe("block store", () => {
     assert.equal(blockStore.usage[0]!.usedBytes, length);
   });
 
-  it("puts aside at the start what nobody can tell any more what it is, and removes none of it", async () => {
+  it("quarantines unidentifiable files at startup instead of deleting them", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const inodes = [1, 2, 3, 4, 5, 6];
     for (const inode of inodes) await write(first.writers, blockFileOf(inode), randomBytes(9000));
@@ -672,7 +672,7 @@ describe("block store", () => {
     );
   });
 
-  it("takes the copy that was written on, of two that a move left which was cut short", async () => {
+  it("prefers the file with later writes when an interrupted move left two", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const key = blockFileName(id);
@@ -701,14 +701,14 @@ describe("block store", () => {
     assert.ok((await readdir(slow)).includes(key));
   });
 
-  it("takes the later one of two, though the disk with the other did not answer when that was made", async () => {
+  it("prefers the newer of two files, even if the older one's disk was offline at its creation", async () => {
     const quotas: [number, number] = [16 * MiB, 16 * MiB];
     const first = await openWith(quotas);
     const id = blockFileOf(1);
     const key = blockFileName(id);
     const bytes = randomBytes(MiB);
     const sink = await first.writers.open(id, { resumeAt: 0 });
-    // Described more often than the one that comes after it.
+    // Give this file more metadata updates than its successor will have.
     for (let at = 0; at < 5000; at += 1000) {
       await sink.append(bytes.subarray(at, at + 1000));
       await sink.flush({ sync: false });
@@ -732,7 +732,7 @@ describe("block store", () => {
     assert.ok((await collect(blockStore.read(id, 0, { offset: 0, length: MiB }))).equals(bytes));
   });
 
-  it("takes the shorter one where a writer took bytes back before the move", async () => {
+  it("prefers the shorter file if a writer retracted bytes before the move", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const key = blockFileName(id);
@@ -767,7 +767,7 @@ describe("block store", () => {
     assert.ok(quota <= (bavail * bsize) / 2 + 64 * MiB && quota > 0, String(quota));
   });
 
-  it("closes its directories to others: 0700, the nonce 0600, new at each start", async () => {
+  it("uses mode 0700 for directories and 0600 for the nonce, which changes at each start", async () => {
     const { blockStore } = await openWith([MiB, MiB]);
     const directory = blockStore.tiers[0]!.directories[0]!;
     const modeOf = async (path: string) => (await stat(path)).mode & 0o777;

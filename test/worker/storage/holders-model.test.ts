@@ -1,7 +1,7 @@
 /**
- * Who keeps bytes that no under storage has, with all that can come in between: evictions, processes that die, disks that are
- * wiped, workers that are cut off, drained or forgotten, leaders that follow each other and some that do not know yet that they were deposed. A
- * failure says its seed.
+ * A model test for the holders of dirty data. Faults include evictions, crashes, wiped disks,
+ * partitioned, drained or forgotten workers, leader changes and stale leaders. A failure prints its
+ * seed.
  */
 import assert from "node:assert/strict";
 import { blockFileName } from "../../../src/blocks/types.ts";
@@ -19,12 +19,12 @@ import { type Unstored, World } from "./holders-world.ts";
 import { temporaryDirectory } from "../tools.ts";
 
 /**
- * Block files that a disk took from the last holder that was to stay. Those that are drained may be let go before that is known,
- * and cached copies are nobody's duty: they may still save the bytes, or go as well.
+ * Block files whose last non-draining holder lost its disk. Their data may or may not survive:
+ * draining holders can be released before the loss is known, and cached replicas can be evicted.
  */
 type Bare = Set<string>;
 
-/** Some holder has all bytes of each block file, unless a disk took them. */
+/** Asserts that each block file is complete on some holder, unless it was lost with a disk. */
 function checkHolders(world: World, bare: Bare, { isWiped = false } = {}): void {
   const { state } = world.machine;
   for (const of of world.unstored) {
@@ -59,7 +59,8 @@ async function live(world: World, random: Random, bare: Bare): Promise<void> {
     else if (chance < 156) world.drain(place, random.below(2) === 0);
     else if (chance < 175) {
       await world.forget();
-      // The other holders may have been wiped, and nobody knew it yet: what is left is at the one that comes back as another.
+      // The other holders may have been wiped unnoticed. The only replica is then on the worker
+      // that returns under a new id.
       checkHolders(world, bare, { isWiped: true });
     } else if (chance < 250) await world.press(place);
     else if (chance < 400) world.pass(random.below(10) === 0 ? 6000 : 300);
@@ -67,10 +68,10 @@ async function live(world: World, random: Random, bare: Bare): Promise<void> {
   }
 }
 
-/** What the state says of a block file that is not as it has to be in the end. */
+/** Describes how a block file differs from its expected final state, if it does. */
 function validationErrorOf(world: World, of: Unstored): string | undefined {
   const { state } = world.machine;
-  // Deleted, and read by nobody: what is there stays for its grace, and no more is made of it.
+  // A deleted file without readers stays for its grace period but is not re-replicated.
   if (isInodeUnused(inodeOf(state, of.id.inode))) return undefined;
   const name = blockFileName(of.id);
   const staying = world.workers.filter(({ worker }) => isStaying(state, worker)).length;
@@ -111,11 +112,11 @@ async function check(seed: number): Promise<void> {
   }
 }
 
-describe("bytes that no under storage has", () => {
+describe("dirty data", () => {
   const seeds = Number(process.env["KEEPERS_SEEDS"] ?? 6);
   const first = Number(process.env["KEEPERS_SEED"] ?? 1);
 
-  it("are at as many workers as wanted in the end, and lost exactly if no disk has them any more", async function () {
+  it("eventually has the desired replica count, and is lost only when no disk has it", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed);
   });

@@ -1,6 +1,6 @@
 /**
- * Masters that lead one after another, and workers with real stores on disk, for bytes that no under storage has. Leaders have
- * states of their own: a deposed one goes on with what it knew, until it learns that it was.
+ * A simulated cluster for testing dirty data: successive leaders, and workers with real block
+ * stores. Each leader has its own state, and a deposed one acts on stale state until it finds out.
  */
 import { setMaxListeners } from "node:events";
 import { cp, rm } from "node:fs/promises";
@@ -49,7 +49,7 @@ import {
 } from "../../master/state/machine-fixture.ts";
 import { evictionOptions } from "../tools.ts";
 
-/** Of each file: a block and a half. */
+/** Size of each file: one and a half blocks. */
 const size = 150;
 const quotaBytes = 3000;
 const beatMs = 1000;
@@ -57,7 +57,7 @@ const config = loadConfig({});
 
 type Handler = (request: unknown, call: unknown) => Promise<unknown>;
 
-/** A master that leads, or believes so. */
+/** A master that is the leader or believes it is. */
 class Master {
   readonly term: number;
   readonly services: LeaderServices;
@@ -107,14 +107,14 @@ class Master {
     return this.#controller.signal.aborted;
   }
 
-  /** A call of a worker, on one of its connections. */
+  /** Handles a worker's RPC on the given connection. */
   async call(method: { readonly name: string }, connection: number, request: unknown) {
     const { signal } = this.#controller;
     const call = { signal, connection: { id: connection } };
     return await this.#handlers.get(method.name)!(request, call);
   }
 
-  /** Applies what was committed since. */
+  /** Applies newly committed entries. */
   follow(): void {
     const { entries } = this.#world.machine;
     for (let index = this.#state.appliedIndex + 1; index <= entries.length; index++) {
@@ -134,7 +134,7 @@ class Master {
   }
 }
 
-/** One process of a worker, in a directory of its own. */
+/** One run of a worker process, with its own directory. */
 class WorkerProcess {
   readonly uuid: string;
   readonly blockStore: BlockStore;
@@ -184,7 +184,7 @@ class WorkerProcess {
     for (const master of this.#world.masters) void this.reportTo(master);
   }
 
-  /** Reports to a master for as long as both live. */
+  /** Sends reports to a master until either process dies. */
   async reportTo(master: Master): Promise<void> {
     if (!this.#isRegistered) return;
     const { steps, clock } = this.#world;
@@ -205,7 +205,7 @@ class WorkerProcess {
       const reply = await master.call(masterApi.heartbeat, connection, beat);
       await steps.next();
       if (this.isDead || this.isCutOff || this.#world.loses()) {
-        // An answer is lost only with its connection.
+        // A lost response always implies a lost connection.
         connection = this.#world.connect();
         continue;
       }
@@ -271,7 +271,7 @@ class WorkerProcess {
   }
 }
 
-/** A block file that files name and no under storage has. */
+/** A dirty block file that a file references. */
 export interface Unstored extends BlockFile {
   readonly id: BlockFileId;
 }
@@ -283,15 +283,15 @@ export class World {
   readonly session: SessionId;
   readonly workers: WorkerProcess[] = [];
   leader: Master;
-  /** Whether nothing goes wrong by itself. */
+  /** Whether random faults are disabled. */
   isCalm = false;
   readonly #random: Random;
   readonly #directory: string;
-  /** Of dead processes: only their end gives up the locks of their directories. */
+  /** Block stores of dead processes. They must be closed to release their directory locks. */
   readonly #left: BlockStore[] = [];
-  /** Deposed, and not told so yet. */
+  /** Deposed leaders that do not know it yet. */
   #deposed: Master[] = [];
-  /** Work on disks that goes on. */
+  /** Number of disk operations in flight. */
   #working = 0;
   #processes = 0;
   #connections = 0;
@@ -317,12 +317,12 @@ export class World {
     return world;
   }
 
-  /** Those that lead, or believe so. */
+  /** The current leader and all stale leaders. */
   get masters(): readonly Master[] {
     return [...this.#deposed, this.leader];
   }
 
-  /** What the state says of all block files that count. */
+  /** The dirty block files recorded in the masters' state. */
   get unstored(): Unstored[] {
     return this.machine.state.entries("blockFile/").flatMap(([key, value]) => {
       const usage = decode(blockFile, value, key);
@@ -330,14 +330,14 @@ export class World {
     });
   }
 
-  /** Workers that have all bytes of a block file, whether they are reached or not. */
+  /** Returns the workers that have a complete replica, whether reachable or not. */
   holdersOf({ id, size: wanted }: Unstored): WorkerId[] {
     return this.workers
       .filter(({ blockStore }) => (blockStore.peek(id)?.prefixLength ?? 0) >= wanted)
       .map(({ worker }) => worker);
   }
 
-  /** The number of a new connection. */
+  /** Allocates a connection id. */
   connect(): number {
     return ++this.#connections;
   }
@@ -346,7 +346,7 @@ export class World {
     return !this.isCalm && this.#random.below(12) === 0;
   }
 
-  /** Does what needs no turn of others. */
+  /** Runs and tracks work that does not depend on other scheduled steps. */
   async working<T>(work: () => Promise<T>): Promise<T> {
     this.#working++;
     try {
@@ -356,14 +356,14 @@ export class World {
     }
   }
 
-  /** Within `working`: lets others go before. */
+  /** Yields to the scheduler. Must be called inside `working`. */
   async pause(): Promise<void> {
     this.#working--;
     await this.steps.next();
     this.#working++;
   }
 
-  /** Resolves when all waits for its turn, or for time to pass. */
+  /** Resolves when all tasks are waiting for the scheduler or the clock. */
   async quiet(): Promise<void> {
     do await turn();
     while (this.#working > 0);
@@ -378,7 +378,7 @@ export class World {
     return results;
   }
 
-  /** Another master leads; the one before learns it later. */
+  /** Elects a new leader. The old one finds out later. */
   async newLeader(): Promise<void> {
     await this.machine.state.flush();
     this.#deposed.push(this.leader);
@@ -391,7 +391,7 @@ export class World {
     this.#deposed = [];
   }
 
-  /** Kills the process of a worker; another one takes its place, with what was on the disk or with nothing. */
+  /** Kills and restarts a worker, optionally wiping its disk. */
   async restart(place: number, { isWiped = false } = {}): Promise<void> {
     const [process] = this.workers.splice(place, 1);
     process!.kill();
@@ -399,14 +399,14 @@ export class World {
     await this.#startWorker(process!.uuid, process!.worker, isWiped ? undefined : process);
   }
 
-  /** Refused for the last one that takes what is written. */
+  /** Starts or ends a drain. Draining the last writable worker is rejected. */
   drain(place: number, end: boolean): void {
     this.machine.run({ kind: "drainWorker", worker: this.workers[place]!.worker, end });
   }
 
   /**
-   * Somebody gives up a worker that is lost, if nobody says that it alone keeps something. It comes back after all, with what it has, and
-   * is another worker then.
+   * Forgets a lost worker unless it is known to be a sole holder. The worker then returns with its
+   * data under a new id.
    */
   async forget(): Promise<void> {
     const { state } = this.machine;
@@ -420,7 +420,7 @@ export class World {
     if (place < 0) return;
     this.machine.done({ kind: "forgetWorker", worker: this.workers[place]!.worker });
     await this.restart(place);
-    // Nobody, until it registers.
+    // The worker has no id until it registers.
     this.workers.at(-1)!.worker = 0 as WorkerId;
   }
 
@@ -429,7 +429,7 @@ export class World {
     this.machine.clusterTimeMs += ms;
   }
 
-  /** The worker needs all the room that it can get, for a moment. */
+  /** Briefly puts a worker under maximum space pressure. */
   async press(place: number): Promise<void> {
     const { blockStore } = this.workers[place]!;
     const inode = 2 ** 40;
@@ -447,7 +447,7 @@ export class World {
     }
   }
 
-  /** A client writes a file on two workers that it reaches, or on one. */
+  /** Writes a file to one or two reachable workers. */
   async write(): Promise<void> {
     const { machine, session } = this;
     const writeType = this.#random.below(4) === 0 ? "ASYNC_THROUGH" : "MUST_CACHE";
@@ -479,7 +479,7 @@ export class World {
     this.machine.run({ kind: "unlink", parent: rootInodeId, name, held: false }, this.session);
   }
 
-  /** All goes on, and nothing goes wrong, until `wrong` says nothing any more. */
+  /** Runs without faults until `wrong` returns undefined. */
   async heal(wrong: () => string | undefined): Promise<void> {
     this.isCalm = true;
     this.endDeposed();
@@ -509,9 +509,9 @@ export class World {
 
   async #startWorker(uuid: string, worker: WorkerId, before?: WorkerProcess): Promise<void> {
     const directory = join(this.#directory, String(++this.#processes));
-    // What the dead one still does to its files is seen by nobody.
+    // Copy the directory, so that late writes by the dead process have no effect.
     if (before !== undefined) await copyDirectory(before.directory, directory);
-    // Processes die, the machine goes on.
+    // This simulates a process crash, not a reboot.
     const tiers = await openTiers([{ medium: "MEM", directories: [directory], quotaBytes }], 1);
     const blockStore = await BlockStore.open({
       ...{ tiers, blockSizeBytes, ...evictionOptions, logger: silentLogger },
@@ -523,7 +523,7 @@ export class World {
   }
 }
 
-/** As it is at one moment: anew when a file went away meanwhile. */
+/** Copies a directory consistently, starting over if a file disappears. */
 async function copyDirectory(from: string, to: string): Promise<void> {
   for (;;) {
     try {

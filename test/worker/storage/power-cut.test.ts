@@ -1,6 +1,6 @@
 /**
- * What a power cut may leave of a tier directory: of all that was done since the last sync anything, in any order. What was
- * synced has to be there, and nothing is ever read that was not written.
+ * Simulates power loss in a tier directory, where any subset of unsynced changes may survive.
+ * Synced data must be present, and reads must never return data that was not written.
  */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -58,7 +58,7 @@ function afterPowerCut(synced: Image, now: Image, random: Random): Image {
     } else if (isAsBefore || after === undefined) {
       if (before !== undefined) left.set(name, before);
     } else {
-      // A file whose name was synced and not its bytes is empty.
+      // A file is empty if its directory entry was synced but its data was not.
       const isEmpty = before?.equals(after) !== true && random.below(2) === 0;
       left.set(name, isEmpty ? Buffer.alloc(0) : after);
     }
@@ -66,7 +66,7 @@ function afterPowerCut(synced: Image, now: Image, random: Random): Image {
   return left;
 }
 
-/** `file` with any length from `synced` on, and any of the pages behind it lost. */
+/** Returns `file` with random truncation and page loss after offset `synced`. */
 function withoutSomePages(file: Buffer, synced: number, random: Random): Buffer {
   const isWhole = random.below(2) === 0;
   const length = isWhole ? file.length : synced + random.below(file.length - synced + 1);
@@ -80,7 +80,7 @@ function withoutSomePages(file: Buffer, synced: number, random: Random): Buffer 
   return left;
 }
 
-/** All that the store has of the block file, read block by block. */
+/** Reads all available data of the block file, block by block. */
 async function readAll(blockStore: BlockStore): Promise<Buffer> {
   const parts: Buffer[] = [];
   for (const [index, { length }] of blockStore.peek(id)?.blocks ?? []) {
@@ -98,7 +98,7 @@ describe("power cut", () => {
   });
   after(() => root.remove());
 
-  it("leaves what was synced, whatever was written behind it and not synced", async () => {
+  it("preserves synced data regardless of later unsynced writes", async () => {
     const life = async (written: readonly Step[], seed: number): Promise<void> => {
       const run = String(runs++);
       const first = await openStore(tiersAt(`${run}-before`));
@@ -146,7 +146,7 @@ describe("power cut", () => {
     await fc.assert(fc.asyncProperty(steps, fc.nat(), life), { numRuns: 60 });
   });
 
-  it("brings nothing back that a writer disowned, and keeps what was synced before it", async () => {
+  it("does not resurrect retracted bytes, and preserves earlier synced data", async () => {
     const first = await openStore(tiersAt("disowned"));
     const kept = randomBytes(100_000);
     const sink = await first.writers.open(id, { resumeAt: 0 });

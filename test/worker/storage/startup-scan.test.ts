@@ -1,4 +1,7 @@
-/** A start with very many block files: threads read their files, and what is not as it is described is looked at by itself. */
+/**
+ * Tests the startup scan of many block files. Threads read them in bulk, and files that do not
+ * match their metadata are checked individually.
+ */
 import assert from "node:assert/strict";
 import { appendFile, copyFile, readdir, stat, truncate } from "node:fs/promises";
 import { join } from "node:path";
@@ -24,8 +27,8 @@ import {
 const count = 1200;
 const data = Buffer.alloc(100, "x");
 
-describe("a start with very many block files", () => {
-  it("takes over each once, be it as it is described or not, while it serves them", async () => {
+describe("the startup scan of many block files", () => {
+  it("recovers each one once while serving reads, whether or not it matches its metadata", async () => {
     const root = await temporaryDirectory();
     const configs = twoTiers(root.path, [2 ** 30, 2 ** 30]);
     const first = await openStore(configs);

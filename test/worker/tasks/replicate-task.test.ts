@@ -29,7 +29,7 @@ const MiB = 1024 * 1024;
 setMaxListeners(0, never);
 const [first, second] = [1 as WorkerId, 2 as WorkerId];
 
-describe("copies that a worker is asked to have", () => {
+describe("a replication task", () => {
   const bytes = randomBytes(2 * MiB + 5000);
   const id = blockFileOf(7);
   let root: { path: string; remove(): Promise<void> };
@@ -38,7 +38,7 @@ describe("copies that a worker is asked to have", () => {
   let writers: BlockFileWriters;
   let loader: BlockLoader;
   let fingerprint: string;
-  /** How many bytes of a block each of the others gives before it fails. */
+  /** Number of bytes of a block that each peer serves before it fails. */
   let others: Map<WorkerId, number>;
   let given: number;
 
@@ -105,7 +105,7 @@ describe("copies that a worker is asked to have", () => {
     return Buffer.concat(parts);
   };
 
-  it("are kept where no store has the bytes, also after a restart, whoever of the others fails", async () => {
+  it("creates a dirty replica of unpersisted data that survives restarts and peer failures", async () => {
     others.set(first, MiB / 3);
     await copy(false);
     assert.ok(bytes.equals(await content(id)));
@@ -116,7 +116,7 @@ describe("copies that a worker is asked to have", () => {
     assert.ok(bytes.equals(await content(id)));
   });
 
-  it("are made of what is here, as far as it is whole", async () => {
+  it("reuses intact local data", async () => {
     await write(writers, id, bytes);
     await blockStore.release(id);
     await copy(false);
@@ -130,7 +130,7 @@ describe("copies that a worker is asked to have", () => {
     assert.deepEqual(blockStore.diskTrouble, { damagedBlocks: 2, repairedBlocks: 2, failing: [] });
   });
 
-  it("are repaired as far as others give the bytes", async () => {
+  it("repairs a replica as far as peers can supply the data", async () => {
     await write(writers, id, bytes);
     await flipByte(blockStore.peek(id)!.path, 77);
     await flipByte(blockStore.peek(id)!.path, MiB - 1);
@@ -140,7 +140,7 @@ describe("copies that a worker is asked to have", () => {
     assert.deepEqual(blockStore.report(id)!.blocks, [1, 2]);
   });
 
-  it("get no other bytes than were written, whatever others have", async () => {
+  it("rejects peer data that differs from the data originally written", async () => {
     await write(writers, id, randomBytes(bytes.length));
     const { path } = blockStore.peek(id)!;
     await flipByte(path, MiB + 77);
@@ -150,7 +150,7 @@ describe("copies that a worker is asked to have", () => {
     assert.deepEqual(blockStore.report(id)!.blocks, [0, 2]);
   });
 
-  it("stay as they are when they are damaged and nobody gives the bytes", async () => {
+  it("leaves a corrupt replica unchanged if no source is available", async () => {
     await write(writers, id, bytes);
     await flipByte(blockStore.peek(id)!.path, MiB + 77);
     others = new Map([[first, 0]]);
@@ -160,13 +160,13 @@ describe("copies that a worker is asked to have", () => {
     assert.ok(got.equals(bytes.subarray(MiB + 100_000, MiB + 100_005)));
   });
 
-  it("leave nothing behind when nobody gives the bytes", async () => {
+  it("leaves no partial replica if no source is available", async () => {
     others = new Map([[first, MiB / 2]]);
     await assert.rejects(copy(false), (error) => hasCode(error, "Unavailable"));
     assert.equal(blockStore.peek(id), undefined);
   });
 
-  it("are of the blocks alone that are wanted, with those that came before", async () => {
+  it("fetches only the requested blocks, and keeps existing ones", async () => {
     await copy(true, [], undefined, { from: 2, to: 3 });
     assert.deepEqual([loader.storeBytes, blockStore.report(id)!.blocks], [5000, [2]]);
     await copy(true, [], undefined, { from: 0, to: 3 });
@@ -174,14 +174,14 @@ describe("copies that a worker is asked to have", () => {
     assert.ok(bytes.equals(await content(id)));
   });
 
-  it("are read from a store block by block, each when those before it had their time", async () => {
+  it("reads from the UFS block by block, within the rate limit", async () => {
     const beganMs = performance.now();
     await copy(true, [], 10 * MiB);
     assert.ok(performance.now() - beganMs >= 199);
     assert.ok(bytes.equals(await content(id)));
   });
 
-  it("are cached where a store has the bytes, which is asked only for what the others do not give", async () => {
+  it("caches persisted data, and reads the UFS only for data that peers cannot supply", async () => {
     await copy(true);
     assert.ok(bytes.equals(await content(id)));
     assert.deepEqual([loader.storeBytes, blockStore.peek(id)!.kept], [0, false]);
@@ -196,7 +196,7 @@ describe("copies that a worker is asked to have", () => {
     assert.ok(bytes.equals(await content(id)));
   });
 
-  it("are refused where the tiers are full of what has to be kept", async () => {
+  it("fails if the tiers are full of dirty data", async () => {
     await blockStore.close();
     await start([3 * MiB, 1]);
     await write(writers, blockFileOf(8), bytes);

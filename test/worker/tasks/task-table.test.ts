@@ -8,7 +8,7 @@ import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 const leaseMs = 5000;
 
-describe("the tasks of a worker", () => {
+describe("a worker's task table", () => {
   let clock: ManualClock;
   let tasks: WorkerTasks;
   let attempts: { attempt: Attempt; end: (result: TaskResult) => void }[];
@@ -46,7 +46,7 @@ describe("the tasks of a worker", () => {
     fingerprint: undefined,
   });
 
-  it("permit side effects only for as long as a leader's answers extend it, counted from the request", async () => {
+  it("permits write-back only while the leader renews the permit, timed from the request", async () => {
     take(1, [deletion(1)], { sentMs: clock.monotonicMs() - 1000 });
     await turn();
     const { permit, signal } = attemptAt(0);
@@ -61,7 +61,7 @@ describe("the tasks of a worker", () => {
     assert(signal.aborted, "what cannot go on is ended");
   });
 
-  it("end those of a term that is over, and tell the next leader until they have ended", async () => {
+  it("aborts tasks of an old term, and reports them to the new leader until they stop", async () => {
     take(1, [deletion(1)]);
     await turn();
     assert.deepEqual(tasks.ending, []);
@@ -76,7 +76,7 @@ describe("the tasks of a worker", () => {
     assert.deepEqual(tasks.results(9), [], "nobody waits for that result");
   });
 
-  it("are taken from no leader of before the one that registered the process", async () => {
+  it("rejects tasks from a leader older than the one that registered the worker", async () => {
     tasks.follow(5);
     assert.equal(take(4, [deletion(1)]), false);
     assert.equal(attempts.length, 0);
@@ -87,7 +87,7 @@ describe("the tasks of a worker", () => {
     attemptAt(0).permit();
   });
 
-  it("do a side effect once at a time: the next attempt begins when the one before has ended, in the store as well", async () => {
+  it("retries a write-back operation only after the last attempt has ended, also in the UFS", async () => {
     take(1, [deletion(1)]);
     await turn();
     let landed: () => void = () => undefined;
@@ -104,7 +104,7 @@ describe("the tasks of a worker", () => {
     assert.equal(attempts.length, 2);
   });
 
-  it("do the removal of many files after each earlier attempt at one of them, and tell of all that go on", async () => {
+  it("starts a batch delete after earlier attempts on its files, and reports all still running", async () => {
     const files = [8, 7].map((op) => {
       return { op: op as WritebackOpId, path: String(op), base: undefined, aside: undefined };
     });
@@ -118,7 +118,7 @@ describe("the tasks of a worker", () => {
     assert.deepEqual(tasks.ending.sort(), [7, 8]);
   });
 
-  it("answer again what is handed over again, and do not do it again", async () => {
+  it("repeats the result of a redelivered task without running it again", async () => {
     take(1, [deletion(1)]);
     await turn();
     attempts[0]!.end(done(1));
@@ -140,7 +140,7 @@ describe("the tasks of a worker", () => {
     ...{ exitCode: 0, durationMs: 5, stderrTail: "", outputs: [] },
   });
 
-  it("go on over a change of the leader if they are jobs, and the next one gets their end", async () => {
+  it("keeps jobs running across a leader change, and reports results to the new leader", async () => {
     take(1, [job(1)]);
     take(2, []);
     assert(!attemptAt(0).signal.aborted);
@@ -157,7 +157,7 @@ describe("the tasks of a worker", () => {
     assert.deepEqual(tasks.ids, [31]);
   });
 
-  it("are one attempt, under whichever id a job is handed over", async () => {
+  it("runs a job attempt once, even if it is delivered under several task ids", async () => {
     take(1, [job(1)]);
     take(1, [job(2, { resume: true })]);
     assert.deepEqual(tasks.ids, [2]);
@@ -167,7 +167,7 @@ describe("the tasks of a worker", () => {
     assert.equal(attempts.length, 1);
   });
 
-  it("are no jobs that this worker does not have, where a leader wants one to go on", async () => {
+  it("fails a request to resume an unknown job", async () => {
     take(1, [job(1, { resume: true })]);
     await turn();
     const [result] = tasks.results(9);
@@ -175,7 +175,7 @@ describe("the tasks of a worker", () => {
     assert.equal(attempts.length, 0);
   });
 
-  it("end if they are jobs that no leader asks for in a minute", async () => {
+  it("aborts jobs that no leader resumes within a minute", async () => {
     take(1, [job(1), job(2, { epoch: 10 })]);
     take(2, []);
     clock.advance(59_000);
@@ -184,7 +184,7 @@ describe("the tasks of a worker", () => {
     assert.deepEqual([attemptAt(0).signal.aborted, attemptAt(1).signal.aborted], [false, true]);
   });
 
-  it("are ended when the leader cancels them", async () => {
+  it("aborts tasks that the leader cancels", async () => {
     take(1, [deletion(1), deletion(2, 8)]);
     await turn();
     take(1, [], { cancelled: [1] });

@@ -18,7 +18,7 @@ import {
 
 const MiB = 1024 * 1024;
 
-describe("tiers in balance", () => {
+describe("the tier balancer", () => {
   let root: { path: string; remove(): Promise<void> };
   let blockStore: BlockStore;
   let writers: BlockFileWriters;
@@ -39,7 +39,7 @@ describe("tiers in balance", () => {
   const round = () => balancer.round(never);
   const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.tier.place;
   const placesOf = (inodes: readonly number[]) => inodes.map(placeOf);
-  /** Each of 1 MiB, a minute between one and the next. */
+  /** Writes 1 MiB block files, one minute apart. */
   const fill = async (inodes: readonly number[], { kept }: { kept: boolean }) => {
     for (const inode of inodes) {
       nowMs += 60_000;
@@ -54,7 +54,7 @@ describe("tiers in balance", () => {
     }
   };
 
-  it("passes the coldest on before a tier is full, kept ones as well, and drops at the end of the last one", async () => {
+  it("demotes the coldest data, dirty or not, before a tier fills, and evicts from the last", async () => {
     await fill([1, 2], { kept: true });
     await fill([3, 4, 5, 6, 7, 8, 9, 10], { kept: false });
     use(1, 2);
@@ -72,7 +72,7 @@ describe("tiers in balance", () => {
     assert.ok(lost.length > 0 && lost.length <= 2, `gone: ${lost.join()}`);
   });
 
-  it("leaves a tier alone that one block file fills, and what is pinned there", async () => {
+  it("does not demote pinned data or a single block file that fills its tier", async () => {
     await write(writers, blockFileOf(1), randomBytes(9.8 * MiB));
     await blockStore.release(blockFileOf(1));
     await round();
@@ -84,7 +84,7 @@ describe("tiers in balance", () => {
     assert.deepEqual(placesOf([2, 3, 4]), [0, 1, 0]);
   });
 
-  it("exchanges what is read again in a slower tier for what is colder, and readers read on", async () => {
+  it("swaps reread data in a slower tier with colder data, without disturbing readers", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: true });
     for (const inode of [1, 2, 3, 4, 5, 6, 7, 8]) use(inode, 3);
     await fill([11], { kept: true });
@@ -111,7 +111,7 @@ describe("tiers in balance", () => {
     for (const { usedBytes, quotaBytes } of blockStore.usage) assert.ok(usedBytes <= quotaBytes);
   });
 
-  it("brings up what a reader asks for, in exchange for anything colder, once it is loaded", async () => {
+  it("promotes a loaded block file on a reader's request, displacing colder data", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: false });
     await round();
     await fill([11, 12], { kept: false });
@@ -130,7 +130,7 @@ describe("tiers in balance", () => {
     assert.equal(asked.tier.place, 0);
   });
 
-  it("tries again later what could not be moved", async () => {
+  it("retries failed moves later", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: true });
     const tried: string[] = [];
     blockStore.placement.leave = ({ key }) => {
@@ -144,10 +144,10 @@ describe("tiers in balance", () => {
     assert.equal(tried.at(-1), "1.100");
   });
 
-  it("moves nothing onto itself: neither what is where it is pinned by now, nor over a file that is still read", async () => {
+  it("never moves a block file onto itself or over a file that is still being read", async () => {
     await fill([1], { kept: true });
     const blockFile = blockStore.peek(blockFileOf(1))!;
-    // A list of what is misplaced may be old.
+    // The list of misplaced block files may be stale.
     assert.equal(await blockStore.placement.place(blockFile, "SSD"), true);
     blockFile.leases += 1;
     assert.equal(await blockStore.placement.place(blockFile, "HDD"), true);
@@ -166,7 +166,7 @@ describe("tiers in balance", () => {
     assert.ok(got.equals(Buffer.alloc(MiB, 1)));
   });
 
-  it("leaves alone what somebody began to write to while there was room made for it", async () => {
+  it("skips a block file if a write starts while space is being freed for it", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { kept: true });
     use(11, 4);
     const promoting = blockStore.placement.promote(blockStore.peek(blockFileOf(11))!);
@@ -178,7 +178,7 @@ describe("tiers in balance", () => {
     assert.ok(got.equals(Buffer.alloc(1000, 7)));
   });
 
-  it("takes nothing away from a new copy when the former one was dropped on its way", async () => {
+  it("leaves a new replica intact if the old one was dropped during its move", async () => {
     await write(writers, blockFileOf(1), Buffer.alloc(4 * MiB, 1));
     const moving = blockStore.placement.place(blockStore.peek(blockFileOf(1))!, "HDD");
     blockStore.drop(blockStore.peek(blockFileOf(1))!);
@@ -190,7 +190,7 @@ describe("tiers in balance", () => {
     assert.ok(got.equals(Buffer.alloc(MiB, 2)));
   });
 
-  it("lets a repair that comes meanwhile wait for its turn", async () => {
+  it("makes a concurrent repair wait for the move", async () => {
     await write(writers, blockFileOf(1), Buffer.alloc(4 * MiB, 1));
     const blockFile = blockStore.peek(blockFileOf(1))!;
     const moving = blockStore.placement.place(blockFile, "HDD");

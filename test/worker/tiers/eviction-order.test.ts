@@ -7,8 +7,8 @@ import { byFuture, byOrder, hitRate, readTrace } from "../../support/access-trac
 const lru = { halfLifeMs: 0 };
 const steps = fc.array(fc.record({ file: fc.nat(8), afterMs: fc.nat(5000) }), { maxLength: 60 });
 
-describe("order of eviction", () => {
-  it("LRU: what was used last goes last", () => {
+describe("eviction order", () => {
+  it("LRU evicts the most recently used entry last", () => {
     fc.assert(
       fc.property(steps, (uses) => {
         const ranking = new IndexedHeap<number>();
@@ -24,7 +24,7 @@ describe("order of eviction", () => {
     );
   });
 
-  it("LRFU: what goes first is what weighs least, a use counting half after each half-life", () => {
+  it("LRFU evicts the lowest score first, halving the weight of an access every half-life", () => {
     const halfLifeMs = 10_000;
     fc.assert(
       fc.property(steps, (uses) => {
@@ -48,7 +48,7 @@ describe("order of eviction", () => {
     );
   });
 
-  it("LRFU finds what is used again and again behind a long read of other files, where LRU does not", () => {
+  it("LRFU keeps frequently used data through a long scan, unlike LRU", () => {
     const working = Array.from({ length: 50 }, (_, file) => file);
     const others = Array.from({ length: 200 }, (_, i) => 50 + i);
     const all = [...working, ...working, ...working, ...others, ...working];
@@ -61,7 +61,7 @@ describe("order of eviction", () => {
     assert.deepEqual([found(0), found(3_600_000)], [100, 150]);
   });
 
-  it("LRFU finds as much as LRU of what a project's build uses, and mostly more, whatever the size of the tier", () => {
+  it("LRFU matches or beats the hit rate of LRU on a build workload at any tier size", () => {
     const trace = readTrace("build");
     const parts = [0.1, 0.2, 0.35, 0.5, 0.7];
     const gains = parts.map((part) => {

@@ -15,7 +15,7 @@ const candidate = fc.record({
 });
 
 describe("eviction", () => {
-  it("never chooses what is kept, leased or being written, and frees enough or nothing", () => {
+  it("skips data that is dirty, leased or being written, and frees enough or nothing", () => {
     fc.assert(
       fc.property(fc.array(candidate), fc.nat(500), (candidates, needed) => {
         const victims = chooseVictims(candidates, needed);
@@ -27,7 +27,7 @@ describe("eviction", () => {
         }
         assert.ok(victims.every(isEvictable));
         assert.ok(victims.reduce((sum, { bytes }) => sum + bytes, 0) >= needed);
-        // The oldest ones, and none too many.
+        // The victims are the oldest entries, and no more than needed.
         assert.deepEqual(victims, evictable.slice(0, victims.length));
         const without = victims.slice(0, -1).reduce((sum, { bytes }) => sum + bytes, 0);
         assert.ok(victims.length === 0 || without < needed);
@@ -35,7 +35,7 @@ describe("eviction", () => {
     );
   });
 
-  it("leaves what is pinned as long as there is another way, and takes it last for what must have room", () => {
+  it("evicts pinned data only as a last resort for required space", () => {
     const pinnable = fc.record({ bytes: fc.nat(100), kept: fc.boolean(), pinned: fc.boolean() });
     fc.assert(
       fc.property(fc.array(pinnable), fc.nat(500), fc.boolean(), (all, needed, giveWay) => {
@@ -52,7 +52,7 @@ describe("eviction", () => {
     );
   });
 
-  it("relieves a tier from its high watermark down to the low one, never below, of what can leave alone", () => {
+  it("frees only eligible data, from the high watermark down to the low one and no further", () => {
     fc.assert(
       fc.property(
         fc.array(fc.record({ candidate, canLeave: fc.boolean() })),
@@ -70,7 +70,7 @@ describe("eviction", () => {
           assert.ok(leavers.every((each) => isMovable(each) && allowed.get(each)));
           if (usedBytes <= highBytes) assert.deepEqual(leavers, []);
           else assert.ok(left >= lowBytes);
-          // Too much is left only where none could go any more.
+          // The tier stays above the watermark only if nothing more can be evicted.
           const staying = all.filter(
             (each) =>
               each.canLeave && isMovable(each.candidate) && !leavers.includes(each.candidate),

@@ -32,11 +32,11 @@ describe("disks of one tier", () => {
     await root.remove();
   });
   const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.directory;
-  /** Has a disk take nothing of a block file, as if it were full. Linux alone. */
+  /** Makes writes to a block file fail as if the disk were full. Linux only. */
   const refuse = (directory: TierDirectory, inode: number) =>
     symlink("/dev/full", directory.dataPath(blockFileName(blockFileOf(inode))));
 
-  it("fill by their sizes, and cached copies go when there is no more on them, whatever the quota", async () => {
+  it("fill in proportion to their size, and evict when physically full regardless of quota", async () => {
     const of = new Map([
       [small, 2 * MiB],
       [large, 8 * MiB],
@@ -56,7 +56,7 @@ describe("disks of one tier", () => {
     assert.equal(placeOf(1), undefined);
   });
 
-  it("take more of a block file when cached copies on them have gone, though no other one has room for all of it", async () => {
+  it("evict cached replicas to grow a block file that fits on no other disk", async () => {
     await blockStore.close();
     const directories = ["one", "other"].map((name) => join(root.path, name));
     ({ blockStore, writers } = await openStore([
@@ -83,7 +83,7 @@ describe("disks of one tier", () => {
     assert.equal(placeOf(7), one);
   });
 
-  it("take what another one has no room for, before a slower tier does", async () => {
+  it("take each other's overflow before a slower tier does", async () => {
     await refuse(small, 1);
     await write(writers, blockFileOf(1), bytes);
     assert.equal(placeOf(1), large);
@@ -95,7 +95,7 @@ describe("disks of one tier", () => {
     assert.equal(placeOf(3), small);
   });
 
-  it("charge nothing for what they do not take", async () => {
+  it("do not count failed writes as used space", async () => {
     await blockStore.close();
     const directories = [join(root.path, "only")];
     ({ blockStore, writers } = await openStore([

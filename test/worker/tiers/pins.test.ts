@@ -5,7 +5,7 @@ import { Pins } from "../../../src/worker/tiers/pins.ts";
 import { blockFileOf, openStore, temporaryDirectory, twoTiers, until, write } from "../tools.ts";
 
 describe("pins", () => {
-  it("are asked for by file, and each copy is put where its file is pinned", async () => {
+  it("are fetched per file, and move each replica to its pinned tier", async () => {
     const root = await temporaryDirectory();
     const { blockStore, writers } = await openStore(twoTiers(root.path, [2 ** 24, 2 ** 24]));
     const ending = new AbortController();

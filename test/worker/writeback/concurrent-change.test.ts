@@ -1,15 +1,20 @@
-/** A file that clients change while a worker writes it to its store: leader, worker and state are the product's own. */
+/**
+ * Tests changes to a file during its write-back, with the real leader, worker and state machine.
+ */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { isHidden } from "../../support/fakes/memory-ufs.ts";
 import { World } from "../../master/support/writeback-world.ts";
 
-/** The bytes have been read, and nothing is under the name; or the store is about to put them there, whoever calls it back. */
+/**
+ * "beforeStep": the data was read but is not yet visible in the UFS. "inFlight": the final UFS
+ * request can no longer be cancelled.
+ */
 const moments = ["beforeStep", "inFlight"] as const;
 
 describe("a file that is being persisted", () => {
-  /** What the store has in the end when `change` comes at the moment, and the persist goes on a good while after that. */
+  /** Pauses write-back at the given moment, applies `change`, and returns the final UFS content. */
   async function storeAfter(
     moment: (typeof moments)[number],
     change: (world: World) => void,
@@ -40,7 +45,7 @@ describe("a file that is being persisted", () => {
 
   const newestContent = (world: World, path: string) => world.contentOf(world.machine.at(path).id);
 
-  it("A7: and deleted meanwhile does not come back", async () => {
+  it("A7: does not reappear after a concurrent delete", async () => {
     for (const moment of moments) {
       const files = await storeAfter(moment, ({ machine }) => {
         machine.done({ kind: "unlink", parent: rootInodeId, name: "a", held: false });
@@ -49,7 +54,7 @@ describe("a file that is being persisted", () => {
     }
   });
 
-  it("A7: and renamed meanwhile is under its new name alone, whole", async () => {
+  it("A7: ends up complete and only under its new name after a concurrent rename", async () => {
     for (const moment of moments) {
       let content = "";
       const files = await storeAfter(moment, (world) => {
@@ -62,7 +67,7 @@ describe("a file that is being persisted", () => {
     }
   });
 
-  it("A7: and overwritten meanwhile has its new content, not the one that came late", async () => {
+  it("A7: ends up with the new content after a concurrent overwrite", async () => {
     for (const moment of moments) {
       let content = "";
       const files = await storeAfter(moment, (world) => {

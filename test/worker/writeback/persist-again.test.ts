@@ -21,7 +21,7 @@ import { commitCommand, entryOf, extentsOver, pageOf } from "../../master/state/
 
 const never = new AbortController().signal;
 
-describe("a persist that was done and never reported", () => {
+describe("a persist that completed but was never reported", () => {
   let directory: string;
   let ufs: UnderFileSystem;
   let fixture: LeaderFixture;
@@ -37,7 +37,7 @@ describe("a persist that was done and never reported", () => {
     await rm(directory, { recursive: true, force: true });
   });
 
-  it("can be repeated, and followed by one of a later version, from ranges of the object that it replaced", async () => {
+  it("can be retried or followed by a later version that reads from the replaced object", async () => {
     const { machine, locations } = fixture;
     const worker = machine.worker("w");
     const session = machine.openSession();
@@ -69,7 +69,7 @@ describe("a persist that was done and never reported", () => {
       machine.done(commitCommand({ ...commit, release: true }), session);
     };
 
-    /** What the store's object has, and "b" where the worker has newer bytes. */
+    /** Yields the UFS object's data, with "b" in ranges where the worker has newer data. */
     async function* readFileOf(layout: FileLayout, signal: AbortSignal) {
       for (const { block, length, fileOffset } of layout.segments) {
         const source = layout.ufs;

@@ -1,4 +1,4 @@
-/** Bugs of the consensus core, most of them found in other implementations (see docs/testing.md for the cases). */
+/** Bugs of the consensus core, most of them found in other implementations (see docs/internals/testing.md for the cases). */
 import type { Mutant } from "./mutant.ts";
 
 const units =

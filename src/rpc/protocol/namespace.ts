@@ -46,7 +46,7 @@ export const fileKind = word(
 );
 export type FileKind = Infer<typeof fileKind>;
 
-/** How a write becomes durable; the table of write types in docs/ARCHITECTURE.md says what each survives. */
+/** How a write becomes durable; the table of write types in docs/semantics.md says what each survives. */
 export const writeType = word("MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH");
 export type WriteType = Infer<typeof writeType>;
 

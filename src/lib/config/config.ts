@@ -57,7 +57,7 @@ function isPattern(text: string): boolean {
   }
 }
 
-const schema = z
+export const configSchema = z
   .strictObject({
     /** Name of the cluster. Use the same name on all masters, workers and clients. */
     clusterName: z
@@ -417,7 +417,7 @@ const schema = z
     }
   });
 
-export type Config = z.infer<typeof schema>;
+export type Config = z.infer<typeof configSchema>;
 export type SecurityConfig = Config["security"];
 
 /** Sources of a configuration; later ones override earlier ones. */
@@ -444,7 +444,7 @@ export function loadConfig(sources: ConfigSources): Config {
   for (const [path, value] of Object.entries(sources.flags ?? {})) {
     if (value !== undefined) setKey(raw, path.split("."), value);
   }
-  const parsed = schema.safeParse(raw, { reportInput: true });
+  const parsed = configSchema.safeParse(raw, { reportInput: true });
   if (parsed.success) return parsed.data;
   const lines = parsed.error.issues.map((issue) => {
     const key = issue.path.join(".") || "(top level)";
@@ -505,7 +505,7 @@ export function withoutCredentials(url: string): string {
 }
 
 /** WEIR_WORKER_BLOCK_SIZE_BYTES → ["worker", "blockSizeBytes"], for every key of the schema. */
-const keyOfVariable = variablesOf(schema.parse({}), []);
+const keyOfVariable = variablesOf(configSchema.parse({}), []);
 
 function variablesOf(value: object, path: readonly string[]): Map<string, readonly string[]> {
   const found = new Map<string, readonly string[]>();

@@ -1,0 +1,90 @@
+/** Renders the configuration reference from the zod schema and the docstrings in its source. */
+import { readFileSync } from "node:fs";
+import * as z from "zod";
+import { configSchema } from "../../src/lib/config/config.ts";
+
+/** The subset of JSON Schema that the configuration uses. */
+interface Schema {
+  readonly type?: string | string[];
+  readonly properties?: Record<string, Schema>;
+  readonly required?: string[];
+  readonly items?: Schema;
+  readonly oneOf?: Schema[];
+  readonly anyOf?: Schema[];
+  readonly enum?: string[];
+  readonly const?: string;
+  readonly default?: unknown;
+}
+
+/** The constants that declare the element schemas of lists. */
+const elementConstants: Record<string, string> = { masters: "masterAddress", tiers: "tier" };
+const docstrings = new Map([
+  ...readDocstrings("../../src/lib/config/config.ts"),
+  ...readDocstrings("../../src/lib/config/engine-config.ts"),
+]);
+
+const introduction = `# Configuration reference
+
+The configuration is a YAML file that needs only the keys that differ from the defaults.
+Keys that end in \`Ms\` are in milliseconds. [weir.yaml](../weir.yaml) is a complete example.
+
+The CLI and the SDK use the first of: \`--config FILE\`, \`$WEIR_CONFIG\`, the file of a
+\`weir start\` running in the working directory, \`./weir.yaml\`, and \`./.weir/weir.yaml\`.
+A \`./weir.yaml\` that lists no masters comes last.
+
+Environment variables override the file. A variable's name is the key in upper snake case:
+\`WEIR_WORKER_JOB_SLOTS=8\` sets \`worker.jobSlots\`. Lists and \`worker.engine\` are set as a
+whole, in JSON.
+`;
+
+/** @throws Error if a key has no docstring */
+export function configReference(): string {
+  const schema = z.toJSONSchema(configSchema, { io: "input" }) as Schema;
+  return [introduction, ...sections(schema, "", "configSchema", "Top level")].join("\n");
+}
+
+/** Yields `["constant.key.subkey", docstring]`. Nesting is inferred from the indentation. */
+function* readDocstrings(path: string): Generator<[string, string]> {
+  const source = readFileSync(new URL(path, import.meta.url), "utf8");
+  const declaration = /^(?:export )?const (\w+)|^( +)\/\*\*((?:(?!\*\/)[^])*)\*\/\s+(\w+):/gm;
+  let stack: { name: string; depth: number }[] = [];
+  for (const [, constant, indent = "", text = "", key] of source.matchAll(declaration)) {
+    stack = stack.filter(({ depth }) => depth < indent.length);
+    stack.push({ name: constant ?? key!, depth: indent.length });
+    yield [stack.map(({ name }) => name).join("."), text.replace(/\n\s*\*/g, "").trim()];
+  }
+}
+
+/** Returns the table of an object's keys, then those of its nested objects. */
+function sections(schema: Schema, prefix: string, declaredIn: string, title: string): string[] {
+  const rows = [`## ${title}\n`, "| Key | Type | Default | Description |", "|---|---|---|---|"];
+  const nested: string[] = [];
+  for (const [name, value] of Object.entries(schema.properties ?? {})) {
+    const key = prefix + name;
+    const text = docstrings.get(`${declaredIn}.${name}`) ?? docstrings.get(`common.${name}`);
+    if (text === undefined) throw new Error(`Cannot document "${key}": add a docstring to it`);
+    const fallback = schema.required?.includes(name) ? "required" : defaultText(value);
+    rows.push(`| \`${key}\` | ${typeText(value)} | ${fallback} | ${text.replaceAll("|", "\\|")} |`);
+    if (value.properties) nested.push(...sections(value, `${key}.`, `${declaredIn}.${name}`, key));
+    if (value.items?.properties) {
+      nested.push(...sections(value.items, `${key}[].`, elementConstants[name] ?? name, key));
+    }
+    for (const variant of value.oneOf ?? []) {
+      const kind = variant.properties!["kind"]!.const!;
+      nested.push(...sections(variant, `${key}.`, kind, `${key}: ${kind}`));
+    }
+  }
+  return [...rows, "", ...nested];
+}
+
+function typeText(schema: Schema): string {
+  const values = schema.const === undefined ? schema.enum : [schema.const];
+  if (values) return values.map((value) => `\`${value}\``).join(", ");
+  if (schema.items) return `list of ${typeText(schema.items)}s`;
+  return (schema.anyOf?.map(typeText) ?? [schema.type ?? "object"].flat()).join(" or ");
+}
+
+function defaultText(schema: Schema): string {
+  if (schema.default === undefined || schema.properties) return "";
+  return `\`${JSON.stringify(schema.default).replaceAll(",", ", ")}\``;
+}

@@ -11,7 +11,7 @@ check() {
   if said=$("$@" 2>&1); then
     echo "check: $what ok"
   else
-    printf '%s\n' "$said" "check: $what FAILED${hint:+; hint: $cure}"
+    printf '%s\n' "$said" "check: $what FAILED${cure:+; hint: $cure}"
     status=1
   fi
 }
@@ -20,5 +20,6 @@ check() {
 check types "" tsc --declaration
 check lint "" oxlint --type-aware --format unix
 check imports "" node --import tsx scripts/check-imports.ts
+check docs "" node --import tsx scripts/generate-docs.ts --check
 check format "npm run format" biome format .
 exit $status

@@ -6,8 +6,7 @@ import type { Command } from "commander";
 const codeBlock = /^ *```.*\n([^]*?)^ *```/gm;
 const codeSpan = /`([^`]+)`/g;
 /** `weir` at the start of a shell command, and its arguments up to a comment or an operator. */
-const invocation =
-  /(?:^|[|;&]) *(?:\$ |sudo |npx |\w+=\S+ )*weir((?: (?!\d>)[^\s#|;&<>]+)+)/gm;
+const invocation = /(?:^|[|;&]) *(?:\$ |sudo |npx |\w+=\S+ )*weir((?: (?!\d>)[^\s#|;&<>]+)+)/gm;
 
 /** Yields a message for each relative link whose file or heading does not exist. */
 export function* brokenLinks(path: string, text: string): Generator<string> {
@@ -48,7 +47,10 @@ function firstUnknownWord(command: Command, words: readonly string[]): string | 
     const child = command.commands.find((each) => [each.name(), ...each.aliases()].includes(first));
     return child === undefined ? first : firstUnknownWord(child, rest);
   }
-  const flags = ["-h", "--help", ...command.options.flatMap(({ short, long }) => [short, long])];
+  // A group without options of its own passes them to its default subcommand.
+  const owners = command.options.length > 0 ? [command] : command.commands;
+  const options = owners.flatMap((owner) => owner.options);
+  const flags = ["-h", "--help", ...options.flatMap(({ short, long }) => [short, long])];
   const ownWords = words.includes("--") ? words.slice(0, words.indexOf("--")) : words;
   return ownWords.find((word) => {
     const flag = /^\[?(--[\w-]+|-[a-zA-Z])/.exec(word)?.[1];

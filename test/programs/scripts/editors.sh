@@ -1,9 +1,9 @@
 # Files are changed as editors do it: a new one in the place of the old one, with the old one kept aside until all is well.
-cp "$REPOSITORY/docs/operating.md" text
+cp "$REPOSITORY/docs/reference/cli.md" text
 chmod 640 text
 sed -i 's/the/THE/g' text
 sed -i.bak 's/THE/the/g' text
-cmp text "$REPOSITORY/docs/operating.md"
+cmp text "$REPOSITORY/docs/reference/cli.md"
 stat -c '%a %s' text text.bak
 perl -i -pe 's/mount/MOUNT/' text
 

@@ -1,4 +1,4 @@
-# Trees are packed, unpacked and copied. libfuse 2 drops some times, and knows two names of a file apart: see docs/operating.md.
+# Trees are packed, unpacked and copied. libfuse 2 drops some times, and knows two names of a file apart: see docs/guides/fuse.md.
 if [ "$TRANSPORT" = native ]; then links=; else links=%n; fi
 listing() { (cd "$1" && find . ! -type d -printf "%p %M %s $links %l %T@\n" | sort); }
 mkdir tree

@@ -15,7 +15,9 @@ export interface FlushOptions {
   /** Persist the files with data on this worker; undefined: all files. */
   readonly worker: WorkerId | undefined;
   readonly timeoutMs: number;
-  /** Give up early after this long without a leader, or without progress or an operation in flight. */
+  /**
+   * Give up early after this long without a leader, or without progress or an operation in flight.
+   */
   readonly stallMs: number;
   /** Ends the wait, like the timeout. */
   readonly signal: AbortSignal;

@@ -1,6 +1,6 @@
 /**
- * What a worker does for readers and writers of blocks: its own copy if it is there and intact, else the store's object,
- * else a clear no. A wrong byte never leaves it.
+ * Serves block reads and writes. Reads use the local replica if it is intact, fall back to the UFS,
+ * and otherwise fail. Corrupt data is never returned.
  */
 import {
   type BlockRead,
@@ -69,7 +69,7 @@ export class WorkerBlockService implements BlockService {
       return;
     } catch (error) {
       signal.throwIfAborted();
-      // Whatever it is that the copy here suffers from, the store has the bytes.
+      // Any failure of the local replica falls back to the UFS.
       source ??= await this.#stagedSource(request, signal);
       if (source === undefined) throw error;
     }
@@ -92,7 +92,7 @@ export class WorkerBlockService implements BlockService {
     return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
   }
 
-  /** Of what is read so each block file goes up, for who asks for it. */
+  /** Schedules promotion to the fastest tier if the reader requested it. */
   #promote({ blockFile, promote }: BlockRead): void {
     const here = promote === true ? this.#blockStore.peek(blockFile) : undefined;
     if (here !== undefined) this.#blockStore.promoteSoon(here);

@@ -1,14 +1,14 @@
 /**
- * Which cluster a worker's block files belong to. Names of block files mean something only within one cluster: data of
- * another one must never be served under them.
+ * Binds tier directories to one cluster. Block file names are unique only within a cluster, so data
+ * from another cluster must never be served.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 
 /**
- * Notes the cluster in every directory; cached copies of another cluster are dropped.
- * @throws WeirError `ConfigInvalid` when a directory keeps data for another cluster
+ * Records the cluster id in every directory and drops replicas cached for another cluster.
+ * @throws WeirError `ConfigInvalid` if a directory has another cluster's dirty data
  */
 export async function bindToCluster(
   blockStore: BlockStore,
@@ -19,28 +19,28 @@ export async function bindToCluster(
   for (const directory of directories) {
     const known = await directory.readText("cluster").catch((error: unknown) => {
       if (directory.failure === undefined) throw error;
-      // Whose its data is was to be known before any of it is served.
+      // The directory's cluster is unknown, so its data must not be served if it recovers.
       if (directory.hangs) directory.giveUp();
     });
     if (known === clusterId) continue;
-    // What is there has to be known before it is judged.
+    // The checks below need the directory's contents.
     if (known !== undefined || directory.failure !== undefined) await blockStore.scanned;
     if (known !== undefined && !blockStore.isScanned) {
-      throw new WeirError("Cancelled", "The worker stops before it knows what it holds");
+      throw new WeirError("Cancelled", "The worker stopped before its tier scan finished");
     }
-    // Nothing of it is served, and nothing is put there.
+    // A failed, empty directory is neither read nor written.
     if (directory.failure !== undefined && directory.usedBytes === 0) continue;
     if (known !== undefined) {
-      const keeping = blockStore.keptIn(directory);
-      if (keeping > 0) {
+      const dirtyCount = blockStore.keptIn(directory);
+      if (dirtyCount > 0) {
         throw new WeirError(
           "ConfigInvalid",
-          `Cannot use the tier directory "${directory.path}": it keeps ${keeping} block files of cluster ${known}, and the masters are of ${clusterId}; remove it if that data is not needed`,
+          `Cannot use the tier directory "${directory.path}": it holds ${dirtyCount} dirty block files of cluster ${known}, but the masters belong to ${clusterId}; remove it if that data is not needed`,
         );
       }
       logger.warn(
         { directory: directory.path, known, clusterId },
-        "cached copies of another cluster go",
+        "dropping cached replicas of another cluster",
       );
       blockStore.dropCache(directory);
     }

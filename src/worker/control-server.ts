@@ -1,6 +1,6 @@
 /**
- * The worker's control RPC: short circuit and state. A client that can read a tier directory's nonce shares that storage,
- * whatever the host names say; it then gets addresses of files in that directory, and no others.
+ * The worker's control RPC handlers, for short-circuit I/O and status. A client gets file paths
+ * only in tier directories that it has proved to share, by reading their nonce.
  */
 import { timingSafeEqual } from "node:crypto";
 import { stat } from "node:fs/promises";
@@ -23,11 +23,11 @@ export interface ControlOptions {
   readonly writers: BlockFileWriters;
   readonly loader: BlockLoader;
   readonly leases: BlockLeases;
-  /** To other workers. */
+  /** Reads blocks from other workers. */
   readonly client: Pick<BlockClient, "read">;
   readonly uuid: string;
   readonly logger: Logger;
-  /** Undefined until a master knows the worker. */
+  /** Returns the worker's id, or undefined before registration. */
   worker(): WorkerId | undefined;
   counters(): readonly { readonly name: string; readonly value: number }[];
 }
@@ -35,7 +35,7 @@ export interface ControlOptions {
 export function serveControl(server: RpcServer, options: ControlOptions): void {
   const { blockStore, loader, leases, client } = options;
   const directories = blockStore.tiers.flatMap((tier) => tier.directories);
-  /** Directories that a connection proved to share. */
+  /** The shared directories of each connection, by connection id. */
   const proved = new Map<number, Set<TierDirectory>>();
 
   const forget = (connection: { id: number; onClose(callback: () => void): void }): void => {
@@ -50,13 +50,13 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   }));
 
   server.handle(workerApi.proveLocal, async ({ nonces }, { connection }) => {
-    const local = directories.map((directory, place) => isEqual(nonces[place], directory.nonce));
+    const local = directories.map((directory, index) => isEqual(nonces[index], directory.nonce));
     if (!proved.has(connection.id)) forget(connection);
-    proved.set(connection.id, new Set(directories.filter((_, place) => local[place])));
+    proved.set(connection.id, new Set(directories.filter((_, index) => local[index])));
     return { local };
   });
 
-  // Before the masters know the worker, what it holds may be of another cluster.
+  // Before registration, the local data may belong to another cluster.
   const isKnown = () => options.worker() !== undefined;
 
   server.handle(workerApi.leaseBlockFile, async (request, { connection }) => {
@@ -67,10 +67,10 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     }
     // A lease would keep it from being evicted for the writers that are waiting.
     if (blockStore.isFull && !blockFile.kept) return { address: undefined };
-    // Its threads are few, too.
+    // A hung disk would block the client's I/O threads too.
     if (blockFile.directory.hangs) return { address: undefined };
     if (blockFile.isUnsure) {
-      // Who reads the file compares nothing. Until that is done here, it is to ask for the bytes.
+      // Short-circuit reads skip checksums, so the client must stream until this is verified.
       void blockStore.checks.check(blockFile).catch(() => undefined);
       return { address: undefined };
     }
@@ -90,7 +90,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (!isKnown() || directories === undefined || blockStore.isFull) return none;
     if (block.blockLength > blockStore.blockSizeBytes) return none;
     await blockStore.lookUp(block.blockFile);
-    // Who then asks for the bytes is told what is wrong.
+    // Load errors are ignored here: the client falls back to a stream, which reports them.
     const others = from.length > 0 ? readReplicas(block, from, client) : undefined;
     const length = await loader.lead(block, ufs, end, others).catch(() => undefined);
     const blockFile = blockStore.peek(block.blockFile);
@@ -98,7 +98,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (blockFile.isUnsure || blockFile.damaged.has(block.blockIndex)) return none;
     const { path, directory } = blockFile;
     const file = await directory.call(() => stat(path)).catch(() => undefined);
-    // What was looked at is its file only if it is so still.
+    // The block file may have been moved or dropped during the stat.
     const isHere = !blockFile.dropped && blockFile.path === path && directories.has(directory);
     if (file === undefined || !isHere) return none;
     blockStore.touch(blockFile);
@@ -122,13 +122,13 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
 
   server.handle(workerApi.syncBlockFiles, async ({ blockFiles, ends, toDisk = false }) => {
     const failed: number[] = [];
-    // One after the other: a disk does them no sooner side by side.
-    for (const [place, blockFile] of blockFiles.entries()) {
-      await options.writers.sync(blockFile, ends?.[place], { toDisk }).catch((err: unknown) => {
-        failed.push(place);
-        // What is not here was dropped when the store got it, as a rule.
+    // Sync sequentially: concurrent syncs on one disk are no faster.
+    for (const [index, blockFile] of blockFiles.entries()) {
+      await options.writers.sync(blockFile, ends?.[index], { toDisk }).catch((err: unknown) => {
+        failed.push(index);
+        // A missing block file was usually evicted after being persisted.
         const level = hasCode(err, "NotFound", "NoSpace") ? "debug" : "warn";
-        options.logger[level]({ err, blockFile }, "a block file could not be put on disk");
+        options.logger[level]({ err, blockFile }, "failed to sync a block file to disk");
       });
     }
     return { failed };

@@ -1,11 +1,11 @@
 /**
- * Who a worker is, across its starts: `uuid` in its home, the first of its directories, those that survive a start of the machine
- * before memory.
+ * The worker's persistent identity: a `uuid` file in its home directory, which is the first disk
+ * tier directory, or else the first memory one.
  *
  * Invariants
- * 1. No other directory has that file: one that goes to another worker must not make that one this worker, since the masters take
- *    what a worker does not have for gone.
- * 2. Each has a copy that says where the home is. It counts only on that host, and where that home is among the directories.
+ * 1. Only the home has this file. A disk moved to another worker must not transfer the identity, or
+ *    the masters would consider this worker's other replicas lost.
+ * 2. Every directory has a backup, valid only on the same host while that home is configured.
  */
 import { randomBytes } from "node:crypto";
 import { rm } from "node:fs/promises";
@@ -15,7 +15,7 @@ import { isDiskError } from "./integrity/disk-errors.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 import type { Tier } from "./tiers/tiers.ts";
 
-/** What each directory says in `uuid-copy`. */
+/** Contents of the backup file `uuid-copy`. */
 interface Copy {
   readonly uuid: string;
   readonly host: string;
@@ -24,38 +24,41 @@ interface Copy {
 }
 
 /**
- * The worker's identity, made at its first start. The copies have it where the home fails, is empty, or was brought from elsewhere.
- * @throws WeirError when no directory has it, and none takes it
+ * Loads or creates the worker's UUID. Uses a backup if the home is failed, empty or foreign.
+ * @throws WeirError if no directory has a UUID and none is writable
  */
 export async function workerUuid(tiers: readonly Tier[], host: string): Promise<string> {
   const directories = tiers.flatMap((tier) => tier.directories);
   const all = directories.sort((a, b) => Number(b.persistent) - Number(a.persistent));
   const home = all[0]!;
-  const replicas = await Promise.all(all.map(copyIn));
+  const backups = await Promise.all(all.map(readBackup));
   const isOwn = (copy: Copy | undefined) =>
     copy?.host === host && all.some(({ path }) => path === copy.home);
-  const own = replicas.find(isOwn)?.uuid;
+  const own = backups.find(isOwn)?.uuid;
   const atHome = await uuidIn(home);
-  const isFromElsewhere = replicas[0] !== undefined && !isOwn(replicas[0]);
+  const isFromElsewhere = backups[0] !== undefined && !isOwn(backups[0]);
   const known = isFromElsewhere ? (own ?? atHome) : (atHome ?? own);
   const uuid = known ?? randomBytes(16).toString("hex");
 
   const writes = await Promise.allSettled([
     atHome === uuid ? undefined : home.writeText("uuid", uuid),
-    ...all.map((each, i) => noteIn(each, replicas[i], { uuid, host, home: home.path })),
+    ...all.map((each, i) => writeBackup(each, backups[i], { uuid, host, home: home.path })),
   ]);
   const failures = writes.filter((each) => each.status === "rejected");
   if (known === undefined && failures.length === writes.length) {
-    throw toWeirError(failures[0]!.reason, "Cannot note in any tier directory who this worker is");
+    throw toWeirError(
+      failures[0]!.reason,
+      "Cannot save the worker's identity in any tier directory",
+    );
   }
   return uuid;
 }
 
-async function noteIn(directory: TierDirectory, known: Copy | undefined, copy: Copy) {
+async function writeBackup(directory: TierDirectory, known: Copy | undefined, copy: Copy) {
   const text = JSON.stringify(copy);
   if (JSON.stringify(known) !== text) await directory.writeText("uuid-copy", text);
   if (directory.path === copy.home) return;
-  // It was the first one of this worker or of another.
+  // Remove the identity left in a former home directory (invariant 1).
   await directory.call(() => rm(join(directory.path, "uuid"), { force: true }));
 }
 
@@ -64,19 +67,19 @@ async function uuidIn(directory: TierDirectory): Promise<string | undefined> {
   return text !== undefined && isUuid(text) ? text : undefined;
 }
 
-async function copyIn(directory: TierDirectory): Promise<Copy | undefined> {
+async function readBackup(directory: TierDirectory): Promise<Copy | undefined> {
   const text = await textIn(directory, "uuid-copy");
   try {
     const { uuid, host, home } = JSON.parse(text ?? "{}") as Partial<Copy>;
     if (uuid === undefined || host === undefined || home === undefined) return undefined;
     return isUuid(uuid) ? { uuid, host, home } : undefined;
   } catch {
-    // Damaged: as if there were none.
+    // Treat a corrupt backup as missing.
     return undefined;
   }
 }
 
-/** `undefined`, too, where the disk does not give it. */
+/** Reads a file. Returns undefined if it is missing or the disk fails. */
 async function textIn(directory: TierDirectory, name: string): Promise<string | undefined> {
   try {
     return await directory.readText(name);

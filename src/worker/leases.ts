@@ -1,6 +1,6 @@
 /**
- * Block leases: as long as a client's lease on a block file lives, the file stays where it is. One renewal covers all
- * leases of a connection; they end with it, or when it does not renew in time. So does what the client writes itself.
+ * Block leases keep a block file in place while a client accesses it directly. All leases and
+ * short-circuit writes of a connection are renewed together, and end on disconnect or timeout.
  */
 import type { Clock } from "../lib/clock.ts";
 import type { BlockStore } from "./storage/block-store.ts";
@@ -9,7 +9,7 @@ import type { BlockFile } from "./storage/block-file.ts";
 interface Holder {
   expiresMs: number;
   readonly blockFiles: Map<string, BlockFile>;
-  /** What ends with the leases. */
+  /** Callbacks to run when the leases end. */
   readonly endings: Set<() => void>;
 }
 
@@ -27,7 +27,7 @@ export class BlockLeases {
     this.#sweep();
   }
 
-  /** Takes a lease for a connection, or renews all that it has. */
+  /** Leases a block file to a connection and renews its other leases. */
   take(connection: number, blockFile: BlockFile): void {
     const holder = this.#renewed(connection);
     if (holder.blockFiles.get(blockFile.key) === blockFile) return;
@@ -35,7 +35,7 @@ export class BlockLeases {
     blockFile.leases += 1;
   }
 
-  /** As a lease on something else: `end` is called when it ends, unless the function that this returns is called before. */
+  /** Calls `end` when the connection's leases end. Returns a function that unregisters it. */
   hold(connection: number, end: () => void): () => void {
     const { endings } = this.#renewed(connection);
     endings.add(end);

@@ -1,9 +1,9 @@
 /**
- * Block files whose files clients write themselves, since they share the storage. The client says how far it is, and gets room;
- * what readers see of it is described here. Small ones it hands over whole.
+ * RPC handlers for short-circuit writes. A co-located client reserves space, writes the tier file
+ * itself and then publishes the blocks. Small block files are sent in a single call instead.
  *
- * Invariant: a client's word counts on the connection alone that began the block file. When that or its leases end, so does the
- * writer, and only what was flushed stays.
+ * Invariant: a writer is valid only on the connection that created it. When that connection or its
+ * leases end, the write is aborted and only flushed data remains.
  */
 import { randomInt } from "node:crypto";
 import type { BlockInfo } from "../blocks/block-checksums.ts";
@@ -25,14 +25,14 @@ export interface LocalWritesOptions {
   readonly writers: BlockFileWriters;
   readonly leases: BlockLeases;
   readonly blockSizeBytes: number;
-  /** The directories that a connection proved to share; undefined while it may not use them. */
+  /** Returns the directories that a connection may write to directly, if any. */
   readonly shared: (connection: number) => ReadonlySet<TierDirectory> | undefined;
 }
 
 interface Writer {
   readonly connection: number;
   readonly blockFile: LentBlockFile;
-  /** It does not end with the leases any more. */
+  /** Detaches the writer from the connection's leases. */
   readonly release: () => void;
 }
 
@@ -45,8 +45,8 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
   const writerOf = (id: number, { connection }: CallContext): Writer => {
     const writer = open.get(id);
     if (writer?.connection !== connection.id) {
-      const why = "the worker does not know this writer, or has not heard of it for too long";
-      throw new WeirError("NotFound", `Cannot write a block file: ${why}`);
+      const reason = "the worker does not know this writer, or its lease has expired";
+      throw new WeirError("NotFound", `Cannot write a block file: ${reason}`);
     }
     return writer;
   };
@@ -63,7 +63,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const writer = randomInt(largestWriter);
     const release = leases.hold(connection.id, () => {
       open.delete(writer);
-      // What fails of it was said of the disk; the next start cleans up.
+      // Disk errors are already recorded, and the next startup cleans up.
       lent.abort().catch(() => undefined);
     });
     open.set(writer, { connection: connection.id, blockFile: lent, release });
@@ -75,8 +75,8 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const { blockFile } = writerOf(writer, context);
     const { directory, ...file } = await blockFile.makeSpace(ends);
     if (shared(context.connection.id)?.has(directory) === true) return file;
-    const why = "it had to move to a directory that the client does not share";
-    throw new WeirError("Unavailable", `Cannot write a block file: ${why}`);
+    const reason = "it had to move to a directory that the client does not share";
+    throw new WeirError("Unavailable", `Cannot write a block file: ${reason}`);
   });
 
   server.handle(workerApi.flushBlockFile, async ({ writer, blocks, sync }, context) => {
@@ -116,9 +116,12 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
 
 function infoOf({ length, crcs }: { length: number; crcs: Uint8Array }): BlockInfo {
   if (crcs.length !== 4 * Math.ceil(length / unitBytes)) {
-    const is = `${crcs.length / 4} for ${length} bytes`;
-    throw new WeirError("InvalidArgument", `Cannot flush a block file: wanted all crcs, got ${is}`);
+    const actual = `${crcs.length / 4} for ${length} bytes`;
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot flush a block file: expected all crcs, got ${actual}`,
+    );
   }
-  // Aligned by the copy.
+  // Copying aligns the buffer for the Uint32Array.
   return { length, crcs: new Uint32Array(Uint8Array.from(crcs).buffer) };
 }

@@ -1,6 +1,7 @@
 /**
  * Runs one worker as a process: `node … main.js --config weir.yaml`. SIGTERM and SIGINT stop it
- * after write-back. SIGUSR2 stops it without waiting for the UFS. Dirty data moves to disk either way.
+ * after write-back. SIGUSR2 stops it without waiting for the UFS. Dirty data moves to disk either
+ * way.
  */
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
@@ -8,7 +9,7 @@ import { createLogger } from "../lib/logger.ts";
 import { complain, configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
 import { startWorker } from "./server.ts";
 
-const operation = "Cannot go on as a worker";
+const operation = "Cannot run the worker";
 const dieAsWorker = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
@@ -31,7 +32,7 @@ async function main(): Promise<void> {
   });
   const worker = await starting;
   process.on("exit", () => {
-    // A process that ends waits for its threads, which may be for ever.
+    // A normal exit joins the I/O threads, which a hung disk can block forever.
     if (worker.hangs()) process.kill(process.pid, "SIGKILL");
   });
   void worker.failure.then((error) => {

@@ -1,7 +1,4 @@
-/**
- * A worker: its tiers, the block service over NATS, the control RPC, and the line to the masters. This file puts the
- * parts together; none of them knows of the others' beginnings and ends.
- */
+/** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../blocks/client.ts";
@@ -53,13 +50,13 @@ export interface RunningWorker {
   /** Port of the control RPC. */
   readonly port: number;
   readonly uuid: string;
-  /** Resolves when the masters know the worker and it serves blocks; rejects when it cannot. */
+  /** Resolves once the worker is registered and serving. Rejects if registration fails. */
   readonly registered: Promise<WorkerId>;
-  /** Resolves when the worker cannot go on; it is to be stopped then. */
+  /** Resolves on a fatal error. The caller must then stop the worker. */
   readonly failure: Promise<WeirError>;
   /** Logs an error if the root UFS fails a write test. The worker still serves its data. */
   checkRoot(): Promise<void>;
-  /** Whether a disk does not answer: threads of the process wait for it. */
+  /** Whether a disk is hung and blocking I/O threads. */
   hangs(): boolean;
   /**
    * Persists dirty data and moves the rest to disk; call it before `stop`. No writes are accepted
@@ -70,7 +67,7 @@ export interface RunningWorker {
   stop(): Promise<void>;
 }
 
-/** Tasks at once, besides jobs: listings and side effects on stores. The leader gives a part of them to each mount. */
+/** Concurrent non-job tasks, such as listings and write-back. The leader shares them by mount. */
 const ufsTaskSlots = 32;
 /** How long the start waits for NATS. */
 const natsWaitMs = 2000;
@@ -79,13 +76,13 @@ const mountTargetsDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
 /** Short: the reader is waiting, and may have other replicas to try. */
 const stagedObjectDeadlineMs = 2000;
-/** libuv's own choice. */
+/** The default size of libuv's thread pool. */
 const threadsByDefault = 4;
 
 /**
- * Starts a worker: takes over what its tiers hold, then registers and serves in the background. `threads` are those that
- * the process has for blocking calls.
- * @throws WeirError `Busy` when another worker uses a directory, and what the file system or the port say
+ * Starts a worker, which scans its tiers and registers in the background. `threads` is the size of
+ * the libuv thread pool.
+ * @throws WeirError `Busy` if another worker uses a directory; file system and listen errors
  */
 export async function startWorker(
   config: Config,
@@ -96,11 +93,11 @@ export async function startWorker(
   const { secretFile } = config.security;
   const secret = secretFile === undefined ? undefined : readClusterSecret(secretFile);
   const introduce = secret === undefined ? undefined : proveWorker(secret);
-  // Some threads are left to the others, whatever one disk or store does.
-  const threadsOfOne = Math.max(3, Math.floor(threads / 4));
+  // One slow disk or UFS must not occupy the whole thread pool.
+  const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
   const tiers = await openTiers(own.tiers, await currentMachineRun(), {
     callMs: own.diskTimeoutMs,
-    maxAtOnce: threadsOfOne,
+    maxAtOnce: threadsPerDevice,
   });
   const stateDir = stateDirOf(own, hostname());
   const isRestored = await restoreSaved(tiers, stateDir);
@@ -120,7 +117,7 @@ export async function startWorker(
       "no disk tier, and worker.scratchDir is not writable: nothing survives a reboot",
     );
   });
-  // Other workers of this machine may use the same directory. Attempts that were cut short are of no use to anybody.
+  // Workers on one host may share `scratchDir`. Delete this one's interrupted attempts.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
   await removeTrees(scratchDir);
 
@@ -131,7 +128,7 @@ export async function startWorker(
     ownRunner = await openRunner(own, scratchDir, logger);
     const name = `weir-worker-${uuid.slice(0, 8)}`;
     connection = await connectBlocks({ ...config.nats, name, logger });
-    // Nothing is waited for from here to `serveControl`: who is told that a procedure is missing takes the worker for an earlier one.
+    // Do not await between here and `serveControl`, or early calls would get `NotSupported`.
     rpc = await RpcServer.listen({ host: own.host, port: own.port, logger });
   } catch (error) {
     await connection?.close();
@@ -161,7 +158,7 @@ export async function startWorker(
         warn: (message) => logger.warn({ uri: target.uri }, message),
       }),
     clock: systemClock,
-    localInFlight: threadsOfOne,
+    localInFlight: threadsPerDevice,
   });
   const loader = new BlockLoader({ blockStore, mounts, logger });
   const writers = new BlockFileWriters(blockStore);
@@ -263,7 +260,7 @@ export async function startWorker(
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {
       throw new WeirError(
         "ConfigInvalid",
-        `Cannot join the cluster: "worker.blockSizeBytes" is ${own.blockSizeBytes}, and its blocks have ${blockSizeBytes} bytes for ever`,
+        `Cannot join the cluster: "worker.blockSizeBytes" is ${own.blockSizeBytes}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
       );
     }
     await bindToCluster(blockStore, clusterId, logger);
@@ -278,7 +275,7 @@ export async function startWorker(
     void new Balancer(disks).run(stopping.signal);
     void collectSpentBuffers(systemClock, stopping.signal);
     void scrub({ ...disks, bytesPerSecond: own.scrubBytesPerSecond }, stopping.signal);
-    // Who is told that the worker is there should reach it; without NATS it still serves local readers and tasks.
+    // Be reachable before reporting readiness. Local reads and tasks work even without NATS.
     await connection.subscribed(natsWaitMs).catch(() => undefined);
     return worker;
   };
@@ -305,7 +302,7 @@ export async function startWorker(
         await persistDirtyData(parts, { worker: id, timeoutMs: own.shutdownTimeoutMs, signal });
       }
       // Nothing else may move or release block files from here on.
-      stopping.abort(new WeirError("Unavailable", "The worker stops"));
+      stopping.abort(new WeirError("Unavailable", "The worker is stopping"));
       await heartbeat.stop();
       await writers.stop();
       await secureDirtyData(parts, stateDir);
@@ -313,7 +310,7 @@ export async function startWorker(
     stop: async () => {
       if (stopped) return;
       stopped = true;
-      stopping.abort(new WeirError("Unavailable", "The worker stops"));
+      stopping.abort(new WeirError("Unavailable", "The worker is stopping"));
       await heartbeat.stop();
       await registered.catch(() => undefined);
       await served?.close();

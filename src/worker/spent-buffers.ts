@@ -1,16 +1,16 @@
 /**
- * Has buffers collected that were sent. V8 goes by its own heap, which a worker hardly fills: by itself it leaves hundreds of MiB
- * of them in memory.
+ * Forces garbage collection of sent buffers. V8 schedules collections by heap size, and a worker's
+ * heap is small, so hundreds of MiB of dead buffers would otherwise accumulate.
  */
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { type Clock, sleepOn } from "../lib/clock.ts";
 
-const lookEveryMs = 250;
+const checkIntervalMs = 250;
 const maxBytes = 64 * 1024 * 1024;
-/** A heap that is larger takes longer to collect than the buffers are worth; V8 does so by itself then. */
+/** Above this heap size, forced collections cost too much and V8 collects on its own. */
 const smallHeapBytes = 128 * 1024 * 1024;
-/** Of the time. */
+/** Maximum fraction of time spent in forced collections. */
 const maxPart = 1 / 20;
 
 /** Runs until the signal ends it. */
@@ -23,6 +23,6 @@ export async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Pr
     const beganMs = clock.monotonicMs();
     if (arrayBuffers > maxBytes && heapUsed < smallHeapBytes) collect();
     const tookMs = clock.monotonicMs() - beganMs;
-    await sleepOn(clock, Math.max(lookEveryMs, tookMs / maxPart), signal);
+    await sleepOn(clock, Math.max(checkIntervalMs, tookMs / maxPart), signal);
   }
 }

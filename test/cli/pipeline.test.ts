@@ -90,7 +90,7 @@ jobs:
     );
     assert.match(
       refusal(`jobs:\n${job("a", "/x", "/y", '"cat {in} > {out}"')}`),
-      /line 2: "a": a text for the shell has "\{in\}", wanted "\$WEIR_IN_0"/,
+      /line 2: "a": the shell command contains "\{in\}", expected "\$WEIR_IN_0"/,
     );
     const own = '"out=$WEIR_OUT_0; cat /x > ${out}"';
     assert.equal(parse(`jobs:\n${job("a", "/x", "/y", own)}`).length, 1);

@@ -1,20 +1,20 @@
 /**
- * What is asked when a master is silent: whether others know a leader in its place. A silence alone says little, as a
- * master that is merely slow is silent too; that others elected a leader meanwhile is reason enough to leave it.
+ * Asks the other masters whether they have replaced an unresponsive leader. Silence alone is no
+ * reason to fail over, because the leader may just be slow.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { RpcClient } from "../transport/client.ts";
 import { masterApi } from "../protocol/master-api.ts";
 
-/** How long a master that knows no other leader keeps the question, to answer as soon as it does. */
+/** Long-poll time: how long a master waits to learn of another leader before it responds. */
 const waitMs = 500;
-/** What an answer may take beyond that. */
+/** Extra time allowed for the response. */
 const graceMs = 500;
 const retryMs = 50;
 
 /**
- * Address of the leader that any of `others` names in the place of `suspect`, as soon as one does; undefined once the
- * suspect is silent no more, or none of them can tell.
+ * Returns the address of the first leader other than `suspect` that one of `others` reports.
+ * Returns undefined if the suspect responds again or there is no other master.
  */
 export async function otherLeader(
   suspect: RpcClient,

@@ -1,10 +1,9 @@
 /**
- * All masters of a cluster as one callee: finds the leader, follows hints, and sends a call again as far as its outcome
- * allows. Clients and workers use it.
+ * Connects a client or worker to all masters: finds the leader, follows redirects, and retries
+ * calls when that is safe.
  *
- * A master that falls silent (stopped, without power or network) closes no connection. After some 300 ms of silence the
- * others are asked; as soon as one of them knows another leader, the silent one is left and what waited for it goes there.
- * Until then it is waited for: a slow leader is not a reason to look for another one.
+ * A frozen or unreachable master does not close its connections. After about 300 ms of silence the
+ * other masters are probed. Pending calls fail over only if one of them reports a new leader.
  */
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
@@ -17,17 +16,17 @@ import { isRemote, leaderAddressOf } from "../transport/wire.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;
-/** Most masters that are kept in mind: more than a cluster has, through a change of all of them. */
+/** Limit on remembered masters; large enough to survive replacing every member. */
 const maxKnown = 32;
 
 export interface CallOptions {
   readonly deadlineMs: number;
   readonly signal?: AbortSignal | undefined;
-  /** Safe to send again although the first may have been applied: reads, and commands under a session and sequence. */
+  /** Safe to retry even if already applied: a read, or a command with session and sequence. */
   readonly idempotent: boolean;
   /**
-   * Whom to ask first: the leader, or, for reads, the master that this client was given to spread the load. Either way
-   * the answer is as consistent as the request asks for.
+   * The master to try first. `any` spreads reads over the masters without weakening the requested
+   * consistency.
    */
   readonly from?: "leader" | "any" | undefined;
 }
@@ -36,33 +35,33 @@ export interface MasterConnectionOptions {
   readonly masters: readonly { host: string; port: number }[];
   readonly logger: Logger;
   readonly clock: Clock;
-  /** The master that reads `from` any go to, by its place; without it this process's share of them. */
+  /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
   readonly reader?: number | undefined;
-  /** What is said first on each connection to a master. */
+  /** Handshake that runs first on each new connection. */
   readonly introduce?: Introduce | undefined;
 }
 
 export class MasterConnection {
   /** Direct connections to the masters of the configuration, in its order. */
   readonly each: readonly RpcClient[];
-  /** Those, and behind them leaders that masters named and the configuration does not: members that were added since. */
+  /** The configured masters, followed by newer members learned from redirects. */
   readonly #known: RpcClient[];
   readonly #options: MasterConnectionOptions;
   readonly #logger: Logger;
   readonly #clock: Clock;
-  /** Who is tried: places in `#known`. */
-  readonly #turns: {
-    /** The master that answered last as the leader, or that is to be tried next. */
+  /** Indexes into `#known` of the masters to call. */
+  readonly #targets: {
+    /** The last known leader, or the next master to try. */
     current: number;
-    /** The master that reads from any go to; one of `each`. */
+    /** The master for `from: "any"` reads; always one of `each`. */
     reader: number;
   };
-  /** Masters of whom the others are being asked. */
-  readonly #doubted: Set<RpcClient>;
-  /** In whose name calls are made; undefined: the superuser's. */
+  /** Unresponsive masters for which a leader probe is running. */
+  readonly #suspects: Set<RpcClient>;
+  /** The user that calls are made as; undefined for the superuser. */
   readonly #caller: Caller | undefined;
 
-  /** `of`: another one, whose connections it has, for the calls of a caller. */
+  /** With `params`, shares another instance's connections and calls as `params.caller`. */
   constructor(
     options: MasterConnectionOptions,
     params?: { readonly shared: MasterConnection; readonly caller: Caller | undefined },
@@ -74,47 +73,47 @@ export class MasterConnection {
     if (params === undefined) {
       this.each = options.masters.map(({ host, port }) => this.#clientOf(host, port));
       this.#known = [...this.each];
-      this.#doubted = new Set();
+      this.#suspects = new Set();
       const reader = (options.reader ?? process.pid) % this.each.length;
-      this.#turns = { current: 0, reader };
+      this.#targets = { current: 0, reader };
     } else {
       this.each = params.shared.each;
       this.#known = params.shared.#known;
-      this.#doubted = params.shared.#doubted;
-      this.#turns = params.shared.#turns;
+      this.#suspects = params.shared.#suspects;
+      this.#targets = params.shared.#targets;
     }
   }
 
-  /** The same connections, for calls in the name of `caller`. */
+  /** Returns a view that shares these connections and makes calls as `caller`. */
   as(caller: Caller | undefined): MasterConnection {
     return new MasterConnection(this.#options, { shared: this, caller });
   }
 
   /** The connection to the master that is believed to lead. */
   get leader(): RpcClient {
-    return this.#known[this.#turns.current]!;
+    return this.#known[this.#targets.current]!;
   }
 
   /** Sends the next calls to `master`, which has just responded as the leader to a direct call. */
   noteLeader(master: RpcClient): void {
-    this.#turns.current = this.#placeOf(master.address) ?? this.#turns.current;
+    this.#targets.current = this.#indexOf(master.address) ?? this.#targets.current;
   }
 
   /**
-   * Calls the leader, and again until the deadline: after `NotLeader`, after `Busy`, and after a lost connection or a
-   * lost lead when nothing was applied for sure or the call is `idempotent`.
-   * @throws WeirError what the leader answered; `Unavailable` when no leader was found by the deadline; `outcome` is
-   *   `unknown` as soon as any attempt may have been applied
+   * Calls the leader. Retries until the deadline after `NotLeader` or `Busy`, and after a lost
+   * connection or leadership if the call is `idempotent` or was certainly not applied.
+   * @throws WeirError the leader's error, or `Unavailable` if no leader was found in time.
+   *   `outcome` is `unknown` if any attempt may have been applied.
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
     const startMs = this.#clock.monotonicMs();
     const asked = this.#caller === undefined ? request : { ...request, caller: this.#caller };
-    const tried = options.from === "any" ? this.#turns.reader : this.#turns.current;
-    // Nearly all calls end here: what it takes to go on is made when one fails.
+    const tried = options.from === "any" ? this.#targets.reader : this.#targets.current;
+    // Fast path: retry state is allocated only after a failure.
     const { deadlineMs, signal } = options;
     const watched = { deadlineMs, signal, watched: true };
     return this.#known[tried]!.call(method, asked, watched).catch((thrown: unknown) =>
-      this.#goOn(
+      this.#retry(
         { method, request: asked, options, endMs: startMs + options.deadlineMs },
         tried,
         thrown,
@@ -122,7 +121,7 @@ export class MasterConnection {
     );
   }
 
-  async #goOn<Q, S>(call: Call<Q, S>, firstTried: number, firstThrown: unknown): Promise<S> {
+  async #retry<Q, S>(call: Call<Q, S>, firstTried: number, firstThrown: unknown): Promise<S> {
     const { method, request, options, endMs } = call;
     const { signal, idempotent } = options;
     let pauseMs = firstPauseMs;
@@ -130,7 +129,7 @@ export class MasterConnection {
     let hintsFollowed = 0;
     let tried = firstTried;
     let thrown = firstThrown;
-    /** Why it was to be tried again. */
+    /** The error that caused the latest retry. */
     let lastFailure: WeirError | undefined;
     const tooLate = (failure: WeirError) =>
       new WeirError(
@@ -141,13 +140,13 @@ export class MasterConnection {
     for (;;) {
       const failure = toWeirError(thrown, `Cannot call "${method.name}"`);
       const unknown = failure.outcome === "unknown";
-      const again = isRemote(failure)
+      const isRetryable = isRemote(failure)
         ? failure.code === "NotLeader" ||
           failure.code === "Busy" ||
           (failure.code === "Unavailable" && unknown)
         : failure.code === "Unavailable";
-      if (!again || (unknown && !idempotent)) {
-        // At the deadline, what went wrong before says more than that time is over, whichever end saw it first.
+      if (!isRetryable || (unknown && !idempotent)) {
+        // The previous error is more informative than the timeout, whichever side timed out.
         if (failure.code === "DeadlineExceeded" && lastFailure !== undefined) {
           mayBeApplied ||= unknown;
           throw tooLate(lastFailure);
@@ -160,17 +159,17 @@ export class MasterConnection {
       mayBeApplied ||= unknown;
 
       let pauses = true;
-      if (options.from === "any" && tried === firstTried && tried !== this.#turns.current) {
-        // The leader answers what its followers do not; one that is away is not asked first any more.
-        if (!isRemote(failure)) this.#turns.reader = (firstTried + 1) % this.each.length;
+      if (options.from === "any" && tried === firstTried && tried !== this.#targets.current) {
+        // Fall back to the leader, and stop preferring a follower that is unreachable.
+        if (!isRemote(failure)) this.#targets.reader = (firstTried + 1) % this.each.length;
         pauses = false;
       } else {
-        const hinted = this.#placeOf(leaderAddressOf(failure));
+        const hinted = this.#indexOf(leaderAddressOf(failure));
         const followHint = failure.code === "NotLeader" && hinted !== undefined && hinted !== tried;
-        // Another call that failed here before may have moved on already; follow it then.
-        const follows = followHint || this.#turns.current !== tried;
-        if (failure.code !== "Busy" && this.#turns.current === tried) {
-          this.#turns.current = followHint ? hinted : (tried + 1) % this.#known.length;
+        // A concurrent call may already have switched masters; use its choice.
+        const follows = followHint || this.#targets.current !== tried;
+        if (failure.code !== "Busy" && this.#targets.current === tried) {
+          this.#targets.current = followHint ? hinted : (tried + 1) % this.#known.length;
         }
         if (follows && hintsFollowed++ < 2) pauses = false;
         else hintsFollowed = 0;
@@ -188,7 +187,7 @@ export class MasterConnection {
         pauseMs = Math.min(pauseMs * 2, longestPauseMs);
       }
 
-      tried = this.#turns.current;
+      tried = this.#targets.current;
       const remainingMs = endMs - this.#clock.monotonicMs();
       try {
         const watched = { deadlineMs: remainingMs, signal, watched: true };
@@ -199,10 +198,10 @@ export class MasterConnection {
     }
   }
 
-  /** The connection to the master at `host:port`, also of one that joined later; undefined for what is no address. */
+  /** Returns the connection to any master by `host:port`; undefined if that is invalid. */
   at(address: string): RpcClient | undefined {
-    const place = this.#placeOf(address);
-    return place === undefined ? undefined : this.#known[place];
+    const index = this.#indexOf(address);
+    return index === undefined ? undefined : this.#known[index];
   }
 
   /** Ends all connections; calls in flight fail. */
@@ -210,11 +209,11 @@ export class MasterConnection {
     for (const client of this.#known) client.close();
   }
 
-  /** Place of the master at that address; one that is not known yet is from now on. */
-  #placeOf(address: string | undefined): number | undefined {
+  /** Returns the index in `#known` of the master at `address`, adding it if it is new. */
+  #indexOf(address: string | undefined): number | undefined {
     if (address === undefined) return undefined;
-    const place = this.#known.findIndex((client) => client.address === address);
-    if (place >= 0) return place;
+    const index = this.#known.findIndex((client) => client.address === address);
+    if (index >= 0) return index;
     const colon = address.lastIndexOf(":");
     const port = Number(address.slice(colon + 1));
     if (colon < 1 || !Number.isInteger(port) || this.#known.length >= maxKnown) return undefined;
@@ -223,28 +222,31 @@ export class MasterConnection {
   }
 
   #clientOf(host: string, port: number): RpcClient {
-    const onSilent = () => void this.#doubt(client);
+    const onSilent = () => void this.#probe(client);
     const { introduce } = this.#options;
     const client = new RpcClient({ host, port, logger: this.#logger, onSilent, introduce });
     return client;
   }
 
-  /** Leaves a master that is silent for the leader that others know in its place, if they do. */
-  async #doubt(suspect: RpcClient): Promise<void> {
-    if (this.#doubted.has(suspect)) return;
-    this.#doubted.add(suspect);
+  /** Fails over from an unresponsive master if the others report a different leader. */
+  async #probe(suspect: RpcClient): Promise<void> {
+    if (this.#suspects.has(suspect)) return;
+    this.#suspects.add(suspect);
     const others = this.#known.filter((each) => each !== suspect);
     const address = await otherLeader(suspect, others);
-    this.#doubted.delete(suspect);
-    const leader = this.#placeOf(address);
+    this.#suspects.delete(suspect);
+    const leader = this.#indexOf(address);
     if (address === undefined || leader === undefined || !suspect.isSilent) return;
-    if (this.leader === suspect) this.#turns.current = leader;
-    this.#logger.info({ silent: suspect.address, leader: address }, "a silent master is left");
-    suspect.abandon(`it is silent, and others follow ${address}`);
+    if (this.leader === suspect) this.#targets.current = leader;
+    this.#logger.info(
+      { silent: suspect.address, leader: address },
+      "failing over from an unresponsive master",
+    );
+    suspect.abandon(`it is unresponsive, and the other masters follow ${address}`);
   }
 }
 
-/** A call that is to be made again. */
+/** A call that is being retried. */
 interface Call<Q, S> {
   readonly method: Method<Q, S>;
   readonly request: Q;

@@ -1,18 +1,18 @@
 /**
- * Who may do what with an inode: the access check of POSIX 1003.1e (acl(5)), with the rules for owners, sticky directories
- * and the superuser. Masters decide by it, clients by the same for what they answer from their caches.
+ * The POSIX 1003.1e access check (acl(5)), with the rules for owners, sticky directories and the
+ * superuser. Masters use it, and so do clients when they serve requests from their caches.
  *
  * Invariants
- * 1. Pure: a decision depends on the caller and on what is said of the inode, and on nothing else.
- * 2. Without a caller it is the superuser who asks, and nothing is refused but the execution of what nobody may execute.
+ * 1. Pure: a decision depends only on the caller and the inode's attributes.
+ * 2. An undefined caller is the superuser, who is denied only executing a file with no execute bit.
  */
 import type { AclEntry } from "./acl.ts";
 import type { Caller, FileKind } from "../protocol/namespace.ts";
 
-/** What is asked for; sums of them ask for all at once. Of a directory `execute` is the search for a name in it. */
+/** Access bits, combined with OR. On a directory, `execute` means search permission. */
 export const permission = { execute: 1, write: 2, read: 4 } as const;
 
-/** What of an inode decides. */
+/** The inode attributes that an access check uses. */
 export interface Guarded {
   readonly kind: FileKind;
   /** Permission bits with setuid, setgid and sticky: 0 … 0o7777. */
@@ -32,15 +32,12 @@ export function isMember(caller: Caller, gid: number): boolean {
   return caller.gid === gid || caller.groups.includes(gid);
 }
 
-/** Whether the caller may change mode, times and lists of the inode: its owner and the superuser. */
-export function isOwner(caller: Caller | undefined, of: Pick<Guarded, "uid">): boolean {
-  return caller === undefined || caller.uid === of.uid;
+/** Whether the caller is the owner or the superuser, and so may change mode, times and ACLs. */
+export function isOwner(caller: Caller | undefined, inode: Pick<Guarded, "uid">): boolean {
+  return caller === undefined || caller.uid === inode.uid;
 }
 
-/**
- * Whether the caller has all permissions of `wanted`, a sum of `permission`. `acl` is the access control list of an inode
- * that has one; the mode says all of the others.
- */
+/** Checks that the caller has all `permission` bits in `wanted`, by `acl` or else by the mode. */
 export function mayAccess(
   caller: Caller | undefined,
   inode: Guarded,
@@ -56,7 +53,7 @@ export function mayAccess(
   return ((inode.mode >> shift) & wanted) === wanted;
 }
 
-/** The algorithm of acl(5): the first class of entries that means the caller decides, whatever the later ones say. */
+/** Implements acl(5): the first class of entries that matches the caller decides. */
 function grants(caller: Caller, inode: Guarded, wanted: number, acl: readonly AclEntry[]): boolean {
   const entryOf = (tag: AclEntry["tag"]) => acl.find((entry) => entry.tag === tag);
   const allows = (permissions: number) => (permissions & wanted) === wanted;
@@ -69,12 +66,12 @@ function grants(caller: Caller, inode: Guarded, wanted: number, acl: readonly Ac
       (tag === "groupObj" && isMember(caller, inode.gid)) ||
       (tag === "group" && isMember(caller, id!)),
   );
-  // One entry must grant all of it: two that grant a half each do not add up.
+  // A single entry must grant all the bits; permissions of different groups do not add up.
   if (groups.length > 0) return groups.some(({ permissions }) => allows(permissions & mask));
   return allows(entryOf("other")!.permissions);
 }
 
-/** Whether the sticky bit of a directory keeps the caller from removing or renaming `child` in it, write permission or not. */
+/** Whether the directory's sticky bit forbids the caller to remove or rename `child`. */
 export function isKeptBySticky(
   caller: Caller | undefined,
   directory: Pick<Guarded, "mode" | "uid">,
@@ -84,18 +81,14 @@ export function isKeptBySticky(
   return !isOwner(caller, child) && !isOwner(caller, directory);
 }
 
-/**
- * The mode that chmod(2) leaves when the owner asks for `mode`: who does not belong to the group of the inode cannot make
- * others run with it.
- */
+/** Returns the mode that chmod(2) sets: setgid is cleared unless the caller is in the group. */
 export function chmodMode(caller: Caller | undefined, mode: number, gid: number): number {
   return caller === undefined || isMember(caller, gid) ? mode : mode & ~setGroupId;
 }
 
 /**
- * The mode after a write to the content by anybody but the superuser, or after a change of owner or group by anybody: nobody runs
- * with the rights of one user what another one made of it. Without execution by the group, setgid means something else; of
- * a directory it means that names in it belong to its group.
+ * Clears setuid and setgid, as required after a chown or an unprivileged write. Setgid stays on
+ * directories and on files without group execute permission, where it grants no privilege.
  */
 export function withoutSetId(inode: Guarded): number {
   if (inode.kind === "directory") return inode.mode;

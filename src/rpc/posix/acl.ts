@@ -1,39 +1,38 @@
 /**
- * POSIX access control lists as values: what they say, their binary form (that of the kernel's
- * `system.posix_acl_access` and `system.posix_acl_default`), and how they and a mode follow from each other.
+ * POSIX access control lists (ACLs): validation, conversion to and from modes, and the kernel's
+ * binary format for `system.posix_acl_access` and `system.posix_acl_default`.
  *
  * Invariants
- * 1. A list that was decoded or checked is valid: one entry each for the owner, the owning group and all others, further
- *    users and groups once each, and a mask if there is any of these. It is in the order of `aclTags`.
- * 2. Lists are values: each function returns a new one.
+ * 1. A decoded or validated ACL is sorted by `aclTags`. It has one entry each for owner, owning
+ *    group and others, at most one per named user or group, and a mask if it has named entries.
+ * 2. ACLs are immutable: functions return new ones.
  */
-/** In the order in which entries stand in a list. */
+/** Entry tags, in the order required within an ACL. */
 export const aclTags = ["userObj", "user", "groupObj", "group", "mask", "other"] as const;
 export type AclTag = (typeof aclTags)[number];
 
 export interface AclEntry {
   readonly tag: AclTag;
-  /** Of `user` and `group`, who is meant: a uid or a gid; all others have none. */
+  /** The uid of a `user` entry or the gid of a `group` entry; otherwise absent. */
   readonly id?: number | undefined;
   /** 4 read, 2 write, 1 execute. */
   readonly permissions: number;
 }
 export type Acl = readonly AclEntry[];
 
-/** Most entries of a list: it is looked through at each access. */
+/** Limited because every access check scans the ACL. */
 export const maxAclEntries = 1024;
 
-/** The names of the attributes that hold the two lists of an inode. */
+/** Names of the extended attributes that hold an inode's access ACL and default ACL. */
 export const accessAclName = "system.posix_acl_access";
 export const defaultAclName = "system.posix_acl_default";
 
 const binaryVersion = 2;
 const headerBytes = 4;
 const entryBytes = 8;
-/** Most bytes of a list. */
 export const maxAclBytes = headerBytes + maxAclEntries * entryBytes;
 
-/** What the binary form has for entries that mean nobody by id; it is no uid and no gid. */
+/** The id field of an encoded entry that has no uid or gid. */
 const noId = 0xffff_ffff;
 
 const tagBits: Readonly<Record<AclTag, number>> = {
@@ -46,33 +45,33 @@ const tagBits: Readonly<Record<AclTag, number>> = {
 };
 const tagOfBit = new Map(aclTags.map((tag) => [tagBits[tag], tag]));
 
-/** Whether an entry with this tag means somebody by id. */
+/** Whether entries with this tag carry a uid or gid. */
 export function isNamed(tag: AclTag): boolean {
   return tag === "user" || tag === "group";
 }
 
-/** Why `acl` is not valid, as the end of a sentence; undefined for one that is. */
+/** Returns the reason why `acl` is invalid, or undefined if it is valid. */
 export function aclFault(acl: Acl): string | undefined {
   if (acl.length > maxAclEntries) {
-    return `it has ${acl.length} entries, wanted at most ${maxAclEntries}`;
+    return `it has ${acl.length} entries, expected at most ${maxAclEntries}`;
   }
   const seen = new Set<string>();
   let place = 0;
   for (const { tag, id, permissions } of acl) {
     if (!Number.isInteger(permissions) || permissions < 0 || permissions > 7) {
-      return `${permissions} are no permissions, wanted 0 to 7`;
+      return `invalid permissions ${permissions}, expected 0 to 7`;
     }
     if (isNamed(tag) !== (id !== undefined)) {
       return isNamed(tag) ? `an entry "${tag}" has no id` : `an entry "${tag}" has an id`;
     }
     if (id !== undefined && (!Number.isInteger(id) || id < 0 || id >= noId)) {
-      return `${id} is no id, wanted 0 to ${noId - 1}`;
+      return `invalid id ${id}, expected 0 to ${noId - 1}`;
     }
     const at = aclTags.indexOf(tag);
     if (at < place) return `an entry "${tag}" follows "${aclTags[place]!}"`;
     place = at;
     const key = `${tag}:${id ?? ""}`;
-    if (seen.has(key)) return `the entry "${key}" is there twice`;
+    if (seen.has(key)) return `the entry "${key}" appears twice`;
     seen.add(key);
   }
   for (const tag of ["userObj", "groupObj", "other"]) {
@@ -84,7 +83,7 @@ export function aclFault(acl: Acl): string | undefined {
   return undefined;
 }
 
-/** The binary form: version 2, little endian, 8 bytes an entry. */
+/** Encodes an ACL in the kernel's format: version 2, little endian, 8 bytes per entry. */
 export function encodeAcl(acl: Acl): Uint8Array {
   const encoded = new Uint8Array(headerBytes + acl.length * entryBytes);
   const view = new DataView(encoded.buffer);
@@ -99,25 +98,25 @@ export function encodeAcl(acl: Acl): Uint8Array {
   return encoded;
 }
 
-/** The list of a binary form, or why it is none; one without entries is empty, which means that there is no list. */
+/** Decodes an ACL or returns a validation error. An empty list means that there is no ACL. */
 export function decodeAcl(encoded: Uint8Array): { readonly acl: Acl } | { readonly fault: string } {
   const { length } = encoded;
   if (length < headerBytes || (length - headerBytes) % entryBytes !== 0) {
-    return { fault: `its ${length} bytes are no whole number of entries` };
+    return { fault: `its ${length} bytes are not a whole number of entries` };
   }
   if (length > maxAclBytes) {
-    return { fault: `it has ${length} bytes, wanted at most ${maxAclBytes}` };
+    return { fault: `it has ${length} bytes, expected at most ${maxAclBytes}` };
   }
   const view = new DataView(encoded.buffer, encoded.byteOffset, length);
   const version = view.getUint32(0, true);
   if (version !== binaryVersion) {
-    return { fault: `it has version ${version}, wanted ${binaryVersion}` };
+    return { fault: `it has version ${version}, expected ${binaryVersion}` };
   }
   const acl: AclEntry[] = [];
   for (let at = headerBytes; at < length; at += entryBytes) {
     const bit = view.getUint16(at, true);
     const tag = tagOfBit.get(bit);
-    if (tag === undefined) return { fault: `${bit} is the tag of no entry` };
+    if (tag === undefined) return { fault: `unknown entry tag ${bit}` };
     const permissions = view.getUint16(at + 2, true);
     acl.push(
       isNamed(tag) ? { tag, id: view.getUint32(at + 4, true), permissions } : { tag, permissions },
@@ -127,12 +126,12 @@ export function decodeAcl(encoded: Uint8Array): { readonly acl: Acl } | { readon
   return fault === undefined ? { acl } : { fault };
 }
 
-/** The permissions of the entry with this tag that means nobody by id. */
+/** Returns the permissions of the first entry with this tag. */
 function permissionsOf(acl: Acl, tag: AclTag): number | undefined {
   return acl.find((each) => each.tag === tag)?.permissions;
 }
 
-/** The list that says the same as the permission bits of a mode. */
+/** Returns the minimal ACL equivalent to a mode. */
 export function aclOfMode(mode: number): Acl {
   return [
     { tag: "userObj", permissions: (mode >> 6) & 7 },
@@ -141,14 +140,14 @@ export function aclOfMode(mode: number): Acl {
   ];
 }
 
-/** Whether the permission bits of a mode say all that the list says. */
+/** Whether mode bits alone can express the ACL. */
 export function isEquivalentToMode(acl: Acl): boolean {
   return acl.length === 3;
 }
 
 /**
- * The mode of an inode that has this list: the group bits show the mask, or the owning group where there is none. What is
- * no permission bit (setuid, setgid, sticky) stays as in `mode`.
+ * Returns `mode` with its rwx bits taken from the ACL. The group bits come from the mask, or from
+ * the owning group if there is no mask.
  */
 export function modeOfAcl(acl: Acl, mode: number): number {
   const group = permissionsOf(acl, "mask") ?? permissionsOf(acl, "groupObj")!;
@@ -156,7 +155,7 @@ export function modeOfAcl(acl: Acl, mode: number): number {
   return (mode & 0o7000) | bits;
 }
 
-/** The list after chmod(2): the group bits of the mode are the mask, or the owning group where there is none. */
+/** Applies chmod(2) to an ACL. The group bits set the mask, or else the owning group. */
 export function chmodAcl(acl: Acl, mode: number): Acl {
   const shownAsGroup = acl.some(({ tag }) => tag === "mask") ? "mask" : "groupObj";
   return acl.map((entry) => {
@@ -168,9 +167,9 @@ export function chmodAcl(acl: Acl, mode: number): Acl {
 }
 
 /**
- * What a new inode gets from the default list of its directory and the mode that its maker asked for: each grants only
- * what the other does (POSIX 1003.1e, 23.1.5; acl(5)). The umask plays no part. `acl` is undefined where the mode says
- * it all.
+ * Computes a new inode's mode and ACL by intersecting its directory's default ACL with the
+ * requested mode (POSIX 1003.1e, 23.1.5; acl(5)). The umask is ignored. `acl` is undefined if the
+ * mode is sufficient.
  */
 export function inheritedAcl(
   defaults: Acl,

@@ -1,18 +1,18 @@
 /**
- * Locks on files as programs take them: by flock(2) on a whole file, by fcntl(2) on ranges of bytes. The two know nothing of each
- * other, as on a local disk. What the masters keep of one file is a list, and this says what becomes of it. Pure.
+ * Pure operations on a file's list of advisory locks. flock(2) locks cover the whole file and
+ * fcntl(2) locks cover byte ranges. The two families are independent, as on a local disk.
  *
- * Invariants of a list
- * 1. Ranges of one owner do not overlap, and where two of them touch, one is exclusive and one is shared.
- * 2. Ranges of different owners overlap only where both are shared.
+ * Invariants
+ * 1. Ranges of one owner do not overlap. If two are adjacent, one is exclusive and one is shared.
+ * 2. Ranges of different owners overlap only if both are shared.
  */
 import { boolean, type Infer, name, struct, unsigned, word } from "../../lib/codec/schema.ts";
 import { sessionId } from "../protocol/ids.ts";
 
-/** Where a range ends that goes on however long the file becomes. */
+/** End offset of a range that extends to the end of the file, however far it grows. */
 export const endless = Number.MAX_SAFE_INTEGER;
 
-/** The bytes [from, to) of a file, and whose they are: the owner is a process, or an open file, as its client names it. */
+/** The byte range [from, to) and its owner: the client's id for a process or an open file. */
 export const lockRange = {
   family: word("flock", "fcntl"),
   owner: name,
@@ -20,7 +20,7 @@ export const lockRange = {
   to: unsigned(),
 };
 
-/** `process`: its number on its own machine, for who asks who is in the way. */
+/** A lock request. `process` is the pid on the owner's host, as reported by F_GETLK. */
 export const lockWanted = { ...lockRange, isExclusive: boolean, process: unsigned() };
 
 export const fileLock = struct({ session: sessionId, ...lockWanted });
@@ -35,12 +35,12 @@ export function isSameOwner(a: Owner, b: Owner): boolean {
   return a.owner === b.owner && a.session === b.session && a.family === b.family;
 }
 
-/** Whether a range is all that a file has, and will have. */
+/** Whether a range covers the whole file, including future growth. */
 export function isWhole({ from, to }: Pick<LockRange, "from" | "to">): boolean {
   return from === 0 && to === endless;
 }
 
-/** Whether somebody else's lock keeps `lock` from being had. */
+/** Whether `other` belongs to a different owner and conflicts with `lock`. */
 export function isInWay(other: FileLock, lock: FileLock): boolean {
   return (
     overlap(lock, other) &&
@@ -50,7 +50,7 @@ export function isInWay(other: FileLock, lock: FileLock): boolean {
   );
 }
 
-/** Of the locks that are in the way the one that begins first: what F_GETLK shows. */
+/** Returns the conflicting lock with the lowest offset, as F_GETLK does. */
 export function obstacleTo(lock: FileLock, held: readonly FileLock[]): FileLock | undefined {
   let first: FileLock | undefined;
   for (const each of held) {
@@ -59,7 +59,7 @@ export function obstacleTo(lock: FileLock, held: readonly FileLock[]): FileLock 
   return first;
 }
 
-/** The list with `lock`, which takes the place of what its owner has there, and is one with what it continues. */
+/** Adds `lock`, replacing its owner's locks in that range and merging with adjacent ones. */
 export function withLock(lock: FileLock, held: readonly FileLock[]): FileLock[] {
   let { from, to } = lock;
   const others = withoutRange(lock, held).filter((each) => {
@@ -75,7 +75,7 @@ export function withLock(lock: FileLock, held: readonly FileLock[]): FileLock[] 
   return [...others, { ...lock, from, to }];
 }
 
-/** The list without what the owner of a range has in it. */
+/** Returns the list with `range` removed from its owner's locks. */
 export function withoutRange<R extends OwnRange>(range: OwnRange, held: readonly R[]): R[] {
   const left: R[] = [];
   for (const each of held) {
@@ -89,7 +89,7 @@ export function withoutRange<R extends OwnRange>(range: OwnRange, held: readonly
   return left;
 }
 
-/** What the owner of a range has in it, cut to that. */
+/** Returns the owner's locks that overlap `range`, clipped to that range. */
 export function partsWithin(range: OwnRange, held: readonly FileLock[]): FileLock[] {
   const own = held.filter((each) => overlap(range, each) && isSameOwner(range, each));
   return own.map((each) => {
@@ -97,12 +97,12 @@ export function partsWithin(range: OwnRange, held: readonly FileLock[]): FileLoc
   });
 }
 
-/** What is left of a range between locks of its owner. */
+/** Returns the parts of `range` that its owner has not locked. */
 export function gapsIn(range: OwnRange, held: readonly FileLock[]): OwnRange[] {
   return held.reduce<OwnRange[]>((gaps, lock) => withoutRange(lock, gaps), [range]);
 }
 
-/** Whether the owner of `lock` has all of it, at least as he asks for it there. */
+/** Whether the owner already holds the whole range of `lock` in the same or a stronger mode. */
 export function isHeld(lock: FileLock, held: readonly FileLock[]): boolean {
   const own = held.filter(
     (each) =>

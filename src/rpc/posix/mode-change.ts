@@ -1,33 +1,31 @@
 /**
- * Changes of permission bits as chmod(1) writes them: a number, or clauses such as `u+rwX,g-w,o=`. As a value they mean the
- * same for every file of a tree, whatever its mode is then. Pure.
- *
+ * Parses and applies chmod(1) modes: an octal number, or clauses such as `u+rwX,g-w,o=`. Pure.
  * Source: chmod in the Shell and Utilities volume of POSIX.1-2017.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { type Infer, list, optional, struct, unsigned, word } from "../../lib/codec/schema.ts";
 
-/** Whose bits: u, g and o, as bits 2, 1 and 0. */
+/** User classes: u, g and o are bits 2, 1 and 0. */
 const whoBits: Readonly<Record<string, number>> = { u: 4, g: 2, o: 1, a: 7 };
-/** What: x, w, r as bits 0 to 2, X as 3, s as 4, t as 5. */
+/** Permissions: x, w and r are bits 0 to 2, X is bit 3, s is bit 4 and t is bit 5. */
 const permissionBits: Readonly<Record<string, number>> = { r: 4, w: 2, x: 1, X: 8, s: 16, t: 32 };
 const shiftOf = { u: 6, g: 3, o: 0 } as const;
 
 const clause = struct({
-  /** 1 … 7. */
+  /** A mask of `whoBits`, 1 to 7. */
   who: unsigned(),
   operation: word("add", "remove", "set"),
-  /** 0 … 63. */
+  /** A mask of `permissionBits`, 0 to 63. */
   permissions: unsigned(),
-  /** The bits that this one has, in the place of `permissions`. */
+  /** Copy this class's bits instead of using `permissions`, as in `g=u`. */
   copied: optional(word("u", "g", "o")),
 });
 type Clause = Infer<typeof clause>;
 
 export const modeChange = struct({
-  /** All twelve bits as they shall be, 0 … 0o7777; the clauses are none then. */
+  /** An absolute mode, 0 to 0o7777. If set, `clauses` is empty. */
   absolute: optional(unsigned()),
-  /** In order. */
+  /** Applied in order. */
   clauses: list(clause),
 });
 export type ModeChange = Infer<typeof modeChange>;
@@ -37,7 +35,7 @@ const actionPattern = /([-+=])([rwxXst]*|[ugo])(?=$|[-+=])/g;
 const operations = { "+": "add", "-": "remove", "=": "set" } as const;
 
 /**
- * What `text` says. Without `u`, `g`, `o` or `a` a clause is for all of them: the umask of a shell is no matter here.
+ * Parses a chmod(1) mode. A clause without a class applies to all classes, ignoring the umask.
  * @throws WeirError `InvalidArgument`
  */
 export function parseModeChange(text: string): ModeChange {
@@ -48,7 +46,7 @@ export function parseModeChange(text: string): ModeChange {
     if (who === undefined || actions === undefined) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use mode "${text}": wanted octal digits such as 755, or clauses such as u+rwX,g-w`,
+        `Cannot use mode "${text}": expected octal digits such as 755, or clauses such as u+rwX,g-w`,
       );
     }
     let bits = 0;
@@ -67,15 +65,18 @@ export function parseModeChange(text: string): ModeChange {
   return { absolute: undefined, clauses };
 }
 
-/** What is wrong with a change that a stranger sent, or undefined. */
+/** Returns the reason why an untrusted mode change is invalid, or undefined. */
 export function validateModeChange({ absolute, clauses }: ModeChange): string | undefined {
-  if (absolute !== undefined && absolute > 0o7777) return `mode ${absolute}, wanted 0 to 4095`;
-  if (clauses.length > 64) return `${clauses.length} clauses, wanted at most 64`;
+  if (absolute !== undefined && absolute > 0o7777) return `mode ${absolute}, expected 0 to 4095`;
+  if (clauses.length > 64) return `${clauses.length} clauses, expected at most 64`;
   const wrong = clauses.find(({ who, permissions }) => who < 1 || who > 7 || permissions > 63);
-  return wrong && `a clause for ${wrong.who} of ${wrong.permissions}, wanted 1 to 7 of 0 to 63`;
+  return (
+    wrong &&
+    `a clause with classes ${wrong.who} and permissions ${wrong.permissions}, expected 1 to 7 and 0 to 63`
+  );
 }
 
-/** The mode (0 … 0o7777) of a file that has `mode` once the change is made. */
+/** Applies `change` to `mode` and returns the new mode (0 to 0o7777). */
 export function changedMode(change: ModeChange, mode: number, isDirectory: boolean): number {
   if (change.absolute !== undefined) return change.absolute;
   let now = mode;
@@ -90,7 +91,7 @@ function changedByClause(
 ): number {
   let wanted = permissions & 7;
   if (copied !== undefined) wanted = (mode >> shiftOf[copied]) & 7;
-  // X: search for directories, and x for files that somebody may execute already.
+  // X applies only to directories and to files that already have an execute bit.
   else if ((permissions & 8) !== 0 && (isDirectory || (mode & 0o111) !== 0)) wanted |= 1;
   let bits = 0;
   let reached = 0;
@@ -111,7 +112,7 @@ function changedByClause(
   if (who === 7 && (permissions & 32) !== 0) bits |= 0o1000;
   if (operation === "add") return mode | bits;
   if (operation === "remove") return mode & ~bits;
-  // A directory keeps setuid and setgid unless they are named: what is made below would lose its group without a word.
+  // `=` preserves a directory's setuid and setgid, or group inheritance would silently stop.
   const special = isDirectory ? 0 : ((who & 4) !== 0 ? 0o4000 : 0) | ((who & 2) !== 0 ? 0o2000 : 0);
   return (mode & ~(reached | special | (who === 7 ? 0o1000 : 0))) | bits;
 }

@@ -1,4 +1,4 @@
-/** The rule of relatime in mount(8), for clients that tell of reads and masters that decide by it. Pure. */
+/** The relatime rule of mount(8), shared by clients and masters. Pure. */
 import type { Timestamp } from "../protocol/namespace.ts";
 
 const daySeconds = 86_400;
@@ -11,7 +11,7 @@ export function laterOf(a: Timestamp, b: Timestamp): Timestamp {
   return isLater(a, b) ? a : b;
 }
 
-/** Whether a read at `now` should move the access time: it lags behind the other two times, or by a day. */
+/** Whether a read should update atime: it is a day old, or not later than mtime or ctime. */
 export function lagsBehind(
   options: { readonly atime: Timestamp; readonly mtime: Timestamp; readonly ctime: Timestamp },
   now: Timestamp,

@@ -1,23 +1,22 @@
 /**
- * What a backup of the metadata is made of, on the wire from a master and in its file: one header, the rows of the state in
- * the order of their keys, and an end that sums it up.
+ * The wire and file format of a metadata backup: a header, all rows in key order, and a trailer.
  *
- * Invariant: the rows are the state at exactly the header's index, whatever was written meanwhile.
+ * Invariant: the rows are the state at exactly the header's index, despite concurrent writes.
  */
 import { bytes, type Infer, optional, text, union, unsigned } from "../../lib/codec/schema.ts";
 
 const header = {
-  /** Of the data, as its workers know it. */
+  /** The cluster id that workers record with their data. */
   clusterId: text,
   clusterName: text,
-  /** Place in the log that the rows are the state of. */
+  /** The log position at which the backup was taken. */
   index: unsigned(),
   term: unsigned(),
-  /** Of the metadata store at that index: what the rows must sum up to. */
+  /** Hash of the metastore at that index, used to verify the rows. */
   stateHash: text,
-  /** Wall time of the master when it began, in milliseconds since 1970. */
+  /** Start time of the backup on the master, in milliseconds since 1970. */
   takenMs: unsigned(),
-  /** Name of the master that it was taken from, and its software. */
+  /** Name and software version of the source master. */
   master: text,
   version: text,
 };
@@ -25,11 +24,11 @@ const end = {
   chunks: unsigned(),
   rows: unsigned(),
   inodes: unsigned(),
-  /** Hex, of all bytes of the file before the end; absent on the wire. */
+  /** Hex digest of all bytes of the file before the trailer; absent on the wire. */
   sha256: optional(text),
 };
 
-/** `rows`: a chunk of a snapshot's rows, with a crc of its own. */
+/** One item of a backup. `rows` holds a snapshot chunk with its own CRC. */
 export const backupItem = union({ header, rows: { chunk: bytes }, end });
 export type BackupItem = Infer<typeof backupItem>;
 export type BackupHeader = Extract<BackupItem, { kind: "header" }>;

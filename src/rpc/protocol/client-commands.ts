@@ -1,6 +1,6 @@
 /**
- * The commands that clients send. All refer to directories by inode and name, so that applying one needs no path walk and means
- * the same whatever was renamed meanwhile.
+ * The commands that clients send. They identify entries by parent inode and name, so they need no
+ * path walk and are unaffected by concurrent renames of ancestors.
  */
 import type { MountId, Position, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import {
@@ -34,12 +34,15 @@ import {
 } from "./namespace.ts";
 import { pathPolicy, policyKey } from "./path-policy.ts";
 
-/** Most reads in one `touchAtimes`. */
+/** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
 
 export const clientCommands = {
-  // Names
-  /** Makes a name. `lease` takes the write lease with it (files). `exclusive: false` returns an existing file instead. */
+  // Namespace
+  /**
+   * Creates an inode. `lease` also acquires a file's write lease. With `exclusive: false`, an
+   * existing file is returned.
+   */
   create: {
     parent: inode,
     name,
@@ -51,26 +54,26 @@ export const clientCommands = {
     lease: boolean,
     exclusive: boolean,
     writeType: optional(writeType),
-    /** Of a device node: major · 2^32 + minor. */
+    /** Device number of a device node: major · 2^32 + minor. */
     rdev: appended(unsigned()),
-    /** Bits that are taken from `mode`, unless the directory has a default access control list. */
+    /** Bits to clear from `mode`, unless the directory has a default ACL. */
     umask: appended(unsigned()),
-    /** The write type is that of a client which was told none for this file: a policy's comes first. */
+    /** `writeType` is only the client's default, so a path policy overrides it. */
     byDefault: appended(boolean),
     /** With `lease`: a new file starts as a draft, see `endDraft`. */
     draft: appended(boolean),
   },
   link: { inode, parent: inode, name },
-  /** `held`: the client has the file open and will `release` it; its data outlives the name until then. */
+  /** Removes a name. With `held`, the data survives until the client sends `release`. */
   unlink: { parent: inode, name, held: boolean },
   rmdir: { parent: inode, name },
   /**
-   * Removes a name and all below it: the edge moves to the trash now, the rest is reaped in the background. Where the rights of
-   * the caller have to be looked for below, that is an operation on the tree, if `inSteps`, and `NotEmpty` otherwise. Result:
-   * `id` of the operation; absent: it is gone.
+   * Moves a subtree to the trash for background deletion. If permissions must be checked inside it,
+   * starts a tree operation (with `inSteps`) or fails with `NotEmpty`. Result: `id` is the tree
+   * operation, or absent if the subtree is already removed.
    */
   deleteTree: { parent: inode, name, inSteps: appended(boolean) },
-  /** rename(2) within one mount. `noReplace` refuses an existing target, `exchange` has the two change places. */
+  /** rename(2) within one mount. `noReplace` and `exchange` are the renameat2(2) flags. */
   rename: {
     sourceParent: inode,
     sourceName: name,
@@ -88,44 +91,44 @@ export const clientCommands = {
     gid: optional(unsigned()),
     atime: optional(timestamp),
     mtime: optional(timestamp),
-    /** Both times become that of the entry, which whoever may write the inode may ask for; in the place of given ones. */
+    /** Sets atime and mtime to the log entry's time instead. Needs only write permission. */
     touch: appended(boolean),
   },
   /**
-   * Reads, told late and together, how long ago each was: an access time follows by the rule of relatime in mount(8), if it
-   * lags behind the other two or by a day. At most `maxAtimes`; what is not there, or must not change, is passed over.
+   * Reports up to `maxAtimes` earlier reads and updates access times by the relatime rule of
+   * mount(8). Skips inodes that are missing or must not change.
    */
   touchAtimes: { reads: list(struct({ inode, agoMs: unsigned() })) },
   /**
-   * Changes an inode, and in the background everything below it; who asks must be allowed to change the inode itself, and
-   * is asked about each one below when it is its turn. Result: the inode's status, and in `id` the operation.
+   * Changes an inode now and its descendants in the background, checking permissions on each.
+   * Result: the inode's status; `id` is the tree operation.
    */
   startTreeOp: { inode, change: treeChange },
   /**
-   * Loads, replicates, frees or persists a file, or all below a directory, in the background. Who asks must be allowed to look into the
-   * directory, and is asked about each file when it is its turn. Result: `id` is the operation.
+   * Loads, replicates, frees or persists a file or subtree in the background. Checks access to the
+   * directory now and to each file when it is processed. Result: `id` is the tree operation.
    */
   startDataJob: { inode, job: dataJob },
-  /** What it has not done yet stays as it is; one that has ended is fine. */
+  /** Stops a tree operation without undoing it. Succeeds if it has already ended. */
   cancelTreeOp: { treeOp: unsigned<TreeOpId>() },
-  /** setxattr(2): `create` refuses an attribute that is there, `replace` one that is not. */
+  /** setxattr(2). `create` fails if the attribute exists; `replace` fails if it does not. */
   setXattr: { inode, name, value: bytes, how: word("set", "create", "replace") },
   removeXattr: { inode, name },
 
   // Policies
-  /** Sets the keys that `policy` has, for a file, or a directory and what is below. */
+  /** Sets the keys present in `policy` on a file or subtree. */
   setPathPolicy: { inode, policy: pathPolicy },
-  /** Takes the keys away; without any, all. */
+  /** Clears the given policy keys, or all keys if the list is empty. */
   clearPathPolicy: { inode, keys: list(policyKey) },
 
   /**
-   * Takes the present wall time and cluster time as right ones together, for times to live; refused where one of them has
-   * moved much further than the other, unless the superuser says `accept`. The leader proposes it by itself too.
+   * Anchors the TTL clock to the current wall time and cluster time. Fails if the two have drifted
+   * far apart, unless the superuser sets `accept`. The leader also proposes this itself.
    */
   setTtlClock: { accept: boolean },
 
   // Content
-  /** Changes the size alone; refused with `LeaseConflict` while another session holds the write lease. */
+  /** Sets the size. Fails with `LeaseConflict` if another session holds the write lease. */
   truncate: {
     inode,
     size: unsigned(),
@@ -133,19 +136,19 @@ export const clientCommands = {
     draft: appended(boolean),
   },
   /**
-   * Takes the bytes [from, to) away: they read as zeros, the size stays. `Busy` where a first part is done: sent again it goes on.
-   * `NotSupported` where a store's object has too much of the file: then zeros are to be written.
+   * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.
+   * `NotSupported` means that too much of the file is backed by a UFS object: write zeros instead.
    */
   punch: { inode, from: unsigned(), to: unsigned() },
-  /** Takes the write lease, or answers with the one that this session holds. */
+  /** Acquires the write lease, or returns the one that this session already holds. */
   lease: {
     inode,
     /** The writer appends, so the leader first revalidates the file against the UFS. */
     append: appended(boolean),
   },
   /**
-   * Publishes what was written under the lease as the next version: extents replace what they overlap, the file gets
-   * `size`. `holders` hold the block file (inode, writeId) until the version is persisted.
+   * Publishes the writes under a lease as the next version. `extents` replace the ranges that they
+   * overlap. `holders` retain the block file (inode, writeId) until the version is persisted.
    */
   commit: {
     inode,
@@ -155,11 +158,11 @@ export const clientCommands = {
     extents: list(extent),
     holders: list(workerId),
     mtime: optional(timestamp),
-    /** Ends the lease; by the write type this queues the persist. */
+    /** Releases the lease and, depending on the write type, queues write-back. */
     release: boolean,
-    /** How many holders there are to be: where there are fewer, or some are lost, the leader has others keep it too. */
+    /** Target number of holders. The leader re-replicates if there are fewer. */
     wanted: appended(unsigned()),
-    /** When it was last written to, if somebody was told: these stay its times. */
+    /** Time of the last write, if already shown to a program; the file keeps this timestamp. */
     seenAt: appended(timestamp),
   },
   releaseLease: {
@@ -175,32 +178,32 @@ export const clientCommands = {
    */
   endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
   /**
-   * Holds a version of a file that the client has open, and the file beyond its last name: for what it learns that others
-   * have overwritten, cut or unlinked. Before, `retiredGraceMs` keeps what is needed.
+   * Holds a version of an open file after the client learns that it was overwritten, truncated or
+   * unlinked. Until this command arrives, `retiredGraceMs` protects the data.
    */
   retain: { inode, version: unsigned() },
-  /** Ends the session's holds of a file; with a version that of the version alone. */
+  /** Releases the session's holds on a file, or only its hold on `version`. */
   release: { inode, version: appended(unsigned()) },
   /** Queues the write of the present version to the UFS; `Busy` during an overwrite. */
   persist: { inode },
   /**
-   * flock(2) and fcntl(2): a lock in the place of what its owner has in that range. Where others are in the way: `Locked`, or with
-   * `waits` a wait, and `Deadlock` where that would never end. Result: the inode's status; with `id` it waits, and the change feed
-   * will tell that position.
+   * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
+   * fails with `Locked` or, with `waits`, queues the request (`Deadlock` on a cycle). Result: the
+   * inode's status; if queued, `id` is the position that the change feed will report.
    */
   lock: { inode, ...lockWanted, waits: boolean },
-  /** Takes the range from the owner; with the whole file what he waits for there is over, too. */
+  /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
   unlock: { inode, ...lockRange },
-  /** Result: `id` 1 where the wait was over before, which leaves the lock. */
+  /** Cancels a lock wait. Result: `id` is 1 if it had already ended; a granted lock stays. */
   endLockWait: { inode, wait: unsigned<Position>() },
 
-  // Side effects on stores
-  /** Has an operation tried again that was given up. For the superuser. */
+  // Write-back
+  /** Retries a failed write-back operation. Superuser only. */
   retryWriteback: { op: unsigned<WritebackOpId>() },
   /**
-   * Forgets an operation that was given up; the store keeps what it has. What was to be deleted is shown again when its
-   * directory is loaded anew, a file stays un-persisted until it is written again. A rename to a name that
-   * the UFS refuses gets a substitute name; other renames can only be retried. For the superuser.
+   * Discards a failed write-back operation, leaving the UFS unchanged. A deleted name reappears at
+   * the next directory sync, and a file stays unpersisted until its next write. A rename to a name
+   * that the UFS rejects gets a substitute name; other renames can only be retried. Superuser only.
    */
   discardWriteback: { op: unsigned<WritebackOpId>() },
   /** Stops reporting these conflicts; no file changes. Only for the superuser. */
@@ -208,13 +211,13 @@ export const clientCommands = {
 
   // Workers
   /**
-   * Others are to keep what the worker keeps, and nothing new is written there, until it is drained no more (`end`). Of one that is
-   * being drained a limit changes, if one is said. For the superuser.
+   * Moves a worker's dirty replicas to other workers and stops new writes to it. `end` cancels the
+   * drain; `bytesPerSecond` sets or changes its rate limit. Superuser only.
    */
   drainWorker: { worker: workerId, end: boolean, bytesPerSecond: appended(unsigned()) },
   /**
-   * A lost worker is not waited for any more: what it alone kept is lost. Should it come back after all, it is another one, and
-   * what it still has is used. For the superuser.
+   * Stops waiting for a lost worker, so data that only it held is lost. If it returns, it registers
+   * as a new worker and its remaining data is used. Superuser only.
    */
   forgetWorker: { worker: workerId },
 
@@ -225,23 +228,23 @@ export const clientCommands = {
     uri: text,
     readOnly: boolean,
     options: textMap,
-    /** False: only its owner and the superuser may enter. Absent: whom the modes let in. */
+    /** If false, only the owner and the superuser have access. By default file modes decide. */
     shared: appended(boolean),
-    /** Of a mount that is not shared. Absent: the superuser. */
+    /** Owner of an unshared mount. Default: the superuser. */
     owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
-    /** Another mount may have the same store or a part of it: who asks knows that neither sees the changes of the other. */
+    /** Allows overlap with another mount's UFS. Neither mount sees the other's changes. */
     overlap: appended(boolean),
-    /** Several stores under one path, in order of priority; `uri` and `options` mean nothing then. */
+    /** Layers of a union mount, in priority order. If set, `uri` and `options` are ignored. */
     layers: appended(list(mountLayer)),
-    /** Name of the layer that takes what is written. Absent: nothing is. */
+    /** Name of the layer that receives writes. If absent, no layer is writable. */
     writeLayer: appended(text),
   },
   /**
-   * Refused while something below is in no store. `force`: not then; the mount's queued changes that are given up with it, a
-   * thousand at most. Result: `id` how many others wait, while which it stays mounted.
+   * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
+   * operations to discard (at most 1,000). Result: `id` counts those left, which keep it mounted.
    */
   unmount: { parent: inode, name, force: appended(list(unsigned<WritebackOpId>())) },
-  /** Changes what is given of a mount; what is queued for its store goes on with that. `unset` takes options away. */
+  /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
   updateMount: {
     mount: unsigned<MountId>(),
     set: textMap,
@@ -249,7 +252,7 @@ export const clientCommands = {
     readOnly: optional(boolean),
     shared: optional(boolean),
     overlap: optional(boolean),
-    /** All layers, in the order that they are to have; of a known name what is not given stays. */
+    /** All layers in their new order. An existing layer keeps the fields that are omitted. */
     layers: appended(
       list(
         struct({
@@ -262,24 +265,24 @@ export const clientCommands = {
       ),
     ),
   },
-  /**
-   * Makes a data policy for what is below a directory, or changes the one of that name; what it waits for to run again
-   * begins anew. Result: `id` is the policy.
-   */
+  /** Creates or updates a data policy and restarts its schedule. Result: `id` is the policy. */
   setDataPolicy: { name: text, inode, migration, everyMs: optional(unsigned()) },
-  /** A run that is in flight is cancelled. */
+  /** Deletes a data policy and cancels its current run. */
   deleteDataPolicy: { name: text },
-  /** Starts a run, or a trial; `bytesPerSecond`: in the place of the policy's. Result: `id` is the operation. */
+  /**
+   * Starts a run or dry run. `bytesPerSecond` overrides the policy's rate limit. Result: `id` is
+   * the tree operation.
+   */
   runDataPolicy: { name: text, isTrial: boolean, bytesPerSecond: appended(unsigned()) },
 
   /**
-   * Sets how deep the tree below a directory reaches by what the directories in it say: `below` are all of these, else it is `Stale`.
-   * Result: `id` is 1 where it was taken for deeper.
+   * Recomputes a directory's subtree height. Fails with `Stale` unless `below` lists all its
+   * subdirectories. Result: `id` is 1 if the height decreased.
    */
   lowerHeight: { directory: inode, below: list(inode) },
 
   // Lineage
-  /** Makes missing outputs as empty files that the lineage owns, all or none. */
+  /** Records a job and atomically creates its missing outputs as empty files that it owns. */
   recordLineage: {
     inputs: list(lineageInput),
     outputs: list(struct({ path: name, parent: inode, name })),
@@ -287,17 +290,14 @@ export const clientCommands = {
     uid: unsigned(),
     gid: unsigned(),
   },
-  /** `NotEmpty` where something could not be made without it. */
+  /** Deletes a lineage. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },
-  /**
-   * What it has made counts no more: it is to be made anew, of `inputs`, which take the places of the former ones. `outputs` are all
-   * that it has.
-   */
+  /** Marks a job for recomputation from new `inputs`. `outputs` must list all its outputs. */
   invalidateLineage: {
     lineage: lineageId,
     inputs: list(lineageInput),
     outputs: list(inode),
-    /** Of a traced job: its new `trace.placeholders`. */
+    /** The new `trace.placeholders` of a traced job. */
     placeholders: appended(list(text)),
   },
 
@@ -311,7 +311,7 @@ export const clientCommands = {
   revert: { inode },
 } as const;
 
-/** Most directories in one whose height is lowered: each is a row that is read. */
+/** Maximum number of subdirectories in `lowerHeight`; each costs one row read. */
 export const maxLoweredDirectories = 4096;
 
 export const clientCommand = union(clientCommands);

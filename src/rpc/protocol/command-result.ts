@@ -1,4 +1,4 @@
-/** What commands answer, as it is sent and kept. */
+/** The result of a command, in its wire and storage format. */
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { unfit } from "../../lib/codec/msgpack.ts";
@@ -6,7 +6,7 @@ import { type Infer, optional, type Schema, struct, unsigned } from "../../lib/c
 import { writeId } from "./ids.ts";
 import { fileStatus } from "./namespace.ts";
 
-/** What a command did. The meaning of `id` and `writeId` is said at each command. */
+/** The result of a command. Each command documents the meaning of `id` and `writeId`. */
 export type CommandResult =
   | {
       readonly ok: true;
@@ -16,7 +16,7 @@ export type CommandResult =
     }
   | {
       readonly ok: false;
-      /** An `ErrorCode` of some version: it stays as it was written, or states of two versions would come to differ. */
+      /** An `ErrorCode`, stored verbatim so that masters of different versions agree. */
       readonly code: string;
       readonly detail: string;
     };
@@ -72,7 +72,7 @@ export const commandResult: Schema<CommandResult> = {
 
 const noFields = { status: undefined, writeId: undefined, id: undefined };
 
-/** The result's value, or its error: `operation` opens the message, as in `Cannot rename "/a" to "/b"`. */
+/** Returns a successful result or throws its error, prefixed with `operation` ("Cannot …"). */
 export function unwrap(
   result: CommandResult,
   operation: string,

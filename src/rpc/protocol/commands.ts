@@ -1,4 +1,4 @@
-/** What changes the replicated state: all commands, the requests that they come in, and what a log entry has of these. */
+/** Inputs of the replicated state machine: commands, requests and log entry payloads. */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import {
   appended,
@@ -19,28 +19,26 @@ export type Command = Infer<typeof command>;
 
 /** One client request: all its commands in order, under one sequence number. */
 export const request = struct({
-  /** 0: from the leader itself; such commands are idempotent by their meaning. */
+  /** 0 for the leader's own commands, which are inherently idempotent. */
   session: unsigned<SessionId>(),
   sequence: unsigned(),
-  /** The client has the answers of all sequences below. */
+  /** The client has received the responses for all lower sequence numbers. */
   acknowledgedBelow: unsigned(),
-  /** All commands or none: the first failure undoes those before it. */
+  /** If true, a failing command rolls back the earlier commands of the request. */
   atomic: boolean,
   commands: list(command),
-  /** Absent: the superuser. */
+  /** The calling user; absent for the superuser. */
   caller: appended(caller),
-  /**
-   * Names that a store was found not to have, in directories that are not loaded: the leader asked for them alone.
-   */
+  /** Names in unloaded directories that the leader looked up in the UFS and did not find. */
   absent: appended(list(struct({ directory: unsigned<InodeId>(), name }))),
 });
 export type Request = Infer<typeof request>;
 
-/** What one log entry carries. */
+/** The payload of one Raft log entry. */
 export const entryPayload = struct({
-  /** The cluster's own time in milliseconds, never less than in the entry before. */
+  /** Cluster time in milliseconds. Never decreases from one entry to the next. */
   clusterTimeMs: unsigned(),
-  /** The leader's wall time; apply keeps it from going back. */
+  /** The leader's wall time. The state machine clamps it so that it never decreases. */
   wallTime: timestamp,
   requests: list(request),
 });

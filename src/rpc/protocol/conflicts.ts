@@ -22,21 +22,21 @@ export const objectVersion = struct({
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
-/** What Weir last saw or put under a name, and so may replace. Empty: the name was absent. */
+/** The version that Weir last saw or wrote at a name, and may replace. Empty if it was absent. */
 export const baseVersion = struct({
   object: optional(objectVersion),
   /** A symbolic link is identified by its target. */
   target: optional(name),
   /** Uploads that were started since and never acknowledged, oldest first. Any may have landed. */
   uploads: list(struct({ size: unsigned(), mtime: timestamp })),
-  /** If the object was written for a further hard link: the version of the file that it holds. */
+  /** If the object was written for an additional hard link: the file version that it holds. */
   copyOf: appended(unsigned()),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
 /** Errors by which a UFS may refuse a name. */
 export const refusedNameCodes = ["NameTooLong", "InvalidArgument"] as const;
-/** Followed by a number, it replaces a refused name: short and plain, so that any UFS takes it. */
+/** Prefix of the numbered name that replaces a rejected one. Simple enough for any UFS. */
 export const substitutePrefix = "weir-renamed-";
 
 /** Why a worker did not carry out an operation. */

@@ -1,6 +1,5 @@
 /**
- * Which options of a store may be shown. The others are credentials: they are sealed where they are kept, and entries of the log
- * are shown to people without them.
+ * Protects credentials in UFS options: encrypts them at rest and redacts them in journal output.
  */
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -11,7 +10,7 @@ import { type MountLayer, syncIntervalOption } from "./namespace.ts";
 
 type Options = Readonly<Record<string, string>>;
 
-/** All others are taken for credentials. */
+/** Options that are safe to display. Every other option is treated as a credential. */
 const shownOptions: ReadonlySet<string> = new Set([
   "caFile",
   "endpoint",
@@ -28,12 +27,11 @@ const shownOptions: ReadonlySet<string> = new Set([
   syncIntervalOption,
 ]);
 
-/** The options without credentials. */
 export function withoutCredentials(options: Options): Record<string, string> {
   return Object.fromEntries(Object.entries(options).filter(([key]) => shownOptions.has(key)));
 }
 
-/** The bytes of an `entryPayload` with "hidden" in the place of credentials; of one without any as they are. */
+/** Replaces the credentials in an encoded `entryPayload` with "hidden". */
 export function payloadWithoutCredentials(payload: Uint8Array): Uint8Array {
   const entry = decode(entryPayload, payload, "an entry");
   let isChanged = false;
@@ -52,7 +50,7 @@ function shownCommand(command: Command): Command {
   return withCredentials(command, () => "hidden");
 }
 
-/** What becomes of each value that may be a credential. */
+/** Transforms an option value that may be a credential. */
 type Change = (value: string, key: string) => string;
 
 function withCredentials(command: Command, change: Change): Command {
@@ -89,33 +87,34 @@ function changed(options: Options, change: Change): Record<string, string> {
   );
 }
 
-/** The command as it is proposed: journals, metadata and backups have its credentials only for who has the secret. */
+/** Encrypts a command's credentials before they reach the journal, metastore or backups. */
 export function withSealedCredentials<C extends Command>(command: C, secret: ClusterSecret): C {
   return withCredentials(command, (value, key) => sealText(secret, value, key)) as C;
 }
 
 /**
- * The options of a store as they were given. Those from before there was a secret are in the clear.
- * @throws WeirError `PermissionDenied` for credentials that were sealed with another secret
+ * Decrypts the credentials in UFS options. Plaintext values are returned unchanged.
+ * @throws WeirError `PermissionDenied` if they were encrypted with a different secret
  */
 export function openedOptions(
   { uri, options }: { readonly uri: string; readonly options: Options },
   secret: ClusterSecret | undefined,
 ): Record<string, string> {
-  const shut: string[] = [];
+  const undecryptable: string[] = [];
   const opened = changed(options, (value, key) => {
     if (!isSealed(value)) return value;
     const text = secret === undefined ? undefined : openText(secret, value, key);
-    if (text === undefined) shut.push(key);
+    if (text === undefined) undecryptable.push(key);
     return text ?? "";
   });
-  if (shut.length === 0) return opened;
-  const names = shut.map((key) => `"${key}"`).join(" and ");
-  const has = secret === undefined ? "there is none here" : "this is another one";
-  const anew = shut.map((key) => `--option ${key}=@env:NAME`).join(" ");
+  if (undecryptable.length === 0) return opened;
+  const names = undecryptable.map((key) => `"${key}"`).join(" and ");
+  const reason =
+    secret === undefined ? "this process has no secret" : "this process has a different secret";
+  const flags = undecryptable.map((key) => `--option ${key}=@env:NAME`).join(" ");
   throw new WeirError(
     "PermissionDenied",
-    `Cannot use ${uri}: ${names} of its options cannot be opened: a secret of the cluster (security.secretFile) sealed them, ` +
-      `and ${has}. Hint: weir fs update-mount PATH ${anew}, or the former secret`,
+    `Cannot use ${uri}: cannot decrypt ${names} in its options: encryption used the cluster secret (security.secretFile), ` +
+      `and ${reason}. Hint: weir fs update-mount PATH ${flags}, or restore the previous secret`,
   );
 }

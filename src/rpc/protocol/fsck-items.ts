@@ -1,4 +1,4 @@
-/** What a check of the state finds, on the wire and where it is made. */
+/** Wire types for the progress and findings of the metadata consistency check (fsck). */
 import type { InodeId } from "../../lib/ids.ts";
 import {
   type Infer,
@@ -13,23 +13,23 @@ import {
 } from "../../lib/codec/schema.ts";
 
 /**
- * What is looked at:
- * - `row`: a row can be read, and belongs to something that exists; all rows sum up to the state's hash;
- * - `names`: names in directories and the names that inodes know of themselves are the same;
+ * The available checks:
+ * - `row`: every row decodes and has an existing owner, and the rows match the state hash;
+ * - `names`: directory entries match the inodes' back references;
  * - `links`: `nlink` and `childCount`;
- * - `tree`: every directory is reached from the root;
- * - `content`: extents, their order, their bounds and their number, and the references of block files;
- * - `holders`: what block files say of their holders, and what is written of the holders;
- * - `leases`, `holds`: write leases and holds beyond the last name belong to sessions that exist;
- * - `garbage`: what nothing uses is on the list of what is to be reclaimed;
- * - `writeback`: queued side effects on stores, the names that they hide, what inodes say of them;
- * - `attributes`: extended attributes, access control lists, and what inodes say of them;
- * - `usage`: totals of directories and what lies below them (a difference of a multiple of 4 GiB is not seen);
- * - `policies`: policies on paths, what inodes say of them, and their number;
- * - `operations`: operations on trees, and the directories that they have before them;
- * - `mounts`, `lineages`, `counters`: those tables, and counts and next ids;
- * - `lost`: bytes that a file has and no live worker and no store has;
- * - `orphan`: copies at workers that nothing in the state names. They take room, no more.
+ * - `tree`: every directory is reachable from the root;
+ * - `content`: extent order, bounds and count, and block file references;
+ * - `holders`: the holders listed in block files match the per-worker rows;
+ * - `leases`, `holds`: write leases and holds on unlinked files belong to existing sessions;
+ * - `garbage`: unreferenced data is queued for garbage collection;
+ * - `writeback`: queued operations agree with their tombstones and inodes;
+ * - `attributes`: extended attributes and ACLs agree with their inodes;
+ * - `usage`: directory totals match their subtrees (modulo 4 GiB);
+ * - `policies`: path policies agree with their inodes and their counter;
+ * - `operations`: tree operations and their pending directories;
+ * - `mounts`, `lineages`, `counters`: those tables, counts and next ids;
+ * - `lost`: file data that is neither on a live worker nor in a UFS;
+ * - `orphan`: unreferenced replicas on workers, which only waste space.
  */
 export const checkName = word(
   "row",
@@ -56,11 +56,11 @@ export type CheckName = Infer<typeof checkName>;
 
 export const finding = struct({
   check: checkName,
-  /** The inode that it is about, where there is one. */
+  /** The affected inode, if any. */
   inode: optional(unsigned<InodeId>()),
-  /** A path of that inode, where one leads to it. */
+  /** A path to the inode, if it is reachable. */
   path: optional(name),
-  /** What it is about, in words. */
+  /** Human-readable description of the affected item. */
   subject: text,
   is: text,
   wanted: text,
@@ -68,16 +68,16 @@ export const finding = struct({
 });
 export type Finding = Infer<typeof finding>;
 
-/** `rows` counts those that were read, each as often as it was. */
+/** An item of the fsck stream. `rows` counts row reads, including repeated ones. */
 export const fsckItem = union({
   progress: { rows: unsigned() },
   end: {
-    /** Who looked, and the log index that the state is of. */
+    /** The master that ran the check, and the log index of the checked state. */
     master: text,
     index: unsigned(),
     rows: unsigned(),
     inodes: unsigned(),
-    /** All of them; `findings` are the first ones. */
+    /** Total number of findings; `findings` lists only the first ones. */
     found: unsigned(),
     findings: list(finding),
   },

@@ -1,4 +1,4 @@
-/** Schemas of the ids that travel: numbers on the wire, each of a type of its own here. */
+/** Schemas for ids: plain numbers on the wire, branded types in the code. */
 import type { InodeId, LineageId, MountId, SessionId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unsigned } from "../../lib/codec/schema.ts";
 

@@ -1,13 +1,13 @@
-/** What is wrong with a job that is to be recorded, wherever it will run. Pure: the state asks, too. */
+/** Validates a job before it is recorded. Pure, because the state machine also calls it. */
 import type { Job } from "./namespace.ts";
 
 const maxLabels = 64;
 const maxAttempts = 100;
-/** Below that the kernel holds nobody to it, or nothing can begin. */
+/** Lower limits cannot be enforced by the kernel, or would keep the job from starting. */
 const minCpuMillis = 10;
 const minMemoryBytes = 1024 * 1024;
 
-/** Undefined: nothing. */
+/** Returns the reason why a job is invalid, or undefined if it is valid. */
 export function validateJob({
   argv,
   shell,
@@ -18,32 +18,33 @@ export function validateJob({
   cpuMillis = minCpuMillis,
   memoryBytes = minMemoryBytes,
 }: Job): string | undefined {
-  // `${in}` is a variable of the shell's.
+  // `${in}` is a shell variable, not a placeholder.
   const placeholder = shell === true ? /(?<!\$)\{(in|out)(?::(\d+))?\}/.exec(argv[0] ?? "") : null;
   if (placeholder !== null) {
     const [found, side = "in", place = "0"] = placeholder;
-    return `a text for the shell has "${found}", wanted "$WEIR_${side.toUpperCase()}_${place}" in double quotes`;
+    return `the shell command contains "${found}", expected "$WEIR_${side.toUpperCase()}_${place}" in double quotes`;
   }
   if (directory !== undefined && !isBelow(directory)) {
-    return `the directory of the job is "${directory}", wanted a path below that of its attempt, such as "build/parts"`;
+    return `the directory of the job is "${directory}", expected a relative path without "..", such as "build/parts"`;
   }
   if (mount?.point.startsWith("/") === false) {
-    return `the mount point of the job is "${mount.point}", wanted an absolute path`;
+    return `the mount point of the job is "${mount.point}", expected an absolute path`;
   }
   if (attempts !== undefined && (attempts < 1 || attempts > maxAttempts)) {
-    return `the job may be tried ${attempts} times, wanted 1 to ${maxAttempts}`;
+    return `the job allows ${attempts} attempts, expected 1 to ${maxAttempts}`;
   }
   if (cpuMillis < minCpuMillis)
-    return `the job may take ${cpuMillis} / 1000 of a processor, wanted 10 or more`;
+    return `the job's CPU limit is ${cpuMillis} millicores, expected 10 or more`;
   if (memoryBytes < minMemoryBytes) {
-    return `the job may take ${memoryBytes} bytes of memory, wanted 1 MiB or more`;
+    return `the job's memory limit is ${memoryBytes} bytes, expected 1 MiB or more`;
   }
   const keys = Object.keys(labels ?? {});
-  if (keys.length > maxLabels) return `the job has ${keys.length} labels, wanted ${maxLabels}`;
+  if (keys.length > maxLabels)
+    return `the job has ${keys.length} labels, expected at most ${maxLabels}`;
   return keys.includes("") ? "a label of the job has no name" : undefined;
 }
 
-/** Whether a path leads to something below where it begins. */
+/** Whether a path is relative and cannot escape its base directory. */
 function isBelow(path: string): boolean {
   return !path.includes("\0") && path.split("/").every((name) => name !== "" && name !== "..");
 }

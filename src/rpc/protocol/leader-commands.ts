@@ -1,4 +1,4 @@
-/** The commands that the leader itself proposes: for what it hears of clients, workers and stores, and for its own housekeeping. */
+/** Commands that the leader proposes itself, for client, worker and UFS events and housekeeping. */
 import type { SessionId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import {
   appended,
@@ -17,7 +17,7 @@ import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
 
-/** What a listing of a store says of one name. */
+/** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
   name,
   kind: fileKind,
@@ -35,16 +35,16 @@ export const ufsEntry = struct({
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
-/** Most names in one `expire`. */
+/** Maximum number of names in one `expire`. */
 export const maxExpired = 250;
 
-/** Most block files in one `holderGone` or `addHolder`. */
+/** Maximum number of block files in one `holderGone` or `addHolder`. */
 export const maxKept = 500;
 
-/** Most names that one `stepTreeOp` is about. */
+/** Maximum number of names in one `stepTreeOp`. */
 export const maxTreeStep = 200;
 
-/** An output as an attempt wrote it: extents of the block file (output inode, epoch). */
+/** An output written by a job attempt: extents of the block file (output inode, epoch). */
 export const attemptOutput = struct({
   inode,
   size: unsigned(),
@@ -54,23 +54,23 @@ export const attemptOutput = struct({
   staged: appended(text),
 });
 
-/** Most failures of a step that are told one by one. */
+/** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
 
-/** What became of files that a data job has come to. */
+/** Results for the files that one step of a data job processed. */
 export const filesDone = struct({
-  /** Those that it is about, and their bytes. */
+  /** Number and total size of the files that the job selected. */
   matched: unsigned(),
   matchedBytes: unsigned(),
-  /** Those that are as they were to be, and the bytes of those that were not before. */
+  /** Files now in the target state, and the total size of those that needed work. */
   done: unsigned(),
   movedBytes: unsigned(),
   failed: unsigned(),
-  /** The first of these, at most `maxFailures`. */
+  /** Details of the first `maxFailures` failures. */
   failures: list(struct({ inode, code: text, detail: text })),
   /**
-   * Of `matchedBytes` those of files that are told later, as large ones that are in flight: how many the directory has been told
-   * of before the step, without which the step is refused, and with it.
+   * Bytes counted in `matchedBytes` for large files that are still in flight, before (`was`) and
+   * after (`is`) this step. The step is rejected if `was` differs from the directory's record.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
 });
@@ -82,7 +82,7 @@ export const leaderCommands = {
   openSession: { clientName: text, timeoutMs: unsigned() },
   /** Extends the named sessions to now + their timeout (cluster time). Batched. */
   touchSessions: { sessions: list(unsigned<SessionId>()) },
-  /** Ended by its client, or expired: bounded, repeated by the leader until `more` is false (`id` 0). */
+  /** Cleans up a closed or expired session in steps. The leader repeats it until `id` is 0. */
   closeSession: { session: unsigned<SessionId>() },
 
   // Workers
@@ -95,14 +95,14 @@ export const leaderCommands = {
   },
   workerLost: { worker: workerId },
   /**
-   * The worker no longer has block files that it was to keep, or not all that was committed of them, or is to have them no
-   * more: it is no holder of them from now on. At most `maxKept`; those that are being written are passed over.
+   * Removes the worker as a holder of up to `maxKept` block files, because its replicas are
+   * missing, incomplete or no longer needed. Skips block files that are being written.
    */
   holderGone: { worker: workerId, blockFiles: list(struct({ inode, writeId })) },
   /**
-   * The worker has whole copies of block files that are in no store, and does not drop them: it keeps them from now on, each in
-   * the place of a holder that is lost or drained, if there is one. At most `maxKept`; what is not `size` bytes long any more,
-   * is being written or is needed no more is passed over. Result: `id` is how many it keeps now.
+   * Adds the worker as a holder of up to `maxKept` dirty block files that it has fully replicated,
+   * replacing a lost or draining holder if any. Skips block files that changed size, are being
+   * written or are no longer needed. Result: `id` is the number that the worker now holds.
    */
   addHolder: {
     worker: workerId,
@@ -117,16 +117,19 @@ export const leaderCommands = {
   /** The staging object, which no block file uses, has been deleted. */
   forgetStaging: { inode, writeId, path: name },
 
-  // Stores
-  /** Names below a directory, as listed at `listedAtIndex`; names changed since are left alone. `last`: now complete. */
+  // UFS
+  /**
+   * Applies one page of a UFS listing taken at `listedAtIndex`, skipping names changed since.
+   * `last` marks the directory as fully loaded.
+   */
   loadPage: {
     directory: inode,
     entries: list(ufsEntry),
     listedAtIndex: unsigned(),
     last: boolean,
-    /** Names, as they were known here, that the store does not have any more; what it may not know of yet stays. */
+    /** Known entries that the UFS no longer has. Entries awaiting write-back are preserved. */
     missing: appended(list(struct({ name, inode }))),
-    /** Cluster time at which the listing of the directory began: with `last`, what the directory reflects from now on. */
+    /** Cluster time when the listing began. With `last`, it becomes the directory's sync time. */
     startedAtMs: appended(unsigned()),
     /** The leader has left out every name that write-back may have changed since the listing. */
     omitsChanged: appended(boolean),
@@ -137,37 +140,39 @@ export const leaderCommands = {
       struct({ inode, mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
     ),
   },
-  /** Makes all that is known of every UFS count as too old, whatever the sync interval. */
+  /** Marks all cached UFS metadata as stale, regardless of the sync interval. */
   expireUfsMetadata: {},
-  /** A side effect on a store was executed; `error`: it was given up and is forgotten. */
+  /** Completes a write-back operation. With `error`, the operation failed and is dropped. */
   ufsDone: {
     op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
     error: optional(text),
-    /** What was removed or replaced lies aside now. */
+    /** The removed or replaced object was moved aside instead of being deleted. */
     aside: appended(boolean),
-    /** Of a persist: the version that the store has, and its size, where the file had moved on from what was queued. */
+    /** The version and size that were persisted, if newer than the queued version. */
     written: appended(struct({ version: unsigned(), size: unsigned() })),
-    /** As in the worker's result. */
+    /** Copied from the worker's task result. */
     stored: appended(objectVersion),
     skipped: appended(boolean),
   },
   /** An upload of an object with this size and mtime is about to start. */
   ufsAttempt: { op: unsigned<WritebackOpId>(), size: unsigned(), mtime: timestamp },
-  /** An operation met an outside change. `affected`: those up to `scannedUpTo` that use its path. */
+  /**
+   * An operation met an outside change. `affected`: those up to `scannedUpTo` that use its path.
+   */
   ufsConflict: {
     op: unsigned<WritebackOpId>(),
     obstacle: ufsObstacle,
     affected: list(unsigned<WritebackOpId>()),
     scannedUpTo: unsigned<WritebackOpId>(),
   },
-  /** As `ufsDone` for operations that each remove a file, as far as they are still queued. `aside`: it lies aside now. */
+  /** Batched `ufsDone` for file removals. Ignores operations that are no longer queued. */
   filesRemoved: {
     files: list(
       struct({ op: unsigned<WritebackOpId>(), aside: boolean, skipped: appended(boolean) }),
     ),
   },
-  /** A side effect on a store is given up for now: the store refuses it for what it is. */
+  /** Marks a write-back operation as failed because the UFS rejects it permanently. */
   ufsFailed: {
     op: unsigned<WritebackOpId>(),
     error: text,
@@ -185,9 +190,9 @@ export const leaderCommands = {
     worker: workerId,
     outputs: list(attemptOutput),
     durationMs: unsigned(),
-    /** How many workers are to keep the outputs until a store has them; absent: the one that made them. */
+    /** Target number of holders for the outputs. Default: only the worker that ran the job. */
     wanted: appended(unsigned()),
-    /** The end of what the job printed; absent: nothing. */
+    /** The tail of the job's output, if it printed any. */
     log: appended(text),
   },
   failAttempt: {
@@ -196,9 +201,9 @@ export const leaderCommands = {
     exitCode: optional(signed),
     error: text,
     durationMs: unsigned(),
-    /** The worker or the leader went away, it is no fault of the job: does not count towards the cap. */
+    /** The worker or leader failed, not the job, so the attempt does not count to the limit. */
     blameless: boolean,
-    /** The leader gives up: the lineage is `failed` until it is reset. Otherwise it may be tried again. */
+    /** Stops retries: the lineage stays `failed` until it is reset. */
     final: optional(boolean),
   },
   /** Lets a failed lineage try again. */
@@ -206,78 +211,82 @@ export const leaderCommands = {
 
   // Mounts
   /**
-   * In the place of a client's mount or rename, in its request and under its sequence: the UFS cannot take it. The result is
-   * this refusal, so that every copy of the request gets it; its code is kept as it is sent.
+   * Replaces a client's mount or rename that the UFS cannot accept. It keeps the request's sequence
+   * number, so every retry gets the same error. The code is stored verbatim.
    */
   refuseCommand: { code: text, detail: text },
 
   // Leases
-  /** The holder of a recalled lease did not let it go in time: it is over. */
+  /** Revokes a recalled lease that its owner did not release in time. */
   fenceLease: { inode, writeId },
 
   // Background
-  /** Forgets retired content whose grace is over; bounded by the number of keys. */
+  /** Deletes the given retired content once its grace period has expired. */
   reapGarbage: {
     keys: list(name),
-    /** Inodes among them whose bytes recorded jobs may have to read again. */
+    /** Inodes whose data must stay because recorded jobs may need it for recomputation. */
     retained: appended(list(inode)),
   },
   /**
-   * The next names of a directory that an operation on a tree has come to: those behind `after`, where it stands, in byte
-   * order, at most `maxTreeStep`. `last`: no more are known; `error`: its names could not be read, it is given up.
+   * Advances a tree operation by up to `maxTreeStep` names after the cursor `after`, in byte order.
+   * `last` finishes the directory. `error` skips a directory that could not be listed.
    *
-   * Of a removal they are names anywhere below that may be gone by then; `last`: they are not tried again, and what stays is told.
-   * The root is the last one. Without names the leader begins anew, and what failed is forgotten.
+   * For a removal, the names may be anywhere in the subtree or already gone, and the root comes
+   * last. `last` then reports the remaining names instead of retrying them. A step without names
+   * restarts the removal and clears its failures.
    */
   stepTreeOp: {
     treeOp: unsigned<TreeOpId>(),
     directory: inode,
     after: optional(name),
     names: list(name),
-    /** The last name that was looked at; of a migration only those that are to go, and directories, are in `names`. */
+    /** The last name scanned. A migration lists only directories and files to move in `names`. */
     upTo: optional(name),
     scanned: unsigned(),
     last: boolean,
     error: optional(text),
     /**
-     * Of a data job, which goes twice through a directory: first through the directories in it, which are in `names`; then
-     * through the files, without names, and this is what became of them.
+     * Results of a data job's second pass over a directory. The first pass lists subdirectories in
+     * `names`; the second processes the files and leaves `names` empty.
      */
     files: appended(filesDone),
   },
-  /** Takes up to a bounded number of extents away that count no more. Result: `id` 1 while more is to do. */
+  /** Deletes a bounded batch of obsolete extents. Result: `id` is 1 if more remain. */
   clearExtents: { inode, generation: unsigned() },
   /**
-   * Bytes [from, to) of a file that has very many small extents are to be put together, on a worker that is to read them
-   * from now on. The result's `writeId` names the block file; it is over when one of these bytes changes.
+   * Starts compacting the fragmented range [from, to) on a worker. The result's `writeId`
+   * identifies the new block file. Any change to the range aborts the compaction.
    */
   startCompaction: { inode, from: unsigned(), to: unsigned() },
-  /** The block file has the bytes of the range from its start on, at these holders, and takes the place of what is there. */
+  /** Replaces the compacted range with the new block file, which holds it from offset 0. */
   compactContent: { inode, writeId, holders: list(workerId) },
   /**
-   * The block file is not to be made. Without a write id: nothing of the file is to be put together for now, as it was at
-   * `version`; `Stale` when it has another one.
+   * Aborts a compaction. Without `writeId`, records that `version` of the file needs no compaction
+   * for now, or fails with `Stale` if the file has changed.
    */
   endCompaction: { inode, writeId: optional(writeId), version: appended(unsigned()) },
-  /** What is left in block files of a file that are mostly overwritten is to be copied. The result's `writeId` names the new one. */
+  /**
+   * Starts copying the live data out of a file's mostly overwritten block files. The result's
+   * `writeId` identifies the new block file.
+   */
   startBlockFileGc: { inode },
   /**
-   * The block file has the bytes of these extents one behind the other, at these holders: those that the file still has name it from
-   * now on. Result: `id` is how many they are.
+   * Points extents at the new block file, which stores them consecutively. Skips extents that the
+   * file no longer has. Result: `id` is the number moved.
    */
   moveExtents: { inode, writeId, holders: list(workerId), extents: list(extent) },
-  /** No block file is being made, and so many of the bytes that the file has lost are dealt with; with 0 it stays to be evacuated. */
+  /** Ends block file garbage collection, with `deadBytes` handled. 0 leaves the file queued. */
   endBlockFileGc: { inode, deadBytes: unsigned() },
-  /** Takes up to a bounded number of names out of a directory in the trash. */
+  /** Removes a bounded batch of entries from a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },
   /**
-   * Removes those of the names, at most `maxExpired`, whose time to live is over by then and that nobody uses: files, and
-   * directories that have become empty. Result: `id` is how many there were.
+   * Removes up to `maxExpired` unused files and empty directories whose TTL has expired. Result:
+   * `id` is the number removed.
    */
   expire: { directory: inode, names: list(name) },
 
   // Cluster
-  /** The first command of a cluster: its identity, its block size for ever, and the mount of "/". */
+  /** The first command of a cluster. Sets its identity, permanent block size and root mount. */
   bootstrap: {
     clusterId: text,
     clusterName: text,

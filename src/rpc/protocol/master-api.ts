@@ -1,4 +1,4 @@
-/** The procedures that masters serve. Reads take a consistency; only the leader takes writes, others answer `NotLeader`. */
+/** The RPC methods of a master. Only the leader accepts writes; others respond with `NotLeader`. */
 import type {
   InodeId,
   LineageId,
@@ -58,18 +58,18 @@ import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "./durability.ts";
 
-/** `linearizable`: reflects everything acknowledged before the call. `stale`: what this master has applied. */
+/** `linearizable` reads see all acknowledged writes; `stale` reads use the master's own state. */
 export const consistency = word("linearizable", "stale");
 
-/** Every read's answer says which log index it reflects. */
+/** The log index that a read's response reflects. */
 const appliedIndex = unsigned();
 
 const nothing = struct({});
 
-/** Who asks; absent: the superuser. */
-const by = appended(caller);
+/** The calling user; absent for the superuser. */
+const optionalCaller = appended(caller);
 
-/** A master of the configuration. `outgoing`: it decides until the change in flight is done, and then no more. */
+/** A Raft member. An `outgoing` member votes only until the current membership change ends. */
 export const clusterMember = struct({
   nodeId: text,
   name: text,
@@ -79,29 +79,29 @@ export const clusterMember = struct({
   role: word("voter", "learner", "outgoing"),
   promote: boolean,
   isLeader: boolean,
-  /** How much of the leader's log it is known to hold; absent before it first answered. */
+  /** Highest log index known to be replicated to the member; absent until it responds. */
   matchIndex: optional(unsigned()),
-  /** Whether the leader heard of it within an election timeout. */
+  /** Whether the leader heard from the member within an election timeout. */
   isActive: optional(boolean),
 });
 export type ClusterMember = Infer<typeof clusterMember>;
 
-/** A side effect on a store that is not done. */
+/** An unfinished write-back operation. */
 export const writebackEntry = struct({
   op: unsigned<WritebackOpId>(),
   mountId: unsigned<MountId>(),
-  /** Where the mount is, and the path below its root. */
+  /** The mount point. `path` is relative to it. */
   mount: name,
   kind: word("persist", "delete", "rename", "mkdir", "symlink", "migrate", "setAttributes"),
   path: name,
-  /** Of a rename. */
+  /** The target of a rename. */
   to: optional(name),
   state: word("waiting", "inFlight", "failed"),
-  /** That failed: in this leader term, or until it was given up. */
+  /** Failed attempts in this leader term, or before the operation was marked failed. */
   attempts: unsigned(),
-  /** What the last attempt met with. */
+  /** The error of the last attempt. */
   error: optional(text),
-  /** Since it was queued. */
+  /** Time since the operation was queued. */
   ageMs: optional(unsigned()),
 });
 export type WritebackEntry = Infer<typeof writebackEntry>;
@@ -113,11 +113,11 @@ export const masterApi = {
     struct({ format: formatMark, clientName: text }),
     struct({ session, timeoutMs: unsigned() }),
   ),
-  /** To be called every third of the timeout. `SessionExpired` when it is too late. */
+  /** Renews a session; call every third of its timeout. Fails with `SessionExpired` if late. */
   keepSession: method("keepSession", struct({ session }), nothing),
-  /** `clientName`: only if it is of that client, as who ends it for another process must say. */
+  /** Closes a session. To close another process's session, pass its matching `clientName`. */
   closeSession: method("closeSession", struct({ session, clientName: appended(text) }), nothing),
-  /** Executes commands exactly once: a repeated (session, sequence) is answered with the first results. */
+  /** Executes commands exactly once: a repeated (session, sequence) gets the original results. */
   mutate: method(
     "mutate",
     struct({
@@ -126,7 +126,7 @@ export const masterApi = {
       acknowledgedBelow: unsigned(),
       atomic: boolean,
       commands: list(clientCommand),
-      caller: by,
+      caller: optionalCaller,
     }),
     struct({
       position: unsigned<Position>(),
@@ -138,42 +138,42 @@ export const masterApi = {
   // Reads
   lookup: method(
     "lookup",
-    struct({ parent: inode, name, consistency, caller: by }),
+    struct({ parent: inode, name, consistency, caller: optionalCaller }),
     struct({ appliedIndex, status: fileStatus }),
   ),
-  /** Walks an absolute path; a symbolic link at its end is followed with `follow` alone. `parent` is absent for `/`. */
+  /** Resolves an absolute path. `follow` follows a final symlink. `/` has no `parent`. */
   resolve: method(
     "resolve",
-    struct({ path: name, consistency, caller: by, follow: appended(boolean) }),
+    struct({ path: name, consistency, caller: optionalCaller, follow: appended(boolean) }),
     struct({ appliedIndex, status: fileStatus, parent: optional(inode) }),
   ),
-  /** `access`: a sum of permissions that the caller must have, as access(2) and open(2) ask; without it none is needed. */
+  /** Returns an inode's status, after checking the `access` permission bits if given. */
   getStatus: method(
     "getStatus",
-    struct({ inode, consistency, caller: by, access: appended(unsigned()) }),
+    struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()) }),
     struct({
       appliedIndex,
       status: fileStatus,
       /**
-       * The last index, up to `appliedIndex`, that this master's change feed tells of: who has heard of it misses no
+       * Index of the latest change feed event. A subscriber that has received it has seen every
        * change up to `appliedIndex`.
        */
       feedIndex: unsigned(),
     }),
   ),
-  /** `NoData` where the inode has no such attribute, or the caller must not know of it. */
+  /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */
   getXattr: method(
     "getXattr",
-    struct({ inode, name, consistency, caller: by }),
+    struct({ inode, name, consistency, caller: optionalCaller }),
     struct({ appliedIndex, value: bytes }),
   ),
-  /** The names of all attributes that the caller may know of, in byte order: at most `maxXattrs`. */
+  /** Lists the extended attributes visible to the caller, in byte order. */
   listXattrs: method(
     "listXattrs",
-    struct({ inode, consistency, caller: by }),
+    struct({ inode, consistency, caller: optionalCaller }),
     struct({ appliedIndex, names: list(name) }),
   ),
-  /** Who is in the way of a lock, whether its owner has it, and whether he still waits for it since the command at `wait`. */
+  /** Reports any conflicting lock, and whether `lock` is held or its request `wait` is queued. */
   testLock: method(
     "testLock",
     struct({ inode, lock: fileLock, wait: optional(unsigned<Position>()) }),
@@ -191,7 +191,7 @@ export const masterApi = {
     struct({ inode, session }),
     struct({ appliedIndex, held: list(fileLock), waits: list(unsigned<Position>()) }),
   ),
-  /** Names in byte order, `after` exclusive; `more` when the page was full. It may be shorter than asked for: 500 names. */
+  /** Lists a directory in byte order, starting after `after`. A page has at most 500 names. */
   list: method(
     "list",
     struct({
@@ -199,7 +199,7 @@ export const masterApi = {
       after: optional(name),
       limit: unsigned(),
       consistency,
-      caller: by,
+      caller: optionalCaller,
       /** Do not fetch attributes that would cost a UFS request for each name. */
       namesOnly: appended(boolean),
     }),
@@ -210,12 +210,13 @@ export const masterApi = {
     }),
   ),
   /**
-   * Where the bytes [offset, offset + length) of a file are. Of a file whose holders are all lost: waits for the
-   * recovery by its lineage, or `Lost` with what can be done. It waits for `attemptTimeoutMs`; then it answers what that `waitsFor`, and
-   * is to be asked again: the layout is none to read by. Needs the right to read, unless no bytes
-   * are asked for; `opened`: it was asked for before, when the file was opened, and the file's owner need not have it still.
-   * `changed` is the fingerprint of a store's object that a worker did not find there: the store is asked anew before that
-   * is answered again. `max`: of more extents than that only the first ones are told, and the layout says where it ends.
+   * Returns the locations of a file's bytes [offset, offset + length), up to `max` extents.
+   *
+   * If all holders are lost, waits for lineage recovery or fails with `Lost`. After
+   * `attemptTimeoutMs` the response has `waitsFor` and an unusable layout; call again.
+   *
+   * A non-empty range needs read permission, except for an owner who already `opened` the file.
+   * `changed` is a fingerprint that a worker failed to find in the UFS; it forces revalidation.
    */
   layout: method(
     "layout",
@@ -224,44 +225,48 @@ export const masterApi = {
       offset: unsigned(),
       length: unsigned(),
       consistency,
-      caller: by,
+      caller: optionalCaller,
       opened: appended(boolean),
       changed: appended(text),
       max: appended(unsigned()),
-      /** As that of `getStatus`, for who opens the file with the same call. */
+      /** As in `getStatus`, so that the same call can open the file. */
       access: appended(unsigned()),
-      /** Absent: until the deadline of the call. */
+      /** Default: wait until the call's deadline. */
       attemptTimeoutMs: appended(unsigned()),
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
   ),
-  /** The path of an inode by its first link, for people and stores. */
-  pathOf: method("pathOf", struct({ inode, caller: by }), struct({ path: name })),
+  /** Returns the path of an inode's primary link. */
+  pathOf: method("pathOf", struct({ inode, caller: optionalCaller }), struct({ path: name })),
   workers: method(
     "workers",
     struct({ consistency }),
     struct({ appliedIndex, workers: list(workerInfo) }),
   ),
-  /** What a worker keeps that no store has, counted up to 100,000 block files. */
+  /** Counts the dirty block files that a worker holds, up to 100,000. */
   dutiesOf: method(
     "dutiesOf",
     struct({ worker: unsigned<WorkerId>() }),
     struct({
       blockFiles: unsigned(),
       bytes: unsigned(),
-      /** Of the block files those that no other live worker keeps. */
+      /** Number of these block files that have no other live holder. */
       alone: unsigned(),
-      /** There are more. */
+      /** Counting stopped at the limit. */
       more: boolean,
     }),
   ),
   mounts: method("mounts", nothing, struct({ mounts: list(mountInfo) })),
   /**
-   * Drops the cached copies of a persisted file, but as many as its policies ask for, for who may write it;
-   * answers how many block files were asked to go.
+   * Evicts a persisted file's replicas down to its policy minimum. Needs write permission. Returns
+   * the number of block files scheduled for eviction.
    */
-  free: method("free", struct({ inode, caller: by }), struct({ blockFiles: unsigned() })),
-  /** Number of side effects on stores that are queued or in flight, in all or below one inode. */
+  free: method(
+    "free",
+    struct({ inode, caller: optionalCaller }),
+    struct({ blockFiles: unsigned() }),
+  ),
+  /** Counts queued and running write-back operations, in total or under one inode. */
   pendingWritebackOps: method(
     "pendingWritebackOps",
     struct({ inode: optional(inode) }),
@@ -269,45 +274,50 @@ export const masterApi = {
   ),
   /** Tells the writer of a file, whose workers are full, whether to keep waiting. */
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
-  /** How far the store is with a file, for who waits until it has it. Not older than the question. */
+  /** Returns a file's write-back progress. Linearizable. */
   persistProgress: method(
     "persistProgress",
     struct({ inode }),
     struct({
       appliedIndex,
       status: fileStatus,
-      /** The latest version that the store has had; 0: none. */
+      /** The latest persisted version, or 0 if there is none. */
       storedVersion: unsigned(),
-      /** What the last attempt failed with, in this leader term or for good. Absent while another one is in flight. */
+      /** The last error in this leader term, or the permanent one. Absent during an attempt. */
       error: optional(text),
-      /** For how long nothing has gone well that the store was asked for, while this was one of them. */
+      /** How long the UFS has had no successful operation while this file was waiting. */
       quietMs: unsigned(),
     }),
   ),
-  /** They themselves, in the order of their mounts and ids, as the leader has come with them; `after` is exclusive. */
+  /** Lists write-back operations by mount and id, starting after `after`. */
   writeback: method(
     "writeback",
     struct({
       after: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
-      /** Only those that were given up. */
+      /** List only failed operations. */
       onlyFailed: boolean,
       limit: unsigned(),
-      caller: by,
+      caller: optionalCaller,
     }),
     struct({
       writeback: list(writebackEntry),
-      /** Where to go on; absent: this was the last page. */
+      /** Cursor for the next page; absent on the last page. */
       next: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
     }),
   ),
   /**
-   * Brings a directory in line with its store, unless that was begun at the cluster time `since` or later; `since` absent:
-   * now, -1: only if it was never loaded. Answered after at most `waitMs` with what was done so far; when it is not `done`,
-   * to be asked again with the `since` of the answer.
+   * Syncs a directory with its UFS, unless a sync began at or after cluster time `since` (default:
+   * now; -1: sync only if never loaded). Responds within `waitMs`. Until `done`, call again with
+   * the returned `since`.
    */
   syncDirectory: method(
     "syncDirectory",
-    struct({ directory: inode, since: optional(signed), waitMs: unsigned(), caller: by }),
+    struct({
+      directory: inode,
+      since: optional(signed),
+      waitMs: unsigned(),
+      caller: optionalCaller,
+    }),
     struct({
       since: signed,
       done: boolean,
@@ -321,100 +331,101 @@ export const masterApi = {
   /** As `syncDirectory`, for one name in a directory. */
   syncName: method(
     "syncName",
-    struct({ parent: inode, name, caller: by }),
+    struct({ parent: inode, name, caller: optionalCaller }),
     struct({ added: unsigned(), changed: unsigned(), removed: unsigned(), kept: unsigned() }),
   ),
-  /** Directories in a directory, as far as it is loaded: no names of files, of which there may be millions. */
+  /** Lists only the loaded subdirectories of a directory, which may have millions of files. */
   subdirectories: method(
     "subdirectories",
-    struct({ directory: inode, after: optional(name), limit: unsigned(), caller: by }),
+    struct({ directory: inode, after: optional(name), limit: unsigned(), caller: optionalCaller }),
     struct({ entries: list(struct({ name, inode })), after: optional(name) }),
   ),
-  /** How old what is known of a directory may get before its store is asked again, where that is said, and how old it is. */
+  /** Returns a directory's sync interval, where it is set, and the age of the last sync. */
   syncInterval: method(
     "syncInterval",
-    struct({ directory: inode, caller: by }),
+    struct({ directory: inode, caller: optionalCaller }),
     struct({
       intervalMs: signed,
-      /** The directory that it is set on, or whose mount has it; absent: the configuration says so. */
+      /** The directory or mount root that sets the interval; absent if the configuration does. */
       from: optional(inode),
-      /** Since the last whole listing began; absent when none is known of. */
+      /** Time since the last complete listing began, if known. */
       ageMs: optional(unsigned()),
     }),
   ),
   /**
-   * Without an inode: the workers' tiers. With one: its quota if it has any, else the space for new
-   * files there, which have `writeType` unless a policy says otherwise. Cache never counts as used.
+   * Returns the capacity of the workers' tiers. With `inode`, returns its quota, or else the space
+   * for new files there (of `writeType`, unless a policy overrides it). Cache counts as free.
    */
   statFs: method(
     "statFs",
-    struct({ inode: appended(inode), caller: by, writeType: appended(writeType) }),
+    struct({ inode: appended(inode), caller: optionalCaller, writeType: appended(writeType) }),
     struct({
       inodes: unsigned(),
       capacityBytes: unsigned(),
       usedBytes: unsigned(),
-      /** Beside `inodes`, where a quota limits them. */
+      /** Remaining inodes, if a quota limits them. */
       freeInodes: appended(unsigned()),
     }),
   ),
 
-  /** Operations on trees that are in flight or ended lately, in the order of their start: of the caller, or all. */
+  /** Lists running and recent tree operations visible to the caller, oldest first. */
   treeOps: method(
     "treeOps",
-    struct({ caller: by }),
+    struct({ caller: optionalCaller }),
     struct({ appliedIndex, treeOps: list(treeOpInfo) }),
   ),
   /** Data policies with their last runs; for the superuser. */
   dataPolicies: method(
     "dataPolicies",
-    struct({ caller: by }),
+    struct({ caller: optionalCaller }),
     struct({ appliedIndex, policies: list(dataPolicyInfo) }),
   ),
 
   // Paths
-  /** What lies below directories, and what other inodes themselves are; inodes that do not exist are left out. */
+  /** Returns the usage of each file or subtree, omitting inodes that do not exist. */
   usageOf: method(
     "usageOf",
-    struct({ inodes: list(inode), consistency, caller: by }),
+    struct({ inodes: list(inode), consistency, caller: optionalCaller }),
     struct({ appliedIndex, usages: list(inodeUsage) }),
   ),
-  /** What an inode itself says, and what holds for it. */
+  /** Returns an inode's own policy and its effective policy after inheritance. */
   policyOf: method(
     "policyOf",
-    struct({ inode, consistency, caller: by }),
+    struct({ inode, consistency, caller: optionalCaller }),
     struct({
       appliedIndex,
       own: pathPolicy,
       effective: effectivePolicy,
-      /** Of a file with content. */
+      /** Present only for non-empty files. */
       replicas: appended(fileReplicas),
-      /** Of a file that its store does not take: why. */
+      /** The reason why the UFS rejects the file, if it does. */
       refusal: appended(text),
     }),
   ),
   /** Lists the conditions that need an operator. Only the leader answers. */
-  problems: method("problems", struct({ caller: by }), struct({ problems: list(problem) })),
+  problems: method(
+    "problems",
+    struct({ caller: optionalCaller }),
+    struct({ problems: list(problem) }),
+  ),
   /** One page of the conflicts with outside changes. Only for the superuser. */
   conflicts: method(
     "conflicts",
-    struct({ after: optional(name), caller: by }),
+    struct({ after: optional(name), caller: optionalCaller }),
     struct({ conflicts: list(conflictInfo), next: optional(name) }),
   ),
-  /**
-   * Files that have fewer copies than were asked for, as the leader has come across them: how many, and for the
-   * superuser up to `limit` of them with the reason.
-   */
+  /** Counts known under-replicated files. The superuser also gets details of up to `limit`. */
   underReplicatedPaths: method(
     "underReplicatedPaths",
-    struct({ limit: unsigned(), caller: by }),
+    struct({ limit: unsigned(), caller: optionalCaller }),
     struct({
       count: unsigned(),
       files: list(struct({ path: name, replicas: fileReplicas, reason: text })),
     }),
   ),
   /**
-   * Whether the clock is trusted that times to live go by, as of the last entry: by how much more wall time than cluster
-   * time has passed since it was (below 0: less), and how much there may be.
+   * Reports whether the TTL clock is trusted. `driftMs` is elapsed wall time minus elapsed cluster
+   * time, from when the clock was set to the last log entry.
    */
   ttlClock: method(
     "ttlClock",
@@ -422,8 +433,8 @@ export const masterApi = {
     struct({ trusted: boolean, driftMs: signed, toleranceMs: unsigned() }),
   ),
   /**
-   * Of which of these files workers are not to evict their copies, as this master knows it: those that are pinned, and those
-   * that have no more copies than they are to have. `any`: whether there may be some, anywhere.
+   * Returns the given files that must not be evicted, because they are pinned or at minimum
+   * replication. `any` is false if no such file can exist in the cluster.
    */
   pinned: method(
     "pinned",
@@ -431,14 +442,14 @@ export const masterApi = {
     struct({
       any: boolean,
       pinned: list(inode),
-      /** For each of them where its copies are to lie, if that is said. */
+      /** The required medium, if any, for each entry of `pinned`. */
       media: appended(list(optional(medium))),
     }),
   ),
   /** Inodes that have a policy of their own, in the order of their ids. */
   policies: method(
     "policies",
-    struct({ after: optional(inode), limit: unsigned(), caller: by }),
+    struct({ after: optional(inode), limit: unsigned(), caller: optionalCaller }),
     struct({
       appliedIndex,
       policies: list(struct({ inode, path: name, policy: pathPolicy })),
@@ -446,10 +457,10 @@ export const masterApi = {
     }),
   ),
 
-  // Lineage: what jobs are run with is the superuser's to know and to do, all but to have a file made again that one may read
+  // Lineage. Superuser only, except that any user may recover a file that they can read.
   lineageOf: method(
     "lineageOf",
-    struct({ lineage: unsigned<LineageId>(), caller: by }),
+    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ appliedIndex, lineage: lineageInfo }),
   ),
   lineages: method(
@@ -457,56 +468,60 @@ export const masterApi = {
     struct({
       after: optional(unsigned<LineageId>()),
       limit: unsigned(),
-      caller: by,
-      /** Only jobs that have all of these. */
+      caller: optionalCaller,
+      /** Only jobs that have all these labels. */
       labels: appended(textMap),
     }),
     struct({
       appliedIndex,
       lineages: list(lineageInfo),
       more: boolean,
-      /** Behind which the next page begins. Absent: behind the last one of this page. */
+      /** Cursor for the next page. Default: the last id of this page. */
       next: appended(unsigned<LineageId>()),
     }),
   ),
   /**
-   * The recorded jobs that a file, or all that a lineage makes, depends on, and those that depend on that: each behind those that
-   * make its inputs. `TooLarge` beyond 10,000.
+   * Returns the jobs upstream and downstream of a file or lineage, in topological order. Fails with
+   * `TooLarge` above 10,000 jobs.
    */
   lineageGraph: method(
     "lineageGraph",
     struct({
       inode: optional(unsigned<InodeId>()),
       lineage: optional(unsigned<LineageId>()),
-      caller: by,
+      caller: optionalCaller,
     }),
     struct({ appliedIndex, nodes: list(lineageNode) }),
   ),
-  /** The jobs that would run now to have a file again, each behind those that it waits for; none when it is whole. */
+  /** Returns the jobs needed to recover a file, in dependency order; none if it is intact. */
   recoveryPlan: method(
     "recoveryPlan",
-    struct({ inode, caller: by }),
+    struct({ inode, caller: optionalCaller }),
     struct({ appliedIndex, steps: list(lineageNode) }),
   ),
-  /** How long it may take, and would take, to have outputs again that are in no store. */
+  /** Returns the allowed and the estimated time to recompute unpersisted job outputs. */
   recoveryBound: method(
     "recoveryBound",
-    struct({ caller: by }),
+    struct({ caller: optionalCaller }),
     struct({ appliedIndex, bound: recoveryBound }),
   ),
-  /** Runs the lineage's job (and what it needs first) and answers when its outputs are committed. */
+  /** Runs a job and its missing dependencies. Responds once the outputs are committed. */
   runLineage: method(
     "runLineage",
-    struct({ lineage: unsigned<LineageId>(), caller: by }),
+    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ lineage: lineageInfo }),
   ),
-  /** Rebuilds a lost file; answers when it is whole, at once if it is. `jobs` counts the jobs that were run. */
-  recover: method("recover", struct({ inode, caller: by }), struct({ jobs: unsigned() })),
+  /** Recomputes a file if it is lost, and waits for it. Returns the number of jobs run. */
+  recover: method(
+    "recover",
+    struct({ inode, caller: optionalCaller }),
+    struct({ jobs: unsigned() }),
+  ),
 
   // Cluster
   status: method(
     "status",
-    /** `exact`: first puts on disk all that is applied when the call arrives, so that `hashIndex` is no less than that. */
+    /** `exact` flushes the metastore first, so that `hashIndex` covers all applied entries. */
     struct({ exact: optional(boolean) }),
     struct({
       clusterId: text,
@@ -519,31 +534,28 @@ export const masterApi = {
       commitIndex: unsigned(),
       appliedIndex: unsigned(),
       flushedIndex: unsigned(),
-      /** Incremental sum over the state as of `hashIndex`, equal on all masters at an equal one; hex. */
+      /** Hex hash of the state at `hashIndex`. All masters agree at the same index. */
       stateHash: text,
       inodes: unsigned(),
       masters: list(struct({ name: text, address: text })),
       natsUrl: text,
-      /** Of the software that this master runs. */
+      /** The master's software version. */
       version: optional(text),
       /** The log index that `stateHash` belongs to. */
       hashIndex: unsigned(),
-      /** Longest time that it went without a turn of its event loop in the last two to three seconds. */
+      /** Longest event loop stall in the last two to three seconds. */
       longestPauseMs: appended(unsigned()),
-      /** The same without the time that it waited for a processor, or the host of its machine had them. */
+      /** Like `longestPauseMs`, excluding run queue wait and steal time. */
       longestTurnMs: appended(unsigned()),
     }),
   ),
-  /**
-   * Who leads, as soon as this master knows a leader at another address than `than`; what it knows then, after `waitMs`.
-   * For clients to whom the leader has fallen silent. Every master answers it.
-   */
+  /** Long-polls any master for up to `waitMs`, until it knows a leader other than `than`. */
   otherLeader: method(
     "otherLeader",
     struct({ than: text, waitMs: unsigned() }),
     struct({ leaderAddress: optional(text) }),
   ),
-  /** The members as the leader knows them: its active configuration, and how far each has come. */
+  /** Returns the leader's active Raft configuration and each member's replication progress. */
   clusterMembers: method(
     "clusterMembers",
     nothing,
@@ -556,8 +568,8 @@ export const masterApi = {
     }),
   ),
   /**
-   * The members are the superuser's to change. Admits the new, empty master that listens at that address, as a learner; with `promote` it becomes a voter by itself
-   * as soon as it has caught up. Answered when the change is committed.
+   * Adds an empty master as a learner. With `promote`, it becomes a voter once it has caught up.
+   * Responds when the change is committed. Only the superuser may change membership.
    */
   addMember: method(
     "addMember",
@@ -567,66 +579,70 @@ export const masterApi = {
       raftPort: unsigned(),
       rpcPort: unsigned(),
       promote: boolean,
-      caller: by,
+      caller: optionalCaller,
     }),
     struct({ nodeId: text }),
   ),
-  /** Answered when the cluster decides without the member. The leader itself can be removed: another one follows. */
-  removeMember: method("removeMember", struct({ name: text, caller: by }), nothing),
+  /** Removes a member, which may be the leader. Responds once it is out of the quorum. */
+  removeMember: method("removeMember", struct({ name: text, caller: optionalCaller }), nothing),
   /** Makes a learner a voter, when it has caught up. */
-  promoteMember: method("promoteMember", struct({ name: text, caller: by }), nothing),
-  /** Puts a new, empty master in the place of one whose data is gone, under the same name. */
+  promoteMember: method("promoteMember", struct({ name: text, caller: optionalCaller }), nothing),
+  /** Replaces a master that lost its data with an empty one of the same name. */
   replaceMember: method(
     "replaceMember",
-    struct({ name: text, host: text, raftPort: unsigned(), rpcPort: unsigned(), caller: by }),
+    struct({
+      name: text,
+      host: text,
+      raftPort: unsigned(),
+      rpcPort: unsigned(),
+      caller: optionalCaller,
+    }),
     struct({ nodeId: text }),
   ),
-  /** Hands the leadership to the member `to`, or to the one that is furthest; answered when this master leads no more. */
+  /** Transfers leadership to `to` or the most up-to-date member. Responds after stepping down. */
   transferLeadership: method(
     "transferLeadership",
-    struct({ to: optional(text), caller: by }),
+    struct({ to: optional(text), caller: optionalCaller }),
     struct({ from: text }),
   ),
-  /** The metadata as of one index, with credentials, for the superuser, from any master; how far that one is, the header says. */
-  backup: streamMethod("backup", struct({ caller: by }), backupItem),
+  /** Streams a consistent metadata backup, with credentials, from any master. Superuser only. */
+  backup: streamMethod("backup", struct({ caller: optionalCaller }), backupItem),
   /**
-   * Looks through the whole state as of one index, on any master, beside its work, for the superuser: at most `rowsPerSecond` (0: what it
-   * likes). At most `limit` findings are given.
+   * Checks a snapshot of the state online, on any master. Reads at most `rowsPerSecond` (0:
+   * unlimited) and returns at most `limit` findings. Superuser only.
    */
   fsck: streamMethod(
     "fsck",
-    struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: by }),
+    struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: optionalCaller }),
     fsckItem,
   ),
-  /** The change feed. It is told to everybody, so it tells ids alone: no name, of which some are secret. */
+  /** Streams the change feed. Anyone may subscribe, so it carries ids but no file names. */
   subscribe: streamMethod(
     "subscribe",
     struct({ after: unsigned() }),
     union({
-      /**
-       * Committed changes up to `index`, of one entry or several: inodes whose attributes or content changed.
-       */
+      /** The inodes whose attributes or content changed in the log entries up to `index`. */
       change: {
         index: unsigned(),
         inodes: list(inode),
-        /** Inodes whose write lease another session waits for: its holder is to publish and let it go. */
+        /** Inodes whose write lease is recalled: the writer must commit and release it. */
         recalled: appended(list(inode)),
-        /** For each name that came or went its directory, and the inode that it names or named. */
+        /** (directory, inode) for each directory entry that was added or removed. */
         links: appended(list(pair(inode, inode))),
-        /** Waits for locks that are over, by the positions of their commands. */
+        /** Lock waits that ended, identified by the positions of their commands. */
         endedWaits: appended(list(unsigned<Position>())),
       },
-      /** Changes after `after` are not all known any more: drop every cache; the stream goes on from `index`. */
+      /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
       gap: { index: unsigned() },
     }),
   ),
 
   // Workers
-  /** Asks for the nonce of a `workerProof`; absent: this master takes everybody for a worker. */
+  /** Returns a nonce for `workerProof`, or none if this master does not authenticate workers. */
   workerChallenge: method("workerChallenge", nothing, struct({ nonce: optional(text) })),
   /**
-   * Makes this connection a worker's, by `proofOf` the last nonce that it was given. While the cluster has a secret, the
-   * other calls of workers are answered `PermissionDenied` before.
+   * Authenticates this connection as a worker with `proofOf` the latest nonce. If the cluster has a
+   * secret, worker calls fail with `PermissionDenied` until then.
    */
   workerProof: method("workerProof", struct({ proof: text }), nothing),
   registerWorker: method(
@@ -637,19 +653,19 @@ export const masterApi = {
       host: text,
       address: text,
       tiers: list(struct({ medium, quotaBytes: unsigned() })),
-      /** Its own; refused with `ConfigInvalid`, and no id given, when the cluster has another one. */
+      /** The worker's block size. A mismatch fails with `ConfigInvalid` and assigns no id. */
       blockSizeBytes: optional(unsigned()),
     }),
     struct({
       worker: unsigned<WorkerId>(),
       clusterId: text,
-      /** Size of all blocks of the cluster, fixed when it was founded: a worker with another one must not join. */
+      /** The cluster's block size, fixed at bootstrap. Every worker must use it. */
       blockSizeBytes: optional(unsigned()),
-      /** Of the leader that answers: orders of earlier ones are not to be followed any more. */
+      /** The leader's term. The worker must ignore tasks from earlier terms. */
       term: appended(unsigned()),
     }),
   ),
-  /** A long poll: answered at once when there are tasks, else after `waitMs`. Served by every master. */
+  /** Long poll served by every master. Responds when there are tasks, or after `waitMs`. */
   heartbeat: method("heartbeat", heartbeat, heartbeatReply),
   taskResults: method(
     "taskResults",

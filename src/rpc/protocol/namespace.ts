@@ -1,6 +1,6 @@
 /**
- * The values of the namespace as clients, workers and masters exchange them: attributes, extents, mounts, workers,
- * jobs. Names and paths are latin1 strings, one character per byte.
+ * Wire types shared by clients, workers and masters: attributes, extents, mounts, workers and jobs.
+ * Names and paths are latin1 strings, one character per byte.
  */
 import type {
   DataPolicyId,
@@ -28,7 +28,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../posix/mode-change.ts";
 
-/** Longest name in a directory: what Linux takes. */
+/** Linux's NAME_MAX. */
 export const maxNameBytes = 255;
 
 /** A point in time: seconds since 1970 (may be negative) and nanoseconds [0, 1e9). */
@@ -46,33 +46,27 @@ export const fileKind = word(
 );
 export type FileKind = Infer<typeof fileKind>;
 
-/** How a write becomes durable; the table of write types in docs/semantics.md says what each survives. */
+/** How a write becomes durable. See docs/semantics.md for the guarantees of each type. */
 export const writeType = word("MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH");
 export type WriteType = Infer<typeof writeType>;
 
-/**
- * Whether the under storage holds the file: `none` (never asked), `pending` (a persist is queued for a version that is
- * not there yet), `persisted` (it holds exactly `version`).
- */
+/** A file's state in the UFS: write-back not requested, queued, or done for `version`. */
 export const persistence = word("none", "pending", "persisted");
 export type Persistence = Infer<typeof persistence>;
 
-/**
- * Who asks: what the kernel or the client says of the process behind a call. Absent where a value of it is optional: the
- * superuser.
- */
+/** Identity of the process that makes a call. An absent caller means the superuser. */
 export const caller = struct({
   uid: unsigned(),
   gid: unsigned(),
-  /** Further groups, at most `maxGroups`. */
+  /** Supplementary groups, at most `maxGroups`. */
   groups: list(unsigned()),
 });
 export type Caller = Infer<typeof caller>;
 
-/** Most further groups of a caller: what Linux takes. */
+/** Linux's NGROUPS_MAX. */
 export const maxGroups = 65_536;
 
-/** What is done to every inode of a tree; what is absent stays as it is. */
+/** A recursive chmod or chown. Absent fields are left unchanged. */
 export const treeChange = struct({
   mode: optional(modeChange),
   uid: optional(unsigned()),
@@ -80,106 +74,106 @@ export const treeChange = struct({
 });
 export type TreeChange = Infer<typeof treeChange>;
 
-/** Which files of a union mount go from one of its layers to another. What is absent excludes nothing. */
+/** Selects files to move between the layers of a union mount. Absent filters match all files. */
 export const migration = struct({
   /** Names of layers. */
   from: text,
   to: text,
-  /** It is copied: the layer that it comes from keeps it. */
+  /** Copy instead of moving. */
   keep: boolean,
-  /** Its content was last modified longer ago than that. */
+  /** Minimum time since the file's content was modified. */
   olderThanMs: optional(unsigned()),
-  /** Its path below the directory of the policy fits this pattern (lib/glob.ts). */
+  /** Glob (lib/glob.ts) for the path relative to the policy's directory. */
   pattern: optional(name),
   atLeastBytes: optional(unsigned()),
-  /** Of what goes, in the mean from one file to the next; at least 1; absent: as fast as it goes. */
+  /** Average rate limit, applied between files. At least 1; unlimited if absent. */
   bytesPerSecond: appended(unsigned()),
 });
 export type Migration = Infer<typeof migration>;
 
-/** What is done with the bytes of files, without a change of what is in them. */
+/** A job that changes where file data is stored, without changing its content. */
 export const dataJob = struct({
   /**
-   * `load`: one worker at least has each byte that the store has; `free`: cached copies go, but those that a policy asks for;
-   * `persist`: the store gets what it does not have; `replicate`: so many workers as `replicas` says have each byte.
+   * `load` caches the data on at least one worker. `free` evicts replicas that no policy requires.
+   * `persist` writes dirty data to the UFS. `replicate` caches it on `replicas` workers.
    */
   what: word("load", "free", "persist", "replicate"),
-  /** Only files whose whole path below the directory fits it (lib/glob.ts). */
+  /** Glob (lib/glob.ts) for the whole path relative to the directory. */
   pattern: optional(name),
-  /** Of what is moved, at least 1; absent: as fast as it goes. */
+  /** Rate limit, at least 1; unlimited if absent. */
   bytesPerSecond: optional(unsigned()),
   replicas: appended(unsigned()),
 });
 export type DataJob = Infer<typeof dataJob>;
 
-/** What is done below a directory in the background. */
+/** The work that a background tree operation performs. */
 export const treeWork = union({
   change: { change: treeChange },
-  /** Of a file, too. */
+  /** May also target a single file. */
   data: { job: dataJob },
-  /** A run of a data policy; of a trial nothing comes but its figures. */
+  /** A run of a data policy. A dry run (`isTrial`) only collects statistics. */
   migrate: {
     policy: unsigned<DataPolicyId>(),
     migration,
     isTrial: boolean,
-    /** Last modified within (after, before], as far as they are there: decided when the run began. */
+    /** Optional mtime window (after, before], fixed when the run starts. */
     after: optional(timestamp),
     before: optional(timestamp),
-    /** Inodes from this one on were made since the last whole run: `after` is not about them. */
+    /** First inode id created since the last complete run. `after` does not apply from here. */
     madeFrom: appended(unsigned<InodeId>()),
-    /** The `madeFrom` of the next run, if this one is whole. */
+    /** The `madeFrom` for the next run, if this run completes. */
     nextMadeFrom: appended(unsigned<InodeId>()),
   },
-  /** All that is below goes, and the root itself, which has this name. */
+  /** Recursively removes the entry `name` of `parent`. */
   remove: { parent: unsigned<InodeId>(), name },
 });
 export type TreeWork = Infer<typeof treeWork>;
 
-/** `running`: some of its directories are still to be done; `cancelled`: what was done by then stays done. */
+/** State of a tree operation. Cancelling one does not undo its completed work. */
 export const treeOpState = word("running", "done", "cancelled");
 
-/** Something below a tree that an operation on it could not do. */
+/** A path on which a tree operation failed. */
 export const treeFailure = struct({ path: name, code: text, detail: text });
 
 const treeProgress = {
   state: treeOpState,
-  /** Inodes that were changed, moved or removed, and those that could not be. */
+  /** Numbers of inodes that were processed successfully and that failed. */
   done: unsigned(),
   failed: unsigned(),
   /** The first few failures. */
   failures: list(treeFailure),
-  /** Of a migration or a data job: names that were looked at, files that it is about, and their bytes. */
+  /** For migrations and data jobs: names scanned, files selected, and their total size. */
   scanned: unsigned(),
   matched: unsigned(),
   matchedBytes: unsigned(),
-  /** Of a trial: the first few paths that would go. */
+  /** For a dry run: the first few paths that would be migrated. */
   samples: list(name),
 } as const;
-/** Bytes of files that were loaded, copied, freed, written or have come to another layer; the others were as they were to be. */
+/** Bytes loaded, replicated, freed, persisted or migrated, excluding files that needed no work. */
 const movedBytes = appended(unsigned());
 
 /** An operation on a whole tree. */
 export const treeOpInfo = struct({
   id: unsigned<TreeOpId>(),
-  /** As of now; absent when the tree has left the namespace. */
+  /** Current path of the tree's root; absent if it was deleted. */
   path: optional(name),
   work: treeWork,
   caller: optional(caller),
   startedAt: timestamp,
   /** Directories that are known and not finished yet. */
   openDirectories: unsigned(),
-  /** Files that are on their way between stores. */
+  /** Files that are being migrated between layers. */
   pendingFiles: unsigned(),
   ...treeProgress,
   movedBytes,
-  /** Of a data job or a migration in flight: how long the rest takes, at the pace so far. Absent while that cannot be told. */
+  /** Estimated remaining time of a running data job or migration, if available. */
   leftMs: appended(unsigned()),
-  /** All that `matchedBytes` will come to, when that is known. */
+  /** The final value of `matchedBytes`, if known. */
   totalBytes: appended(unsigned()),
 });
 export type TreeOpInfo = Infer<typeof treeOpInfo>;
 
-/** The option of a mount that says how old what is known of its store may get, in milliseconds; -1: as old as it likes. */
+/** Mount option for the maximum age of cached UFS metadata, in milliseconds; -1 is unlimited. */
 export const syncIntervalOption = "syncIntervalMs";
 
 /** A run of a data policy that has ended. */
@@ -193,14 +187,14 @@ export const dataPolicyRun = struct({
 });
 export type DataPolicyRun = Infer<typeof dataPolicyRun>;
 
-/** A rule by which files of a union mount go from one of its layers to another. */
+/** A rule that migrates files between the layers of a union mount. */
 export const dataPolicyInfo = struct({
   id: unsigned<DataPolicyId>(),
   name: text,
-  /** Of the directory that it is about; absent when that has left the namespace. */
+  /** The policy's directory; absent if it was deleted. */
   path: optional(name),
   migration,
-  /** It runs by itself, so often; absent: when it is asked for. */
+  /** Interval between automatic runs. If absent, the policy runs only on request. */
   everyMs: optional(unsigned()),
   nextRunAt: optional(timestamp),
   /** The run in flight. */
@@ -210,7 +204,7 @@ export const dataPolicyInfo = struct({
 });
 export type DataPolicyInfo = Infer<typeof dataPolicyInfo>;
 
-/** What `stat` returns of one inode. */
+/** An inode's attributes, as returned by `stat`. */
 export const fileStatus = struct({
   inode: unsigned<InodeId>(),
   kind: fileKind,
@@ -218,38 +212,41 @@ export const fileStatus = struct({
   mode: unsigned(),
   uid: unsigned(),
   gid: unsigned(),
-  /** Bytes of content; of a directory the number of its entries, of a link the length of its target. */
+  /** Bytes in a file, entries in a directory, or the length of a symlink's target. */
   size: unsigned(),
   nlink: unsigned(),
   atime: timestamp,
   mtime: timestamp,
   ctime: timestamp,
-  /** Raised by each commit of content: equal versions of one inode have equal bytes. */
+  /** Increases with each content commit. Equal versions of an inode have identical bytes. */
   version: unsigned(),
   mountId: unsigned<MountId>(),
   persistence,
-  /** Of a directory: whether its names below have been loaded. */
+  /** Whether a directory's entries have been loaded from the UFS. */
   loaded: boolean,
   /** Target of a symbolic link. */
   target: optional(name),
-  /** The lineage that makes this file. */
+  /** The recorded job that produces this file. */
   lineageId: optional(unsigned<LineageId>()),
   writeType: optional(writeType),
   /** The directory is the root of a mount. */
   mountPoint: boolean,
-  /** Of a device node: major · 2^32 + minor. */
+  /** Device number of a device node: major · 2^32 + minor. */
   rdev: appended(unsigned()),
-  /** It has an access control list beyond its mode: who looks at the mode alone cannot decide who may do what. */
+  /** The inode has an extended ACL, so the mode alone cannot decide access. */
   hasAcl: appended(boolean),
-  /** In the answer that gives a write lease: how many workers are to keep what is written, where a policy says so. */
+  /** In a response that grants a write lease: the write replica count, if a policy sets one. */
   writeReplicas: appended(unsigned()),
-  /** It has extended attributes: of all others nobody needs to ask for one. */
+  /** The inode has extended attributes. Otherwise clients can skip fetching them. */
   hasXattrs: appended(boolean),
-  /** As `holders`: whether there must be so many before a write has its end. */
+  /** Sent like `writeReplicas`: whether a write fails if it has too few replicas. */
   strictWriteReplicas: appended(boolean),
-  /** Bytes of its size that were never written, or were taken away, as far as that is counted. Absent: none. */
+  /** Bytes in known holes (unwritten or punched ranges). Default: 0. */
   holes: appended(unsigned()),
-  /** Rises when bytes of it go to other block files without another version: layouts from before name what is about to be reclaimed. Absent: 0. */
+  /**
+   * Increases when data moves to other block files within a version, which invalidates cached
+   * layouts. Default: 0.
+   */
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
   parent: appended(unsigned<InodeId>()),
@@ -257,66 +254,68 @@ export const fileStatus = struct({
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
-  /** A writer has created (`new`) or emptied (`overwrite`) the file, and write-back waits for it. */
+  /**
+   * A writer has created (`new`) or emptied (`overwrite`) the file, and write-back waits for it.
+   */
   draft: appended(word("new", "overwrite")),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 
-/** What commands left behind, as of `appliedIndex`. */
+/** Attributes as of `appliedIndex`, returned with command results to refresh client caches. */
 export const postOpAttributes = struct({
   appliedIndex: unsigned(),
-  /** Of the inodes that they made or changed, and of the directories in which they named something. */
+  /** The inodes that were created or changed, and the affected parent directories. */
   statuses: list(fileStatus),
-  /** Places of the commands whose name leads to the inode of their result still. */
+  /** Indexes of the commands whose name still resolves to the inode in their result. */
   named: list(unsigned()),
 });
 export type PostOpAttributes = Infer<typeof postOpAttributes>;
 
-/** What a total of bytes has beyond this is counted apart, in so many of it: a number is exact below twice as much alone. */
+/** Byte totals carry into a separate field at this value, since numbers are exact below 2^53. */
 export const usageCarryBytes = 2 ** 52;
 
 /**
- * What lies below a directory, at any depth: each inode once, in the directory of its first name. The directory itself
- * is not among it; what is mounted below is.
+ * Recursive totals for a directory, including nested mounts but not the directory itself. A
+ * hard-linked inode counts once, at its primary link.
  */
 export const usage = struct({
-  /** Bytes of the files' content, holes included; `bytesAbove` counts the rest. */
+  /** Total file size including holes, modulo `usageCarryBytes`. */
   bytes: unsigned(),
-  /** Of those, the bytes of files whose present version their store does not have. */
+  /** Total size of the files whose current version is not persisted. */
   unpersistedBytes: unsigned(),
-  /** Inodes that are no directories. */
+  /** All inodes other than directories. */
   files: unsigned(),
   directories: unsigned(),
-  /** Of those, directories whose names in their store are not known yet: what lies below them is missing here. */
+  /** Directories not yet loaded from the UFS. The totals omit their contents. */
   unloadedDirectories: unsigned(),
-  /** Times `usageCarryBytes`, of `bytes` and of `unpersistedBytes`. */
+  /** High parts of `bytes` and `unpersistedBytes`, in units of `usageCarryBytes`. */
   bytesAbove: appended(unsigned()),
   unpersistedBytesAbove: appended(unsigned()),
 });
 export type Usage = Infer<typeof usage>;
 
-/** A total in one piece, rounded from 2^53 bytes on. */
-export function wholeUsage(of: Usage): Usage {
-  const { bytes, unpersistedBytes, files, directories, unloadedDirectories } = of;
+/** Folds the carry fields into the byte totals, which lose precision above 2^53. */
+export function wholeUsage(totals: Usage): Usage {
+  const { bytes, unpersistedBytes, files, directories, unloadedDirectories } = totals;
   return {
-    bytes: (of.bytesAbove ?? 0) * usageCarryBytes + bytes,
-    unpersistedBytes: (of.unpersistedBytesAbove ?? 0) * usageCarryBytes + unpersistedBytes,
+    bytes: (totals.bytesAbove ?? 0) * usageCarryBytes + bytes,
+    unpersistedBytes: (totals.unpersistedBytesAbove ?? 0) * usageCarryBytes + unpersistedBytes,
     files,
     directories,
     unloadedDirectories,
   };
 }
 
-/** Of a directory what lies below it; of anything else what it is by itself. */
+/** The usage of a directory's subtree, or of a single file. */
 export const inodeUsage = struct({
   inode: unsigned<InodeId>(),
   usage,
-  /** False: something below is not known yet, or was not counted yet. */
+  /** False if part of the subtree is not yet loaded or counted. */
   complete: boolean,
 });
 export type InodeUsage = Infer<typeof inodeUsage>;
 
-/** How many workers have all bytes of a file, and how many are to by its policies. */
+/** A file's number of complete replicas, and the bounds that its policies set. */
 export const fileReplicas = struct({
   present: unsigned(),
   min: unsigned(),
@@ -324,7 +323,7 @@ export const fileReplicas = struct({
 });
 export type FileReplicas = Infer<typeof fileReplicas>;
 
-/** What may lie below a directory; a part that is absent is not limited. */
+/** Limits for a subtree. An absent field is unlimited. */
 export const quota = struct({
   bytes: optional(unsigned()),
   /** Files and directories together. */
@@ -333,8 +332,9 @@ export const quota = struct({
 export type Quota = Infer<typeof quota>;
 
 /**
- * A range of a file that lies in one block: `length` bytes at `fileOffset` are at `offset` in block `blockIndex` of the
- * block file (inode, writeId). No extent crosses a block boundary: offset + length ≤ the block size.
+ * A range of a file that lies in one block: `length` bytes at `fileOffset` are at `offset` in block
+ * `blockIndex` of the block file (inode, writeId). No extent crosses a block boundary: offset +
+ * length ≤ the block size.
  */
 export const extent = struct({
   fileOffset: unsigned(),
@@ -353,16 +353,16 @@ export const blockId = struct({
 });
 export type BlockId = Infer<typeof blockId>;
 
-/** An object of a store, in the state in which it was listed or written. */
+/** A UFS object, at the version that was listed or written. */
 export const ufsObject = struct({
   mountId: unsigned<MountId>(),
   /** Path below the root of the mount, without a leading slash. */
   path: name,
-  /** What tells one content from another: the etag of an object; size, mtime and inode of a local file. */
+  /** Identifies the version: an object's ETag, or a local file's size, mtime and inode. */
   fingerprint: text,
   /**
-   * Byte o of block i of the block file of this write lies at i · block size + o of the object. Only blocks of this write
-   * may be read there: others of the same file were written later and are not in the store yet.
+   * The block file that this object backs, at equal offsets. Blocks with other write ids are newer
+   * and must not be read from the object.
    */
   writeId: unsigned<WriteId>(),
 });
@@ -376,12 +376,12 @@ export type StagedObject = Infer<typeof stagedObject>;
 export const spaceOutlook = struct({
   /** `coming`: space is being freed now. `possible`: it may be later. `none`: waiting is futile. */
   space: word("coming", "possible", "none"),
-  /** For the error message, should the writer give up. */
+  /** Used in the error message if the writer stops waiting. */
   reason: text,
 });
 export type SpaceOutlook = Infer<typeof spaceOutlook>;
 
-/** A stretch of a file as a reader sees it, and the workers that have it: all, in the order to prefer. */
+/** A contiguous range of a file, and the workers that have it in order of preference. */
 export const segment = struct({
   fileOffset: unsigned(),
   length: unsigned(),
@@ -398,12 +398,12 @@ export const segment = struct({
       staged: appended(stagedObject),
     }),
   ),
-  /** Holders and known cached copies. */
+  /** Holders, and workers known to have a cached replica. */
   locations: list(unsigned<WorkerId>()),
 });
 export type Segment = Infer<typeof segment>;
 
-/** Most extents in one answer about a layout that is asked for in pages. */
+/** Maximum number of extents in one page of a layout. */
 export const layoutPageExtents = 4096;
 
 /** Where a file's bytes are, at one version. */
@@ -411,25 +411,25 @@ export const fileLayout = struct({
   status: fileStatus,
   blockSizeBytes: unsigned(),
   segments: list(segment),
-  /** The store's object in which any worker can read missing blocks of the write that it names, at equal offsets. */
+  /** The UFS object from which any worker can load missing blocks of its write id. */
   ufs: optional(ufsObject),
-  /** Whether workers are to keep what is read from the store for this reader. Absent, as `promote`: as the reader has it. */
+  /** Whether to cache data read from the UFS. If absent, the client's setting applies. */
   cache: appended(boolean),
-  /** Of bytes from here on nothing is said, though they were asked for. Absent: it has all that were. */
+  /** The offset where a partial layout stops. Absent if it covers the requested range. */
   end: appended(unsigned()),
-  /** What is read is to lie in the fastest tier of its worker from then on. */
+  /** Whether reads promote data to the fastest tier. If absent, the client's setting applies. */
   promote: appended(boolean),
 });
 export type FileLayout = Infer<typeof fileLayout>;
 
 /**
- * The fingerprint of the object at `path`, if the file is to be written there from parts of that same object. Once it is
- * replaced, and as long as the state does not know, the write can be repeated only from what was replaced.
+ * Returns the fingerprint of the object at `path` if persisting the file both reads and replaces
+ * that object. Until the persist is committed, a retry needs the replaced object.
  */
 export function replacedSource(layout: FileLayout, path: string): string | undefined {
   const { ufs, segments } = layout;
   if (ufs === undefined || ufs.path !== path) return undefined;
-  // What the rest of the layout names is not known here.
+  // The remaining pages of a partial layout may refer to the object.
   const isRead =
     layout.end !== undefined || segments.some(({ block }) => block?.writeId === ufs.writeId);
   return isRead ? ufs.fingerprint : undefined;
@@ -442,28 +442,28 @@ export const tierUsage = struct({ medium, quotaBytes: unsigned(), usedBytes: uns
 export type TierUsage = Infer<typeof tierUsage>;
 
 /**
- * `lost`: silent for longer than the grace; its copies count no more until it comes back. `gone`: it was forgotten, and comes
- * back as another one.
+ * A `lost` worker missed its heartbeats, and its replicas are ignored until it returns. A `gone`
+ * worker was forgotten and can return only under a new id.
  */
 export const workerState = word("live", "lost", "gone");
 
-/** Pinned copies of a worker that do not lie in the medium that they are pinned in: it has no such tier, or one full of pins. */
+/** Pinned data outside its required medium, because that tier is missing or full of pins. */
 export const misplacedPins = struct({ medium, bytes: unsigned(), hasTier: boolean });
 export type MisplacedPins = Infer<typeof misplacedPins>;
 
-/** What the disks of a worker suffer from. */
+/** A worker's disk failures and corruption counts. */
 export const diskTrouble = struct({
-  /** Blocks that turned out not to be what was written, or could not be read, since the worker's start. */
+  /** Corrupt or unreadable blocks found since the worker started. */
   damagedBlocks: unsigned(),
-  /** How many of them got the right bytes again, from other workers. */
+  /** Number of those blocks that were repaired from other workers. */
   repairedBlocks: unsigned(),
-  /** Directories that are out of service since their disks fail or hang, and block files that are still to be kept there. */
+  /** Directories disabled by a failed or hung disk, with their remaining dirty block files. */
   failing: list(
     struct({
       path: text,
       reason: text,
       blockFiles: unsigned(),
-      /** It is used again when its disk answers. */
+      /** The disk is hung. The directory returns to service when it responds. */
       hangs: appended(boolean),
     }),
   ),
@@ -472,29 +472,29 @@ export type DiskTrouble = Infer<typeof diskTrouble>;
 
 export const workerInfo = struct({
   id: unsigned<WorkerId>(),
-  /** Random, made at the worker's first start, kept in its first tier. */
+  /** Generated at the worker's first start and stored in its first tier. */
   uuid: text,
-  /** For people only: nothing is decided by it. */
+  /** For display only. */
   host: text,
   /** Address of the worker's control RPC, `host:port`. */
   address: text,
   state: workerState,
   tiers: list(tierUsage),
-  /** Milliseconds since the answering master heard of it; large when it never did. */
+  /** Time since this master last heard from the worker; very large if it never has. */
   silentMs: unsigned(),
   misplaced: appended(list(misplacedPins)),
-  /** Absent: none that is known. */
+  /** Absent if there are no known disk problems. */
   disks: appended(diskTrouble),
-  /** Bytes in use that it has to keep; the others give way. */
+  /** Used bytes that are unpersisted and cannot be evicted. */
   dirtyBytes: appended(unsigned()),
-  /** Nothing new is written there, and others take what it keeps. */
+  /** The worker accepts no new writes, and its dirty replicas are moving to other workers. */
   draining: appended(boolean),
-  /** No more goes for that; absent: as fast as it goes. */
+  /** Rate limit of the drain; unlimited if absent. */
   drainBytesPerSecond: appended(unsigned()),
 });
 export type WorkerInfo = Infer<typeof workerInfo>;
 
-/** One of several stores under one path. */
+/** One UFS of a union mount. */
 export const mountLayer = struct({
   name: text,
   uri: text,
@@ -512,69 +512,73 @@ export const mountInfo = struct({
   readOnly: boolean,
   /** Options without credentials. */
   options: textMap,
-  /** False: only who mounted it and the superuser may enter. */
+  /** If false, only the mount's owner and the superuser have access. */
   shared: appended(boolean),
-  /** Changes that are not in the store yet. */
+  /** Number of pending write-back operations. */
   pendingOps: appended(unsigned()),
-  /** Workers that get no answer from the store now, since how long, and what their last call came to. */
+  /** Workers that cannot reach the UFS, with the duration and the last error. */
   unhealthy: appended(
     list(
       struct({
         worker: unsigned<WorkerId>(),
         forMs: unsigned(),
         reason: text,
-        /** It is about this one alone. */
+        /** Set if only this layer of a union mount is affected. */
         layer: appended(text),
       }),
     ),
   ),
-  /** Of several stores under one path, in order of priority; options without credentials. */
+  /** Layers of a union mount in priority order, without credentials. */
   layers: appended(list(mountLayer)),
-  /** Name of the layer that takes what is written. */
+  /** Name of the layer that receives writes. */
   writeLayer: appended(text),
 });
 export type MountInfo = Infer<typeof mountInfo>;
 
-/** A program that makes files. */
+/** A recorded command that produces files. */
 export const job = struct({
   /**
-   * Program and arguments, run without a shell. `{in}`, `{out}` and `{in:N}`, `{out:N}` (N from 0) stand for the paths at
-   * which the job finds its inputs and must write its outputs; the environment has them as WEIR_IN_0, WEIR_OUT_0, ….
+   * Program and arguments, run without a shell. `{in}`, `{out}` and `{in:N}`, `{out:N}` (N from 0)
+   * stand for the paths at which the job finds its inputs and must write its outputs; the
+   * environment has them as WEIR_IN_0, WEIR_OUT_0, ….
    */
   argv: list(text),
   environment: textMap,
-  /** The job fails when it takes longer. */
+  /** Maximum run time, after which the job fails. */
   timeoutMs: unsigned(),
   /** Standard output becomes output 0 (for programs that only write there, such as `gzip -c`). */
   captureStdout: boolean,
   /**
-   * `argv[0]` is a text for `/bin/sh -c`, what follows are its `$1`, `$2` and so on. Paths come into the text by the variables alone,
-   * as `"$WEIR_IN_0"`: a name may have anything in it that means something to a shell.
+   * Runs `argv[0]` with `/bin/sh -c`, passing the rest as `$1`, `$2`, … To prevent shell injection,
+   * paths are available only as variables such as `"$WEIR_IN_0"`.
    */
   shell: appended(boolean),
-  /** Where the program starts, below the directory that its attempt has for itself; made if it is not there. */
+  /** Working directory, relative to the attempt's scratch directory. Created if missing. */
   directory: appended(text),
-  /** For people and tools, to find the job by. */
+  /** User-defined labels for finding the job. */
   labels: appended(textMap),
-  /** False: each run makes other bytes. So the outputs go to their store at once, and no second run takes the place of the first. */
+  /** If false, the outputs are persisted immediately and are never replaced by a rerun. */
   deterministic: appended(boolean),
-  /** Failures in a row, by the fault of the job, after which it is given up; absent: `master.jobAttempts`. */
+  /** Consecutive job failures before retries stop. Default: `master.jobAttempts`. */
   attempts: appended(unsigned()),
-  /** Processor time that it gets at most, in thousandths of one processor. Refused by workers that cannot hold it to that. */
+  /** CPU limit in thousandths of a core. Workers that cannot enforce it reject the job. */
   cpuMillis: appended(unsigned()),
-  /** Memory that all its processes take together; it ends when it wants more. */
+  /** Memory limit for all the job's processes. The job is killed if it exceeds the limit. */
   memoryBytes: appended(unsigned()),
-  /** It finds its files, and no others, where a mount would have them, and `directory` is below that. Absent: in a scratch directory. */
+  /**
+   * Presents the job's files, and no others, at their FUSE mount paths instead of in a scratch
+   * directory. `directory` is then relative to the mount point.
+   */
   mount: appended(
     struct({
-      /** As `fuse.mountPoint` of the workers that are to run it. */
+      /** Must equal `fuse.mountPoint` on the worker that runs the job. */
       point: text,
-      /** That are there when it begins, beside those of its inputs; paths of the namespace, as text. Absent: those of its outputs. */
+      /** Weir directories to create besides the inputs' parents. Default: the outputs' parents. */
       directories: optional(list(text)),
-      /** Of a job that `weir run --trace` recorded; paths as in `directories`. */
+      /** Set for jobs recorded by `weir run --trace`. Paths are as in `directories`. */
       trace: appended(
         struct({
-          /** Directories that it listed, and those that it made. */
+          /** Directories that the job listed and created. */
           listed: list(text),
           made: list(text),
           /**
@@ -596,17 +600,17 @@ export type LineageInput = Infer<typeof lineageInput>;
 export const lineageOutput = struct({
   path: name,
   inode: unsigned<InodeId>(),
-  /** Of the first committed attempt: length in bytes and sha256 in hex; later attempts must agree. */
+  /** Size in bytes and hex SHA-256 from the first committed attempt. Reruns must match. */
   size: optional(unsigned()),
   hash: optional(text),
 });
 export type LineageOutput = Infer<typeof lineageOutput>;
 
-/** `recorded`: never ran; `running`: an attempt is in flight; `done`: outputs were committed; `failed`: gave up. */
+/** `recorded`: never ran; `done`: outputs are committed; `failed`: retries have stopped. */
 export const lineageState = word("recorded", "running", "done", "failed");
 
 export const lineageAttempt = struct({
-  /** Position of the command that started it; it is the write id of what the attempt writes. */
+  /** Position of the command that started the attempt; also the write id of its outputs. */
   epoch: unsigned<WriteId>(),
   worker: unsigned<WorkerId>(),
   startedMs: unsigned(),
@@ -614,7 +618,7 @@ export const lineageAttempt = struct({
   exitCode: optional(signed),
   /** Why it failed, with the end of the job's standard error and output. */
   error: optional(text),
-  /** Of one that was committed: the end of its standard output, then that of its standard error. */
+  /** For a committed attempt: the tail of standard output, then the tail of standard error. */
   log: appended(text),
 });
 export type LineageAttempt = Infer<typeof lineageAttempt>;
@@ -627,21 +631,21 @@ export const lineageInfo = struct({
   state: lineageState,
   /** The last few attempts, oldest first (at most 8). */
   attempts: list(lineageAttempt),
-  /** Attempts since the last committed one; the lineage fails at its cap. */
+  /** Failed attempts since the last success. The lineage fails at the attempt limit. */
   failures: unsigned(),
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 
-/** A recorded job among others. */
+/** A job in a lineage graph or recovery plan. */
 export const lineageNode = struct({
   id: unsigned<LineageId>(),
   state: lineageState,
-  /** Of a graph those that make its inputs, of a plan those that must run before. */
+  /** In a graph, the producers of the job's inputs; in a plan, the jobs that must run first. */
   parents: list(unsigned<LineageId>()),
-  /** Of its first output, and how many it has. */
+  /** Path of the job's first output. */
   path: name,
   outputs: unsigned(),
-  /** How long it took the last time. */
+  /** Duration of the last run. */
   durationMs: optional(unsigned()),
 });
 export type LineageNode = Infer<typeof lineageNode>;

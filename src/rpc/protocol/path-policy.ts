@@ -1,4 +1,4 @@
-/** What is asked of a file, or of a directory and all below it: values of `weir path`. */
+/** Policies for a file or subtree, as set by `weir path`. */
 import type { InodeId } from "../../lib/ids.ts";
 import {
   appended,
@@ -14,13 +14,10 @@ import {
 } from "../../lib/codec/schema.ts";
 import { medium, quota, writeType } from "./namespace.ts";
 
-/**
- * What becomes of a file when its time to live is over: `free` drops the cached copies of what
- * its store has, `delete` removes it, in its store too.
- */
+/** Action on TTL expiry: `free` evicts cached replicas; `delete` also removes the UFS file. */
 export const ttlAction = word("free", "delete");
 
-/** Whether workers keep what a read fetches from a store; `CACHE_PROMOTE`: they have what is read lie in their fastest tier. */
+/** Whether reads cache UFS data. `CACHE_PROMOTE` also moves it to the fastest tier. */
 export const readType = word("CACHE", "NO_CACHE", "CACHE_PROMOTE");
 export type ReadType = Infer<typeof readType>;
 
@@ -28,25 +25,25 @@ export const pin = struct({ medium: appended(medium) });
 export type Pin = Infer<typeof pin>;
 
 /**
- * Keys that are absent are not said here. A quota holds for all below the directory that has it; every other key is
- * inherited by what is below, where the nearest value wins.
+ * The policy set on one inode. A quota limits the whole subtree. Every other key is inherited, and
+ * the nearest value wins.
  */
 export const pathPolicy = struct({
-  /** Copies in the tiers are not evicted, and there is one at least; with a medium they lie in tiers of that. */
+  /** Keeps at least one replica and prevents eviction, optionally in a given medium. */
   pin: optional(pin),
-  /** Counted from when a file was last changed, attributes included, or came to where it is, whatever its mtime says. */
+  /** Measured from the file's last content change, attribute change or move, not its mtime. */
   ttl: optional(struct({ seconds: unsigned(), action: ttlAction })),
-  /** How many workers have a file's bytes in their tiers. */
+  /** Bounds on the number of workers that cache a file. */
   replication: optional(struct({ min: unsigned(), max: optional(unsigned()) })),
-  /** Of files that are made without saying one. */
+  /** Default write type for new files. */
   writeType: optional(writeType),
-  /** Of files that are read without saying one. */
+  /** Default read type. */
   readType: optional(readType),
-  /** Copies of what is not persisted yet, of files that are written without saying how many. */
+  /** Default number of replicas for unpersisted data. */
   writeReplicas: optional(unsigned()),
-  /** How old what is known of a store may be, in milliseconds; -1: it is never asked again. */
+  /** Maximum age of cached UFS metadata; -1 disables revalidation. */
   syncIntervalMs: optional(signed),
-  /** Of what is made below: whom it belongs to, and bits that its mode has (`mode`) or lacks (`umask`, which wins). */
+  /** Owner of new inodes, and mode bits to set (`mode`) and then clear (`umask`). */
   owner: optional(
     struct({
       uid: optional(unsigned()),
@@ -56,14 +53,14 @@ export const pathPolicy = struct({
     }),
   ),
   quota: optional(quota),
-  /** Whether a write fails rather than end with fewer copies than asked for, of files that are written without saying so. */
+  /** Whether, by default, a write fails if it gets fewer replicas than requested. */
   strictWriteReplicas: appended(boolean),
   /** Content, names and attributes cannot be changed through Weir. True or absent. */
   immutable: appended(boolean),
 });
 export type PathPolicy = Infer<typeof pathPolicy>;
 
-/** In the order of their bits in an inode: new ones come last. */
+/** The order defines each key's bit in the inode, so append new keys. */
 export const policyKeys = [
   "pin",
   "ttl",
@@ -92,7 +89,7 @@ export const noPolicy: PathPolicy = {
   quota: undefined,
 };
 
-/** A policy that holds somewhere, with where each of its values is said. */
+/** A policy after inheritance, with the inode that supplies each key. */
 export const effectivePolicy = struct({
   policy: pathPolicy,
   sources: list(struct({ key: policyKey, inode: unsigned<InodeId>(), path: name })),

@@ -1,4 +1,6 @@
-/** Cluster problems: the conditions that need an operator, as `weir status` and the SDK list them. */
+/**
+ * Cluster problems: the conditions that need an operator, as `weir status` and the SDK list them.
+ */
 import {
   type Infer,
   list,

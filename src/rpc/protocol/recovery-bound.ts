@@ -1,23 +1,23 @@
-/** How long it may take, and would take, to make outputs of recorded jobs again that are in no store. */
+/** The allowed and the estimated time to recompute unpersisted job outputs. */
 import { boolean, type Infer, optional, struct, unsigned } from "../../lib/codec/schema.ts";
 import { lineageId } from "./ids.ts";
 
 export const recoveryBound = struct({
-  /** The longest that it may take: `master.recoveryTimeMaxMs`. */
+  /** The configured limit, `master.recoveryTimeMaxMs`. */
   maxMs: unsigned(),
-  /** The longest that it would take now, by past durations, were all lost that is in no store; 2^53 − 1 where nobody can tell. */
+  /** Worst-case recovery time, estimated from past runs; 2^53 − 1 if unknown. */
   longestMs: unsigned(),
-  /** The job whose outputs take that long. */
+  /** The job with the longest recovery time. */
   lineage: optional(lineageId),
-  /** Jobs whose outputs would take longer than they may. */
+  /** Number of jobs whose recovery would exceed the limit. */
   beyondBound: unsigned(),
-  /** Jobs with outputs that are in no store. */
+  /** Number of jobs with unpersisted outputs. */
   unstoredJobs: unsigned(),
-  /** Of these, those whose outputs are on their way there. */
+  /** Number of jobs whose outputs are being persisted. */
   inTransit: unsigned(),
-  /** Jobs that the live workers run at once. */
+  /** Number of jobs that the live workers can run concurrently. */
   slots: unsigned(),
-  /** All recorded jobs were looked at: a new leader needs a while for many. */
+  /** False while a new leader is still scanning the recorded jobs. */
   isComplete: boolean,
 });
 export type RecoveryBound = Infer<typeof recoveryBound>;

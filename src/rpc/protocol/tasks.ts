@@ -1,6 +1,6 @@
 /**
- * What a leader asks of a worker, and what comes back. Tasks ride on heartbeat replies (long polls), carry the leader's
- * term, and are idempotent: a worker may get one twice, or get one that another worker executes as well.
+ * Worker tasks, their results, and heartbeats. The leader sends tasks, with its term, in heartbeat
+ * responses. Tasks are idempotent because they may run twice, or on two workers.
  */
 import type {
   InodeId,
@@ -40,43 +40,43 @@ import {
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 
-/** A mount with all its options: what a worker needs to open the store. Never shown, never logged. */
+/** A mount with the credentials that a worker needs to open its UFS. Never display or log it. */
 export const mountTarget = struct({
   id: unsigned<MountId>(),
   uri: text,
   readOnly: boolean,
   options: textMap,
-  /** Of several stores as one, in order of priority. */
+  /** Layers of a union mount, in priority order. */
   layers: appended(list(mountLayer)),
   writeLayer: appended(text),
 });
 export type MountTarget = Infer<typeof mountTarget>;
 
-/** The id in a task about a store that is not mounted (yet): a worker keeps nothing of it. */
+/** Mount id for a UFS that is not mounted yet. Workers cache no state for it. */
 export const unmountedId = 0 as MountId;
 
-/** What is to become of the object of a file that lost its last name, while somebody may read it. */
+/** Where to move an unlinked file's object while it may still have readers. */
 const aside = struct({
   path: name,
-  /** False: only where that costs no more than removing it. */
+  /** If false, move the object only if that is as cheap as deleting it. */
   must: boolean,
 });
 
 /**
- * How long a worker may go on with side effects on stores after it asked for the last heartbeat that a leader answered, as
- * a part of the silence after which masters count it as lost: what it was asked to do may then be given to another one.
- * The rest is for clocks that run apart, and for what a deposed leader takes to notice.
+ * Length of a worker's write-back lease, as a fraction of the timeout after which its tasks are
+ * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges. The
+ * rest of the timeout covers clock drift and the time a deposed leader needs to step down.
  */
 export const writebackLeasePart = 0.5;
 
 /**
- * A side effect on a store. Paths are below the mount's root, without a leading slash. `base` is the
- * only version that may be replaced, moved or deleted; directories and hidden names have none.
+ * A write-back action. Paths are relative to the mount's root. `base` is the only version that may
+ * be replaced, moved or deleted; directories and hidden names have none.
  */
 export const ufsAction = union({
   /**
-   * Writes the file's bytes straight to the final key, with parents as needed. Where the layout says that it ends before the file
-   * does, the worker asks for the rest as it goes.
+   * Writes a file directly to its final key, creating parents as needed. If the layout is partial,
+   * the worker fetches the remaining pages.
    */
   persist: {
     path: name,
@@ -91,22 +91,22 @@ export const ufsAction = union({
     /** Objects of hard links with the same bytes as `layout.ufs`, to read if that is gone. */
     replicas: appended(list(struct({ path: name, fingerprint: text }))),
   },
-  /** The end of the persist is in the state: what its object replaced is needed no more. */
+  /** Deletes the object that a persist replaced, once that persist is committed. */
   forgetReplaced: { path: name, fingerprint: text },
-  /** Removes an object, or a directory and all below it; missing is done. */
+  /** Removes a file or an empty directory. Succeeds if it is already missing. */
   delete: {
     path: name,
     of: word("file", "emptyDirectory"),
     base: appended(baseVersion),
     aside: appended(aside),
   },
-  /** Moves an object or a tree; a missing source with a present target is done. `aside`: for what it replaces. */
+  /** Moves an object or tree. Succeeds if already moved. `aside` applies to a replaced target. */
   rename: {
     from: name,
     to: name,
     of: appended(word("file", "directory")),
     aside: appended(aside),
-    /** What a file that is moved is known by, as of before. */
+    /** The file's fingerprint before the move. */
     fingerprint: appended(text),
     base: appended(baseVersion),
     targetBase: appended(baseVersion),
@@ -120,7 +120,7 @@ export const ufsAction = union({
     base: appended(baseVersion),
     attributes: appended(struct({ uid: unsigned(), gid: unsigned(), mtime: timestamp })),
   },
-  /** Moves or copies an object between layers of a union, if it is the one with the fingerprint. */
+  /** Moves or copies an object between union layers, if its fingerprint matches. */
   migrate: { path: name, from: text, to: text, keep: boolean, fingerprint: appended(text) },
   setAttributes: {
     path: name,
@@ -130,9 +130,7 @@ export const ufsAction = union({
     mtime: optional(timestamp),
     base: appended(baseVersion),
   },
-  /**
-   * Removes files as `delete` does, each for an operation of its own: the task's is the first one's.
-   */
+  /** Batched `delete`, with one operation per file. The task's `op` is that of the first file. */
   deleteFiles: {
     files: list(
       struct({
@@ -147,14 +145,14 @@ export const ufsAction = union({
 export type UfsAction = Infer<typeof ufsAction>;
 
 export const task = union({
-  /** Lists a directory of a store, `after` a name (exclusive) where a page ended. */
+  /** Lists one page of a UFS directory, starting after `after`. */
   listDirectory: {
     taskId: unsigned(),
     mount: mountTarget,
     path: name,
     after: optional(name),
     limit: unsigned(),
-    /** Asks for this one name alone, wherever it would stand in the listing. */
+    /** Looks up only this name. */
     only: appended(name),
     /** Asks for these paths of the mount instead of a listing. Entries are named by their paths. */
     paths: appended(list(name)),
@@ -175,7 +173,7 @@ export const task = union({
     lineage: unsigned<LineageId>(),
     epoch: unsigned<WriteId>(),
     job,
-    /** A layout may end before its file does, as that of a persist. */
+    /** Input layouts may be partial; the worker fetches the remaining pages. */
     inputs: list(struct({ path: name, layout: fileLayout })),
     outputs: list(
       struct({
@@ -185,19 +183,19 @@ export const task = union({
         hash: optional(text),
       }),
     ),
-    /** The worker has the attempt from a leader of before, or answers `NotFound`: there are no inputs. */
+    /** Reattaches to an attempt from an earlier term, without inputs. `NotFound` if unknown. */
     resume: appended(boolean),
   },
-  /** Drops block files that nothing names any more, or cached copies that `free` asked for (never kept ones). */
+  /** Deletes unreferenced block files, or evicts clean replicas for `free`. */
   dropBlockFiles: {
     taskId: unsigned(),
     blockFiles: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
-    /** Also when the worker keeps them: the committed state says that they are garbage. */
+    /** Also delete dirty replicas, which the committed state shows to be garbage. */
     kept: boolean,
   },
   /**
-   * Puts bytes [from, to) of a file, which the layout has, together in the block file of this write, on all workers of the
-   * chain. For the first worker of the chain.
+   * Rewrites a file's range [from, to) into one block file on every worker of `chain`. Sent to the
+   * first of them.
    */
   compact: {
     taskId: unsigned(),
@@ -210,8 +208,8 @@ export const task = union({
     toDisk: appended(toDisk),
   },
   /**
-   * The worker is to have the first `size` bytes of a block file: from those that have them, else from the store's object, whose
-   * bytes they are. Without `ufs` no store has them, and the worker keeps them.
+   * Replicates the first `size` bytes of a block file from the workers in `from`, falling back to
+   * `ufs`. Without `ufs`, the new replica is dirty and must be retained.
    */
   copyBlockFile: {
     taskId: unsigned(),
@@ -220,18 +218,18 @@ export const task = union({
     size: unsigned(),
     from: list(unsigned<WorkerId>()),
     ufs: optional(ufsObject),
-    /** Where the copy is to lie, if there is such a tier with room. */
+    /** Preferred medium, used if such a tier has free space. */
     medium: optional(medium),
-    /** The store is to give no more than that, in the mean over blocks. */
+    /** Rate limit for UFS reads, averaged over blocks. */
     bytesPerSecond: appended(unsigned()),
-    /** Only blocks [from, to) of what a store has. Only for a worker that says `ranges`: others have all. */
+    /** Copy only blocks [from, to) of a persisted block file. */
     blocks: appended(struct({ from: unsigned(), to: unsigned() })),
     toDisk: appended(toDisk),
   },
 });
 export type Task = Infer<typeof task>;
 
-/** The operations that a task about a store carries out. */
+/** Returns the ids of the operations that a write-back task executes. */
 export function opsOf({
   op,
   action,
@@ -244,16 +242,16 @@ export const taskResult = union({
     taskId: unsigned(),
     entries: list(ufsEntry),
     last: boolean,
-    /** Where the next page begins, if that is not behind the last entry. */
+    /** Cursor for the next page, if it is not the last entry's name. */
     after: appended(name),
   },
   ufsDone: {
     taskId: unsigned(),
     op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
-    /** What was removed or replaced lies aside now. */
+    /** The removed or replaced object was moved aside instead of being deleted. */
     aside: appended(boolean),
-    /** Of `deleteFiles`, by their operations: files that lie aside now, and those that stay. All others are gone. */
+    /** Per-operation outcomes of `deleteFiles`. Files not listed here were deleted. */
     files: appended(
       struct({
         aside: list(unsigned<WritebackOpId>()),
@@ -274,41 +272,41 @@ export const taskResult = union({
     epoch: unsigned<WriteId>(),
     exitCode: signed,
     durationMs: unsigned(),
-    /** The last part of standard error, for people. */
+    /** The tail of standard error, for display. */
     stderrTail: text,
-    /** Present if the exit code is 0: what the attempt wrote and this worker keeps. */
+    /** The outputs, which this worker now holds. Present if the exit code is 0. */
     outputs: optional(list(attemptOutput)),
-    /** The last part of standard output, where that is no output of the job. */
+    /** The tail of standard output, unless it is captured as a job output. */
     stdoutTail: appended(text),
   },
   staged: { taskId: unsigned(), fingerprint: text },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },
   dropped: { taskId: unsigned() },
-  /** The worker has the block file, and keeps it if it was to. */
+  /** The worker now has the replica, and retains it if it is dirty. */
   copied: { taskId: unsigned() },
-  /** These workers have the whole block file, and keep it. */
+  /** `holders` have the complete block file and retain it. */
   compacted: { taskId: unsigned(), holders: list(unsigned<WorkerId>()) },
   failed: {
     taskId: unsigned(),
     code: text,
     message: text,
-    /** A side effect hangs in the store, and may yet happen: it is among the worker's `ending` until it ended. */
+    /** The UFS call is hung and may still take effect. Heartbeats list it in `ending`. */
     goesOn: appended(boolean),
   },
 });
 export type TaskResult = Infer<typeof taskResult>;
 
-/** A block file as a worker holds it: a contiguous set of blocks in one of its tiers. */
+/** The state of one replica of a block file on a worker. */
 export const blockFileReport = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
-  /** Indexes of the blocks that are whole there. */
+  /** Indexes of the complete blocks. */
   blocks: list(unsigned()),
-  /** The worker holds it as its duty and does not evict it, until a leader releases it or has it dropped. */
+  /** The replica is dirty: the worker retains it until the leader releases or drops it. */
   kept: optional(boolean),
-  /** Of one that was written here, not loaded from a store: bytes that are there from its start on. */
+  /** Contiguous bytes from offset 0. Set for written block files, not those loaded from a UFS. */
   length: optional(unsigned()),
-  /** It is kept on a disk that fails or hangs, and has no other place at the worker: others are to keep it. */
+  /** The dirty replica is stuck on a failed or hung disk and must be copied to another worker. */
   isEndangered: appended(boolean),
 });
 export type BlockFileReport = Infer<typeof blockFileReport>;
@@ -322,12 +320,12 @@ export const blockSpan = struct({
 });
 export type BlockSpan = Infer<typeof blockSpan>;
 
-/** A mount whose store does not answer a worker: for how long, and what its last call came to. */
+/** A mount whose UFS a worker cannot reach, with the duration and the last error. */
 export const unhealthyMount = struct({
   mount: unsigned<MountId>(),
   forMs: unsigned(),
   reason: text,
-  /** It is about this layer alone: what the others have is reached. */
+  /** Set if only this layer of a union mount is affected. */
   layer: appended(text),
 });
 export type UnhealthyMount = Infer<typeof unhealthyMount>;
@@ -335,80 +333,79 @@ export type UnhealthyMount = Infer<typeof unhealthyMount>;
 export const heartbeat = struct({
   format: formatMark,
   worker: unsigned<WorkerId>(),
-  /** Random per start of the process. */
+  /** Random id, generated each time the worker starts. */
   incarnation: text,
-  /** Counts reports of this incarnation towards this master, from 0; a gap asks for a full report. */
+  /** Report number per incarnation and master, from 0. A gap triggers a full report. */
   sequence: unsigned(),
   /** The first report of an incarnation is full, in as many pages as needed. */
   full: boolean,
-  /** Block files as they are now (all their blocks), that changed since the report before. */
+  /** The full current state of each block file that changed since the previous report. */
   changed: list(blockFileReport),
   /** Block files that are gone. */
   removed: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
   usedBytes: list(unsigned()),
-  /** How many tasks the worker can take now; jobs are none of them where it says `jobSlots`. */
+  /** Number of further tasks that the worker accepts. Excludes jobs if `jobSlots` is set. */
   freeSlots: unsigned(),
-  /** The reply may be held back so long when there is nothing to do. */
+  /** Long-poll time: how long the master may delay a response that has no tasks. */
   waitMs: unsigned(),
-  /** With this report the master has been told everything, up to when it was made: no page of it follows. */
+  /** This is the last page, so the master is up to date as of this report. */
   complete: optional(boolean),
-  /** False: the worker takes no `runJob`. */
+  /** False if the worker does not run jobs. */
   jobs: optional(boolean),
-  /** Mounts whose stores do not answer the worker now. */
+  /** Mounts whose UFS the worker currently cannot reach. */
   unhealthy: appended(list(unhealthyMount)),
-  /** The latest term of a leader that the worker follows. */
+  /** The highest leader term that the worker has seen. */
   term: appended(unsigned()),
-  /** Side effects that have not ended here yet, and whose results nobody waits for: of earlier terms, or hanging. */
+  /** Write-back operations that are still running although hung or from an earlier term. */
   ending: appended(list(unsigned<WritebackOpId>())),
   misplaced: appended(list(misplacedPins)),
-  /** Absent: none that is known. */
+  /** Absent if there are no known disk problems. */
   disks: appended(diskTrouble),
-  /** Of the bytes in use those that the worker has to keep: all others give way to what is written. */
+  /** Used bytes that are unpersisted and cannot be evicted. */
   dirtyBytes: appended(unsigned()),
   /** The worker has refused a write for lack of space in the last few seconds. */
   isFull: appended(boolean),
-  /** Tasks that the worker has: in flight, or with results that no leader took yet. */
+  /** Tasks that are running or whose results no leader has acknowledged. */
   taskIds: appended(list(unsigned())),
   /**
-   * Of a full report of several pages: many workers may have one to make at once. `wanted`: it waits for a slot, and this one says
-   * nothing of block files. `held`: this is a page of it, and more are to come.
+   * Admission control for multi-page full reports. `wanted` requests a slot and reports no block
+   * files. `held` marks a page that more pages will follow.
    */
   slot: appended(word("wanted", "held")),
-  /** Of what leaders of earlier terms had it copy: some of it may still be on its way from the store. */
+  /** Block ranges that copy tasks from earlier terms may still be loading from the UFS. */
   arriving: appended(list(blockSpan)),
-  /** Jobs that it runs at once. */
+  /** Maximum number of concurrent jobs. */
   jobSlots: appended(unsigned()),
-  /** The worker can hold jobs to limits of processor time and memory. */
+  /** The worker can enforce CPU and memory limits on jobs. */
   limitsJobs: appended(boolean),
-  /** Where it can show jobs their files as on a mount; "": nowhere. */
+  /** The mount point that the worker can emulate for jobs; empty if unsupported. */
   jobMountPoint: appended(text),
 });
 
 export const heartbeatReply = struct({
   term: unsigned(),
-  /** Only the leader's tasks count. */
+  /** Whether this master is the leader. Workers accept tasks only from the leader. */
   leader: boolean,
   appliedIndex: unsigned(),
   tasks: list(task),
-  /** The master does not know the reports before: start over with a full one. */
+  /** The master missed earlier reports and needs a full one. */
   resync: boolean,
   /** The worker is unknown or was declared lost: register (again). */
   register: boolean,
   /**
-   * Of the block files reported as kept: those that are no duty of this worker by the committed state at `appliedIndex`,
-   * since they are persisted or kept by others. The worker may evict them from now on. Only the leader says so; workers
-   * report what they keep again and again.
+   * Replicas reported as dirty that may now be evicted: as of `appliedIndex` they are persisted or
+   * have other holders. Only the leader sets this. Workers re-report dirty replicas periodically.
    */
   released: optional(list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() }))),
-  /** RPC addresses of the masters, as far as this one knows: the worker reports to all of them. */
+  /** RPC addresses of all known masters. The worker reports to each of them. */
   masters: optional(list(text)),
-  /** Which of them is this one, which the worker may know by another name of its host. */
+  /** This master's entry in `masters`; the worker may know it by another host name. */
   ownAddress: optional(text),
-  /** See `writebackLeasePart`. Only of a leader. */
+  /** Set only by the leader; see `writebackLeasePart`. */
   writebackLeaseMs: appended(unsigned()),
-  /** Tasks of this worker that are to be ended; said again until their results came. */
+  /** Tasks to cancel. Repeated until their results arrive. */
   cancelled: appended(list(unsigned())),
-  /** To who wants a slot: whether it has one now. */
+  /** Whether a requested report slot was granted. */
   slot: appended(boolean),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;

@@ -1,6 +1,6 @@
 /**
- * The procedures that a worker serves on its control port. Block bytes travel over NATS or through the tier's files, and here
- * only those of small files that are written on the worker's machine; so local reads and writes go on while NATS is down.
+ * The RPC methods on a worker's control port. Block data travels over NATS or through tier files;
+ * only small co-located writes use this port. Short-circuit I/O therefore works without NATS.
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../../lib/ids.ts";
 import {
@@ -18,29 +18,29 @@ import { method } from "../transport/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
 
 const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
-/** Bytes in a file of a tier, under a block lease. */
+/** The location of data in a tier file, valid while the block lease lasts. */
 const localFile = struct({
-  /** Absolute path of a file; byte `offset` of it is byte 0 of what was asked for. */
+  /** Absolute path of the file. The requested data starts at `offset`. */
   path: text,
   offset: unsigned(),
-  /** Bytes of it that are there, from its start: [0, length). */
+  /** Number of bytes available from the start of the requested data. */
   length: unsigned(),
   leaseMs: unsigned(),
-  /** `st_ino` of the file: by the time it is opened, another one may go by its name. */
+  /** The file's `st_ino`, to detect that the path was reused before the client opened it. */
   fileId: appended(unsigned()),
 });
 
-/** A block file that a client writes itself: drawn at random, so that no other run of the worker gives the same. */
+/** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
-/** The file of such a block file: `fileId` is its `st_ino`. */
+/** The tier file of a short-circuit write. `fileId` is its `st_ino`. */
 const ownFile = { path: text, fileId: unsigned() };
 
 export const workerApi = {
-  /** Directories of the tiers; each holds a file `nonce` that only those who share the storage can read. */
+  /** Lists the tier directories. Each has a `nonce` file that only co-located clients can read. */
   tiers: method("tiers", struct({}), struct({ directories: list(text) })),
   /**
-   * Opens short circuit for this connection: `nonces` as read from the tier directories, in their order (empty text
-   * where unreadable). Answers which directories the client shares with the worker. Never decided by a host name.
+   * Enables short-circuit I/O on this connection. Takes each tier directory's nonce (empty if
+   * unreadable) and returns which directories are shared. Host names are never used for this.
    */
   proveLocal: method(
     "proveLocal",
@@ -48,22 +48,22 @@ export const workerApi = {
     struct({ local: list(boolean) }),
   ),
   /**
-   * Takes a block lease for this connection: while it lives (at most `leaseMs` after the last `renewLeases`) the
-   * block file stays where it is. Absent address: not here, or not in a directory that the client shares.
+   * Takes a block lease, which keeps the block file in place until `leaseMs` after the last
+   * `renewLeases`. Returns no address if the file is missing or its directory is not shared.
    */
   leaseBlockFile: method(
     "leaseBlockFile",
     struct({
       blockFile,
-      /** Whether it is to lie in the worker's fastest tier from then on; the same for `leaseBlock`. */
+      /** Promote the block file to the fastest tier. `leaseBlock` has the same option. */
       promote: appended(boolean),
     }),
     struct({ address: optional(localFile) }),
   ),
   /**
-   * The same for one block of a file that a store has, for who reads on in it. Where the block is missing it is loaded, and
-   * the answer comes when its bytes [0, end) are in the file, or after a second. Absent address: it is not cached, either; with
-   * `end` 0 that may be for the sake of those who wait for their bytes.
+   * Leases one block of a persisted file for sequential reading, loading it if needed. Responds
+   * once bytes [0, end) are available, or after a second. Returns no address if the block is not
+   * being cached; a prefetch (`end` 0) may be declined in favour of waiting readers.
    */
   leaseBlock: method(
     "leaseBlock",
@@ -78,7 +78,7 @@ export const workerApi = {
         blockOffset: unsigned(),
       }),
       end: unsigned(),
-      /** Workers that have it: it is copied from them, and only the rest is read from the store. */
+      /** Workers to copy the block from before falling back to the UFS. */
       from: appended(list(unsigned<WorkerId>())),
       promote: appended(boolean),
     }),
@@ -90,15 +90,15 @@ export const workerApi = {
     struct({}),
   ),
   /**
-   * Makes a block file for this connection to write its file itself, from its start and without a gap; nobody else writes to that
-   * file then. It lives as a lease does, and ends where somebody opens the block file anew: what was flushed stays. Absent: the
-   * worker has something of it already, or the client does not share its page cache with the worker where it would lie.
+   * Starts a short-circuit write: creates a block file that only this client writes, sequentially.
+   * The write ends when its lease expires or the block file is reopened; flushed data survives.
+   * `begun` is absent if the block file exists or the client does not share the page cache.
    */
   beginBlockFile: method(
     "beginBlockFile",
     struct({
       blockFile,
-      /** That of the client, by `currentMachineRun`. */
+      /** The client's `currentMachineRun`. */
       machineRun: unsigned(),
     }),
     struct({
@@ -108,41 +108,38 @@ export const workerApi = {
     }),
   ),
   /**
-   * Takes room for bytes [0, least) of the file, and up to `max` where that is easy: the answer is for [0, end). It is good for
-   * the file that the answer names, if the client had that open when it asked: else it is to open it, and to ask again. All that
-   * was written is there.
+   * Reserves at least `min` and at most `max` bytes of the file, and returns the reserved `end`. If
+   * the response names a different file, the data has moved: reopen it and call again.
    */
   growBlockFile: method(
     "growBlockFile",
     struct({ writer, min: unsigned(), max: unsigned() }),
     struct({ ...ownFile, end: unsigned() }),
   ),
-  /** Describes what the client has written, as from the last time on; others can read it then, with `sync` it is on disk. */
+  /** Publishes the blocks written since the last flush. `sync` also syncs them to disk. */
   flushBlockFile: method(
     "flushBlockFile",
     struct({
       writer,
-      /** `crcs`: of each started 64 KiB, 4 bytes each, the low one first. */
+      /** `crcs` holds one little-endian 4-byte CRC per 64 KiB, including a partial last unit. */
       blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
       sync: boolean,
     }),
     struct({}),
   ),
   /**
-   * Makes a block file of these bytes, which is closed at once: for something small this costs less than a file that the client
-   * opens. `isWritten` false: the client does not share the worker's storage.
+   * Writes a small block file in one call. `isWritten` is false unless the client is co-located.
    */
   writeBlockFile: method(
     "writeBlockFile",
     struct({ blockFile, content: bytes, crc: unsigned(), sync: boolean }),
     struct({ isWritten: boolean }),
   ),
-  /** The client has closed the file. `keep`: what was flushed, or none of it. */
+  /** Ends a short-circuit write. Keeps the flushed data if `keep`, and otherwise deletes it. */
   endBlockFile: method("endBlockFile", struct({ writer, keep: boolean }), struct({})),
   /**
-   * Has block files on disk, where their tier is one, whoever wrote them. Answers which are not here, or could not be synced:
-   * their places in the list. `ends`: for each, up to which byte this worker is to keep it; a shorter one, as a power cut leaves
-   * it, or a cached copy, has failed then.
+   * Syncs block files in disk tiers, and returns the indexes of those that are missing or failed.
+   * With `ends`, a replica also fails if it is shorter than its entry or is only cached.
    */
   syncBlockFiles: method(
     "syncBlockFiles",
@@ -154,7 +151,7 @@ export const workerApi = {
     }),
     struct({ failed: list(unsigned()) }),
   ),
-  /** One renewal for all leases of this connection. */
+  /** Renews all leases of this connection. */
   renewLeases: method("renewLeases", struct({}), struct({ leaseMs: unsigned() })),
   status: method(
     "status",
@@ -167,9 +164,9 @@ export const workerApi = {
       dirtyBytes: unsigned(),
       /** The worker has refused a write for lack of space in the last few seconds. */
       isFull: appended(boolean),
-      /** Counters since the start: bytes read locally, from stores, streamed out, written; evictions; jobs run. */
+      /** Counters since startup: bytes read and written, evictions and jobs run. */
       counters: list(struct({ name: text, value: unsigned() })),
-      /** Absent: none that is known. */
+      /** Absent if there are no known disk problems. */
       disks: appended(diskTrouble),
     }),
   ),

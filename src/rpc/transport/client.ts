@@ -1,13 +1,13 @@
 /**
- * The calling end of the RPC: one TCP connection to one address, made at the first call, and again at the first call
- * after it was lost. It does not retry: it says by `outcome` whether the caller may.
+ * The RPC client: one TCP connection to one address, opened and reopened on demand. It never
+ * retries; an error's `outcome` shows whether the caller safely can.
  *
  * Invariants
- * 1. Every call ends at its deadline at the latest, whatever the peer does.
- * 2. A call that fails before its connection was there is `notApplied`; one whose connection is lost later is `unknown`.
- * 3. While anything is outstanding the peer is probed; one that has been silent for `silenceProbes` probes is given up,
- *    one that has not said its first word yet only after `firstWordProbes`: it may have others to accept before.
- *    While a call that is `watched` is outstanding it is probed more often, and its owner is told of a short silence.
+ * 1. Every call ends by its deadline, whatever the peer does.
+ * 2. A call that fails before connecting is `notApplied`; after that it is `unknown`.
+ * 3. While calls are pending, the peer is pinged. The connection closes after `silenceProbes`
+ *    missed pings, or `firstFrameProbes` before the first frame. `watched` calls detect silence
+ *    sooner.
  */
 import { connect } from "node:net";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
@@ -27,27 +27,24 @@ import {
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
-/** Counted in probes, not in time: a pause of our own process is no silence of the peer. */
+/** Counted in pings, not time, so that a pause of this process is not blamed on the peer. */
 const silenceProbes = 5;
 /**
- * The kernel completes a connection long before a busy peer accepts it: Node accepts one in a turn of its event loop. After
- * the loss of a leader all its clients stand in line at the next one, and who leaves has to join again at the end of it.
+ * A busy peer accepts connections long after the kernel completes them. After a failover all
+ * clients queue at the new leader, and reconnecting would put this one at the back.
  */
-const firstWordProbes = 60;
-const introduceTimeoutMs = firstWordProbes * probeEveryMs;
+const firstFrameProbes = 60;
+const introduceTimeoutMs = firstFrameProbes * probeEveryMs;
 const watchEveryMs = 100;
-/**
- * As many looks in a row before which nothing was heard, and the first of which asked for a sign of life, are a silence to
- * tell of: some 300 ms. Counted, as probes are, in looks.
- */
-const silentLooks = 3;
+/** Consecutive checks without a frame (about 300 ms) before `onSilent`. The first one pings. */
+const silentChecks = 3;
 
 interface Pending {
-  /** On the clock of `performance.now`; infinite for streams. */
+  /** Deadline on the `performance.now` clock; infinite for streams. */
   endMs: number;
-  /** Its owner is to be told of a short silence. */
+  /** A short silence during this call triggers `onSilent`. */
   readonly isWatched: boolean;
-  /** It is a part of the introduction. */
+  /** The call is part of the handshake. */
   readonly isFirst: boolean;
   reply(body: Body | undefined): void;
   /** Only for streams. */
@@ -56,17 +53,13 @@ interface Pending {
   late(): void;
 }
 
-/**
- * What is said first on each new connection. All other calls wait for its end, within their deadlines; when it fails the
- * connection ends, and they fail as it did.
- */
+/** The handshake for each new connection. Other calls wait for it, and fail if it fails. */
 export type Introduce = (
   call: <Q, S>(method: Method<Q, S>, request: Q) => Promise<S>,
 ) => Promise<void>;
 
 type RequestStart = { method: string; deadlineMs: number; body: Body };
 
-/** A call that waits for its answer. */
 class PendingCall<S> implements Pending {
   endMs = Number.POSITIVE_INFINITY;
   readonly isWatched: boolean;
@@ -109,29 +102,30 @@ class PendingCall<S> implements Pending {
   }
 
   reply(body: Body | undefined): void {
-    this.#over();
+    this.#detachSignal();
     const { name, response } = this.#method;
     try {
-      if (body === undefined) throw new WeirError("ProtocolError", `Cannot take a stream's end`);
+      if (body === undefined)
+        throw new WeirError("ProtocolError", `Cannot read the response: unexpected end of stream`);
       this.#resolve(decodeBody(response, body, name));
     } catch (thrown) {
-      this.#reject(toWeirError(thrown, `Cannot read the answer to "${name}"`));
+      this.#reject(toWeirError(thrown, `Cannot read the response to "${name}"`));
     }
   }
 
   fail(error: WeirError): void {
-    this.#over();
+    this.#detachSignal();
     this.#reject(error);
   }
 
   late(): void {
     const { name } = this.#method;
     const link = this.#link;
-    const why = `Cannot call "${name}" at ${link.address}: no answer within ${String(this.#deadlineMs)} ms`;
-    link.cancel(this.#id, new WeirError("DeadlineExceeded", why, { outcome: link.outcome }));
+    const reason = `Cannot call "${name}" at ${link.address}: no answer within ${String(this.#deadlineMs)} ms`;
+    link.cancel(this.#id, new WeirError("DeadlineExceeded", reason, { outcome: link.outcome }));
   }
 
-  #over(): void {
+  #detachSignal(): void {
     if (this.#onAbort !== undefined) this.#signal?.removeEventListener("abort", this.#onAbort);
   }
 }
@@ -147,7 +141,7 @@ export class RpcClient {
   #link: Link | undefined;
   #closed = false;
 
-  /** `onSilent`: nothing was heard for some 300 ms although a watched call waits; said once for each silence. */
+  /** `onSilent` is called once each time the peer is silent for 300 ms during a watched call. */
   constructor(options: {
     host: string;
     port: number;
@@ -164,9 +158,9 @@ export class RpcClient {
   }
 
   /**
-   * Calls a method. `deadlineMs` is relative to now. `watched`: a short silence during this call is told of.
-   * @throws WeirError what the server answered; `Unavailable` when there is no connection or it was lost;
-   *   `DeadlineExceeded`; `Cancelled` when `signal` is aborted; `ProtocolError` for a malformed answer
+   * Calls a method. `deadlineMs` is relative to now. `watched` enables `onSilent`.
+   * @throws WeirError the server's error; `Unavailable` if the connection fails;
+   *   `DeadlineExceeded`; `Cancelled` if `signal` aborts; `ProtocolError` for a malformed response
    */
   call<Q, S>(
     method: Method<Q, S>,
@@ -176,7 +170,7 @@ export class RpcClient {
     const isWatched = options.watched === true;
     const deadlineMs = Math.max(1, Math.min(Math.ceil(options.deadlineMs), maxDeadlineMs));
     const { signal } = options;
-    // A promise's executor that throws rejects it.
+    // Throwing inside the executor rejects the promise.
     return new Promise<S>((resolve, reject) => {
       if (signal?.aborted === true) throw cancelled(method.name, "notApplied");
       const link = this.#connected();
@@ -187,7 +181,8 @@ export class RpcClient {
   }
 
   /**
-   * Items of a stream until the server ends it or `signal` is aborted. The server is at most `streamWindow` items ahead.
+   * Items of a stream until the server ends it or `signal` is aborted. The server is at most
+   * `streamWindow` items ahead.
    * @throws WeirError as `call` does, from the iterator
    */
   async *stream<Q, I>(
@@ -247,19 +242,19 @@ export class RpcClient {
     }
   }
 
-  /** Stands for the present connection: another object after it was lost, undefined while there is none. */
+  /** Opaque identity of the current connection, if any. Changes on reconnect. */
   get link(): object | undefined {
     return this.#link;
   }
 
-  /** The silence that `onSilent` told of lasts: nothing has been heard, and the connection is still there. */
+  /** Whether the peer is still connected and has sent nothing since `onSilent`. */
   get isSilent(): boolean {
     return this.#link?.isSilent ?? false;
   }
 
-  /** Ends the connection, failing what is in flight with `Unavailable`; the next call makes another one. */
-  abandon(why: string): void {
-    this.#link?.close(new WeirError("Unavailable", `Cannot talk to ${this.address}: ${why}`));
+  /** Drops the connection. Pending calls fail with `Unavailable`; the next call reconnects. */
+  abandon(reason: string): void {
+    this.#link?.close(new WeirError("Unavailable", `Cannot talk to ${this.address}: ${reason}`));
   }
 
   /** Ends the connection; calls in flight fail, and later ones too. */
@@ -305,16 +300,16 @@ class Link {
   });
   #nextId = 1;
   #connected = false;
-  /** Whether the peer has said anything at all: it has accepted the connection. */
+  /** Whether the peer has sent a frame, which proves that it accepted the connection. */
   #isAccepted = false;
   #silentProbes = 0;
   #prober: NodeJS.Timeout | undefined;
   readonly #onSilent: () => void;
-  /** Calls that wait for the end of the introduction; undefined after it, and without one. */
+  /** Requests queued behind the handshake; undefined if none is in progress. */
   #held: { readonly id: number; readonly request: RequestStart }[] | undefined;
-  /** Whether anything was since the last look, and looks in a row before which nothing was. */
+  /** Whether a frame arrived since the last silence check. */
   #wasHeard = false;
-  #silentLooks = 0;
+  #silentChecks = 0;
   #watcher: NodeJS.Timeout | undefined;
 
   constructor(
@@ -377,7 +372,7 @@ class Link {
     );
   }
 
-  /** What is known of a call that gets no answer now. */
+  /** The outcome to report for a call that fails without a response. */
   get outcome(): "notApplied" | "unknown" {
     return this.#connected ? "unknown" : "notApplied";
   }
@@ -400,19 +395,19 @@ class Link {
       this.#deadlines.watch(pending.endMs);
     }
     this.#prober ??= setInterval(() => this.#probe(), probeEveryMs);
-    if (pending.isWatched) this.#watcher ??= setInterval(() => this.#look(), watchEveryMs);
+    if (pending.isWatched) this.#watcher ??= setInterval(() => this.#checkSilence(), watchEveryMs);
     return id;
   }
 
   get isSilent(): boolean {
-    return !this.#wasHeard && this.#silentLooks >= silentLooks;
+    return !this.#wasHeard && this.#silentChecks >= silentChecks;
   }
 
   send(frame: Frame): void {
     this.#connection.send(frame);
   }
 
-  /** Forgets a call that is still open, telling the server. */
+  /** Fails a pending call and notifies the server. */
   cancel(id: number, error: WeirError): void {
     const pending = this.#pending.get(id);
     if (pending === undefined) return;
@@ -449,7 +444,9 @@ class Link {
       case "cancel":
       case "credit":
       case "ping":
-        this.close(new WeirError("ProtocolError", `Cannot take a "${frame.kind}" from a server`));
+        this.close(
+          new WeirError("ProtocolError", `Unexpected "${frame.kind}" frame from a server`),
+        );
     }
   }
 
@@ -461,7 +458,7 @@ class Link {
       return;
     }
     if (!this.#connected) return;
-    if (this.#silentProbes++ >= (this.#isAccepted ? silenceProbes : firstWordProbes)) {
+    if (this.#silentProbes++ >= (this.#isAccepted ? silenceProbes : firstFrameProbes)) {
       this.close(
         new WeirError("Unavailable", `Cannot talk to ${this.#connection.peer}: it is silent`),
       );
@@ -470,17 +467,17 @@ class Link {
     this.#connection.send({ kind: "ping", id: 0 });
   }
 
-  #look(): void {
+  #checkSilence(): void {
     const wasHeard = this.#wasHeard;
     this.#wasHeard = false;
-    if (wasHeard) this.#silentLooks = 0;
+    if (wasHeard) this.#silentChecks = 0;
     if (!this.#isWatched()) {
       clearInterval(this.#watcher);
       this.#watcher = undefined;
-      this.#silentLooks = 0;
-    } else if (!wasHeard && ++this.#silentLooks === silentLooks) {
+      this.#silentChecks = 0;
+    } else if (!wasHeard && ++this.#silentChecks === silentChecks) {
       this.#onSilent();
-    } else if (this.#silentLooks === 1 && this.#connected) {
+    } else if (this.#silentChecks === 1 && this.#connected) {
       this.#connection.send({ kind: "ping", id: 0 });
     }
   }

@@ -1,10 +1,9 @@
 /**
- * Frames over one TCP connection, the same on both ends. All frames sent in one turn of the event loop leave in one
- * write.
+ * Exchanges frames over a TCP connection, batching the writes of one event loop iteration.
  *
  * Invariants
- * 1. `onClose` is called exactly once, and no `onFrame` after it.
- * 2. Bytes that are no frame end the connection; nothing that a peer sends throws out of here.
+ * 1. `onClose` is called exactly once, and `onFrame` is never called after it.
+ * 2. A malformed frame closes the connection. No input from the peer causes an exception.
  */
 import type { Socket } from "node:net";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -17,9 +16,9 @@ import {
   maxMessageBytes,
 } from "./wire.ts";
 
-/** A peer that leaves so many bytes of answers unread is cut off. */
+/** A peer is disconnected when the send buffer exceeds this size. */
 const maxUnsentBytes = 64 * 1024 * 1024;
-/** So much is handed to the kernel before the turn is over: the peer may begin with it. */
+/** A batch of this size is written early, so that the peer can start processing it. */
 const gatheredBytes = 64 * 1024;
 
 export class FrameConnection {
@@ -43,9 +42,9 @@ export class FrameConnection {
     options: {
       peer: string;
       onFrame: (frame: Frame) => void;
-      /** The beginning of a frame has come, which takes so many bytes of memory until the rest is there. */
+      /** Called with the number of bytes buffered for an incomplete frame. */
       onPart?: (bytes: number) => void;
-      /** `error` says why: the peer left, was silent, or sent nonsense. */
+      /** Called with the reason: a disconnect, a timeout or a protocol error. */
       onClose: (error: WeirError) => void;
     },
   ) {
@@ -85,7 +84,7 @@ export class FrameConnection {
     return this.#receivedMs;
   }
 
-  /** When the first frame of the present turn was sent. */
+  /** When the first frame of the current batch was queued. */
   get sentMs(): number {
     return this.#sentMs;
   }
@@ -100,7 +99,7 @@ export class FrameConnection {
     if (bytes + body.length > maxMessageBytes) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot send a message of ${String(bytes + body.length)} bytes: wanted at most ${String(maxMessageBytes)}`,
+        `Cannot send a message of ${String(bytes + body.length)} bytes: expected at most ${String(maxMessageBytes)}`,
       );
     }
     if (this.#socket.writableLength > maxUnsentBytes) {
@@ -117,7 +116,7 @@ export class FrameConnection {
     process.nextTick(this.#flush);
   }
 
-  /** Hands what is gathered to the kernel. */
+  /** Writes the batched frames to the socket. */
   #write(): void {
     const pieces = this.#gatherer.take();
     if (pieces.length === 1) {
@@ -137,7 +136,7 @@ export class FrameConnection {
     this.#onClose(error);
   }
 
-  /** Ends the connection after what was sent has left. */
+  /** Flushes queued frames and then closes the connection. */
   end(error: WeirError): void {
     if (this.#closed) return;
     this.#write();

@@ -1,17 +1,14 @@
-/**
- * What a remote procedure is: a name and the schemas of its request and answer. Server and client share these values,
- * so that neither can disagree with the other about a field.
- */
+/** RPC method definitions: a name plus request and response schemas, shared by both ends. */
 import type { Schema } from "../../lib/codec/schema.ts";
 
-/** A procedure with one answer. */
+/** A method with a single response. */
 export interface Method<Request, Response> {
   readonly name: string;
   readonly request: Schema<Request>;
   readonly response: Schema<Response>;
 }
 
-/** A procedure that answers with a stream of items until either side ends it. */
+/** A method that streams items until either side ends the call. */
 export interface StreamMethod<Request, Item> {
   readonly name: string;
   readonly request: Schema<Request>;

@@ -1,14 +1,14 @@
 /**
- * The serving end of the RPC: takes connections, checks what arrives, runs handlers under a deadline, and answers.
+ * The RPC server: accepts connections, validates requests and runs handlers under a deadline.
  *
  * Invariants
- * 1. Nothing that a client sends throws out of here: a bad field is answered with `ProtocolError`, a bad frame ends
- *    the connection. An answer that is larger than a message may be ends its own call alone.
- * 2. A call is answered at most once; after its deadline, its cancellation or its connection's end not at all (but for
- *    the `DeadlineExceeded` itself), and its signal is aborted.
- * 3. Handlers in flight are bounded per connection; a call beyond that is answered `Busy`.
- * 4. Connections that have not sent a whole frame yet cost little: when there are too many of them, or all together hold too
- *    much memory, the oldest one goes, and so does one that sends too slowly.
+ * 1. No client input causes an exception. A bad field gets `ProtocolError`, a bad frame closes the
+ *    connection, and an oversized response fails only its own call.
+ * 2. A call gets at most one response. On timeout, cancellation or disconnect its signal aborts and
+ *    the handler's result is dropped; a timeout responds with `DeadlineExceeded`.
+ * 3. Running handlers are limited per connection. Excess calls get `Busy`.
+ * 4. Connections without a complete first frame are limited in number, memory and time. The oldest
+ *    is closed first.
  */
 import { createServer, type Server } from "node:net";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
@@ -27,31 +27,28 @@ import {
 } from "./wire.ts";
 
 export interface CallContext {
-  /**
-   * Aborted when the client is gone, cancels, or the deadline passes. It is made when it is first asked for: a handler
-   * that has nothing to stop should not.
-   */
+  /** Aborts on disconnect, cancellation or timeout. Created lazily, so use it only if needed. */
   readonly signal: AbortSignal;
-  /** What `signal.aborted` would say: nobody waits for the answer any more. */
+  /** Same as `signal.aborted`, without creating the signal. */
   readonly aborted: boolean;
-  /** What was left of the caller's time when the call arrived. */
+  /** The caller's remaining time when the call arrived. */
   readonly deadlineMs: number;
   /** `host:port` of the client. */
   readonly peer: string;
-  /** One per connection, for state that lives as long. */
+  /** Identifies the connection, for handlers that keep per-connection state. */
   readonly connection: { readonly id: number; onClose(callback: () => void): void };
 }
 
-/** Most handlers in flight for one connection. */
+/** Maximum number of running handlers per connection. */
 const maxInFlight = 1024;
-/** Connections at a time that have not sent a whole frame yet, and the memory that their first frames may take together. */
-const maxStrangers = 256;
-const maxStrangerBytes = 4 * maxMessageBytes;
-/** How long each may take to send a whole frame, or so many bytes more of one. */
-const strangerMs = 5000;
-const strangerRateLimitBytes = 64 * 1024;
+/** Limits on the number and total memory of connections without a complete first frame. */
+const maxNewConnections = 256;
+const maxFirstFrameBytes = 4 * maxMessageBytes;
+/** Timeout for the first frame. It restarts after each `firstFrameProgressBytes` received. */
+const firstFrameTimeoutMs = 5000;
+const firstFrameProgressBytes = 64 * 1024;
 
-/** The request as it is served: what it says of who asks may mean another one here. */
+/** Maps the caller named in a request to its effective identity on this server. */
 type Identify = <Q>(request: Q) => Q;
 const asSent: Identify = (request) => request;
 
@@ -59,7 +56,7 @@ type Handler =
   | {
       readonly kind: "call";
       run(body: Body, context: CallContext): unknown;
-      encode(answer: unknown): Body;
+      encode(response: unknown): Body;
     }
   | { readonly kind: "stream"; run(body: Body, context: CallContext): AsyncIterable<Body> };
 
@@ -70,15 +67,12 @@ export class RpcServer {
   readonly #identify: Identify;
   readonly #handlers = new Map<string, Handler>();
   readonly #connections = new Set<ServedConnection>();
-  /** Those that have not sent a whole frame yet, the oldest first, and the memory that each takes in bytes. */
-  readonly #strangers = new Map<ServedConnection, number>();
+  /** Buffered bytes of each connection without a complete first frame, oldest first. */
+  readonly #newConnections = new Map<ServedConnection, number>();
   #isCrowded = false;
   #nextConnection = 1;
 
-  /**
-   * Listens at once; calls of methods without a handler are answered `NotSupported`. `identify` is what every request goes
-   * through before its handler gets it.
-   */
+  /** Starts listening. Unknown methods get `NotSupported`. `identify` runs before each handler. */
   static listen(options: {
     host: string;
     port: number;
@@ -88,12 +82,12 @@ export class RpcServer {
     return new Promise((resolve, reject) => {
       const server = createServer();
       server.once("error", (cause: NodeJS.ErrnoException) => {
-        const why =
+        const reason =
           cause.code === "EADDRINUSE" ? "the port is in use by another process" : cause.message;
         reject(
           new WeirError(
             "Unavailable",
-            `Cannot listen on ${options.host}:${String(options.port)}: ${why}`,
+            `Cannot listen on ${options.host}:${String(options.port)}: ${reason}`,
             { cause },
           ),
         );
@@ -116,51 +110,51 @@ export class RpcServer {
       const peer = `${socket.remoteAddress ?? "?"}:${String(socket.remotePort ?? 0)}`;
       const served = new ServedConnection(this.#nextConnection++, this.#handlers, this.#logger);
       this.#connections.add(served);
-      this.#strangers.set(served, 0);
+      this.#newConnections.set(served, 0);
       served.start(socket, peer, {
         onPart: (bytes) => {
-          this.#strangers.set(served, bytes);
-          this.#boundStrangers();
+          this.#newConnections.set(served, bytes);
+          this.#limitNewConnections();
         },
-        onKnown: () => this.#strangers.delete(served),
+        onKnown: () => this.#newConnections.delete(served),
         onClose: () => {
           this.#connections.delete(served);
-          this.#strangers.delete(served);
+          this.#newConnections.delete(served);
         },
       });
-      this.#boundStrangers();
+      this.#limitNewConnections();
     });
   }
 
-  /**
-   * Clients speak at once, and are done before others have sent as much as makes them too many: who has been here longest
-   * goes first. The longest frame has room beside others.
-   */
-  #boundStrangers(): void {
+  /** Enforces invariant 4. Real clients send at once, so the oldest connections are dropped. */
+  #limitNewConnections(): void {
     let bytes = 0;
-    for (const held of this.#strangers.values()) bytes += held;
-    const { size } = this.#strangers;
-    if (size <= maxStrangers / 2 && bytes <= maxStrangerBytes / 2) this.#isCrowded = false;
-    if (size > maxStrangers) {
-      const [oldest] = this.#strangers.keys();
-      this.#drop(oldest!, `more than ${String(maxStrangers)} connections have sent nothing yet`);
+    for (const held of this.#newConnections.values()) bytes += held;
+    const { size } = this.#newConnections;
+    if (size <= maxNewConnections / 2 && bytes <= maxFirstFrameBytes / 2) this.#isCrowded = false;
+    if (size > maxNewConnections) {
+      const [oldest] = this.#newConnections.keys();
+      this.#drop(
+        oldest!,
+        `more than ${String(maxNewConnections)} connections have sent nothing yet`,
+      );
     }
-    if (bytes <= maxStrangerBytes) return;
-    for (const [stranger, held] of this.#strangers) {
+    if (bytes <= maxFirstFrameBytes) return;
+    for (const [connection, held] of this.#newConnections) {
       if (held === 0) continue;
-      this.#drop(stranger, `first frames take more than ${String(maxStrangerBytes)} bytes`);
+      this.#drop(connection, `first frames take more than ${String(maxFirstFrameBytes)} bytes`);
       bytes -= held;
-      if (bytes <= maxStrangerBytes) return;
+      if (bytes <= maxFirstFrameBytes) return;
     }
   }
 
-  #drop(stranger: ServedConnection, why: string): void {
-    stranger.drop(new WeirError("Busy", `Cannot wait for a first frame: ${why}`));
-    if (!this.#isCrowded) this.#logger.warn({ error: why }, "closed a connection");
+  #drop(connection: ServedConnection, reason: string): void {
+    connection.drop(new WeirError("Busy", `Cannot wait for a first frame: ${reason}`));
+    if (!this.#isCrowded) this.#logger.warn({ error: reason }, "closed a connection");
     this.#isCrowded = true;
   }
 
-  /** An answer that is no promise leaves at once: what needs not wait should not. */
+  /** Registers a handler. A result that is not a promise is sent without waiting. */
   handle<Q, S extends object>(
     method: Method<Q, S>,
     handler: (request: Q, context: CallContext) => S | Promise<S>,
@@ -169,7 +163,7 @@ export class RpcServer {
       kind: "call",
       run: (body, context) =>
         handler(this.#identify(decodeBody(method.request, body, method.name)), context),
-      encode: (answer) => encodeBody(method.response, answer as S),
+      encode: (response) => encodeBody(method.response, response as S),
     });
   }
 
@@ -187,7 +181,7 @@ export class RpcServer {
     });
   }
 
-  /** Stops listening, lets answers that were sent leave, and ends all connections. */
+  /** Stops listening, flushes queued responses and closes all connections. */
   async close(): Promise<void> {
     const closed = new Promise<void>((resolve) => this.#server.close(() => resolve()));
     for (const connection of [...this.#connections]) connection.end();
@@ -201,9 +195,9 @@ class ServedCall implements CallContext {
   readonly method: string;
   readonly deadlineMs: number;
   readonly connection: ServedConnection;
-  /** When it is late, on the clock of `performance.now`; infinite for streams without a deadline. */
+  /** Deadline on the `performance.now` clock; infinite for streams without one. */
   readonly endMs: number;
-  /** Streams: how many more items may be sent, and who waits for more. */
+  /** Stream flow control: the number of items that may still be sent. */
   credit = streamWindow;
   wake: (() => void) | undefined;
   #controller: AbortController | undefined;
@@ -268,24 +262,24 @@ class ServedConnection {
     return this.#connection.peer;
   }
 
-  /** `onPart`: a piece of its first frame has come, which takes so many bytes by now; `onKnown`: all of it has. */
+  /** Serves a socket. Calls `onPart` as the first frame arrives, and `onKnown` when complete. */
   start(
     socket: ConstructorParameters<typeof FrameConnection>[0],
     peer: string,
     owner: { onPart: (bytes: number) => void; onKnown: () => void; onClose: () => void },
   ) {
     const late = setTimeout(() => {
-      const why = `it sent no whole frame within ${String(strangerMs)} ms`;
-      this.#connection.close(new WeirError("ProtocolError", `Cannot take a connection: ${why}`));
-    }, strangerMs);
+      const reason = `it sent no whole frame within ${String(firstFrameTimeoutMs)} ms`;
+      this.#connection.close(new WeirError("ProtocolError", `Cannot take a connection: ${reason}`));
+    }, firstFrameTimeoutMs);
     let isKnown = false;
-    let nextRateLimit = strangerRateLimitBytes;
+    let nextProgressBytes = firstFrameProgressBytes;
     this.#connection = new FrameConnection(socket, {
       peer,
       onPart: (bytes) => {
         if (isKnown) return;
-        if (bytes >= nextRateLimit) {
-          nextRateLimit = bytes + strangerRateLimitBytes;
+        if (bytes >= nextProgressBytes) {
+          nextProgressBytes = bytes + firstFrameProgressBytes;
           late.refresh();
         }
         owner.onPart(bytes);
@@ -318,7 +312,7 @@ class ServedConnection {
   }
 
   end(): void {
-    this.#connection.end(new WeirError("Cancelled", "the server stops"));
+    this.#connection.end(new WeirError("Cancelled", "the server is stopping"));
   }
 
   onClose(callback: () => void): void {
@@ -356,7 +350,7 @@ class ServedConnection {
       case "end":
       case "pong":
         this.#connection.close(
-          new WeirError("ProtocolError", `Cannot take a "${frame.kind}" from a client`),
+          new WeirError("ProtocolError", `Unexpected "${frame.kind}" frame from a client`),
         );
     }
   }
@@ -365,13 +359,13 @@ class ServedConnection {
     const { id, method } = frame;
     const handler = this.#handlers.get(method);
     if (handler === undefined) {
-      const why = `Cannot call "${method}": there is no such method`;
-      this.#refuse(id, new WeirError("NotSupported", why));
+      const reason = `Cannot call "${method}": there is no such method`;
+      this.#refuse(id, new WeirError("NotSupported", reason));
       return;
     }
     if (this.#running >= maxInFlight) {
-      const why = `Cannot call "${method}": ${String(maxInFlight)} calls of this connection are in flight`;
-      this.#refuse(id, new WeirError("Busy", why));
+      const reason = `Cannot call "${method}": ${String(maxInFlight)} calls of this connection are in flight`;
+      this.#refuse(id, new WeirError("Busy", reason));
       return;
     }
     if (this.#calls.has(id)) {
@@ -395,21 +389,21 @@ class ServedConnection {
       return;
     }
     try {
-      const answer = handler.run(frame.body, call);
-      if (answer instanceof Promise) {
-        answer.then(
-          (value) => this.#answer(call, handler, value),
+      const response = handler.run(frame.body, call);
+      if (response instanceof Promise) {
+        response.then(
+          (value) => this.#respond(call, handler, value),
           (thrown: unknown) => this.#fail(call, thrown),
         );
       } else {
-        this.#answer(call, handler, answer);
+        this.#respond(call, handler, response);
       }
     } catch (thrown) {
       this.#fail(call, thrown);
     }
   }
 
-  #answer(call: ServedCall, handler: Extract<Handler, { kind: "call" }>, value: unknown): void {
+  #respond(call: ServedCall, handler: Extract<Handler, { kind: "call" }>, value: unknown): void {
     if (call.aborted) {
       this.#running--;
       return;
@@ -450,7 +444,7 @@ class ServedConnection {
     }
   }
 
-  /** The handler, or the encoding of its answer, failed. */
+  /** Reports an error from a handler or from encoding its response. */
   #fail(call: ServedCall, thrown: unknown): void {
     this.#running--;
     const error = toWeirError(thrown, `Cannot answer "${call.method}"`);
@@ -476,7 +470,7 @@ class ServedConnection {
     if (this.#finish(call, error)) this.#refuse(call.id, error);
   }
 
-  /** Never throws: nobody is left to hear of it. */
+  /** Sends an error response. Never throws, because no caller could handle it. */
   #refuse(id: number, error: WeirError): void {
     try {
       this.#connection.send({ kind: "error", id, error });
@@ -485,7 +479,7 @@ class ServedConnection {
     }
   }
 
-  /** Forgets a call, aborting it for `reason`; false when it was over before. */
+  /** Removes a call, aborting it if `reason` is given. Returns false if it had already ended. */
   #finish(call: ServedCall, reason: WeirError | undefined): boolean {
     if (this.#calls.get(call.id) !== call) return false;
     this.#calls.delete(call.id);

@@ -1,9 +1,8 @@
 /**
- * What travels between an RPC client and server: one msgpack list per frame, the kind first, then the id of the call,
- * then the fields of the kind. Bodies are in the wire form of the method's schemas and are checked by whoever knows
- * the method.
+ * The RPC wire format. Each frame is a msgpack list: kind, call id, then that kind's fields. Bodies
+ * are validated separately against the method's schemas.
  *
- * Compatibility: fields are only ever appended to a kind, and readers ignore what they do not know.
+ * Compatibility: fields are only appended, and readers ignore unknown ones.
  */
 import { Packr } from "msgpackr";
 import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
@@ -11,19 +10,19 @@ import { Reader, unfit, Writer } from "../../lib/codec/msgpack.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import { shortened } from "../../lib/truncate-text.ts";
 
-/** Largest message, in bytes: bulk data is paged, so that no message needs more. */
+/** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
-/** Characters of the message of an error: it may quote what a stranger sent, and has to be answered all the same. */
+/** Error messages are truncated to this length, because they may quote untrusted input. */
 const longestMessage = 1024;
-/** Longest deadline of a call; longer ones are cut to it. */
+/** Longer deadlines are clamped to this value. */
 export const maxDeadlineMs = 86_400_000;
-/** Items of a stream that a server sends ahead of what its client has consumed. */
+/** Maximum number of stream items sent but not yet consumed by the client. */
 export const streamWindow = 256;
 
 /** Bytes of one msgpack value, which the schemas of a method read and write. */
 export type Body = Uint8Array;
 
-/** The body of `value`; nobody writes to its bytes again. */
+/** Encodes `value`. The returned bytes are never overwritten. */
 export function encodeBody<T>(schema: Schema<T>, value: T): Body {
   writer.begin();
   try {
@@ -36,8 +35,8 @@ export function encodeBody<T>(schema: Schema<T>, value: T): Body {
 }
 
 /**
- * The value of a body; `at` names it in errors.
- * @throws WeirError `ProtocolError` for what does not fit the schema
+ * Decodes a body. `at` names it in errors.
+ * @throws WeirError `ProtocolError` if it does not match the schema
  */
 export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
   reader.begin(body);
@@ -49,12 +48,12 @@ export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
   } finally {
     reader.end();
   }
-  // The long way, which knows all forms of msgpack and says what is wrong.
+  // Slow path: handles every msgpack encoding and produces precise errors.
   let wire: unknown;
   try {
     wire = packr.unpack(body);
   } catch (cause) {
-    throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are no msgpack`, {
+    throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
       cause,
     });
   }
@@ -65,7 +64,7 @@ const writer = new Writer();
 const reader = new Reader();
 
 export type Frame =
-  /** `deadlineMs`: what is left of the caller's time when it sends; 0 means that there is no deadline (streams). */
+  /** `deadlineMs` is the caller's remaining time, or 0 for no deadline (streams). */
   | { kind: "request"; id: number; method: string; deadlineMs: number; body: Body }
   | { kind: "reply"; id: number; body: Body }
   | { kind: "error"; id: number; error: WeirError }
@@ -92,14 +91,13 @@ const kinds = [
 
 const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
 
-/** The bytes of a frame's payload. */
 export function encodeFrame(frame: Frame): Uint8Array {
   return packr.pack([kinds.indexOf(frame.kind), frame.id, ...fieldsOf(frame)]);
 }
 
 /**
- * The same bytes in two parts, for the kinds that make the load: the head goes into `head`, of `longestHeadBytes`. The
- * body is the caller's own.
+ * Like `encodeFrame`, but avoids copying the body of common frames: writes the header into `head`
+ * (`longestHeadBytes` long) and returns its length with the original body.
  */
 export function encodeInParts(frame: Frame, head: Uint8Array): { bytes: number; body: Uint8Array } {
   if (frame.id <= largestCount) {
@@ -121,7 +119,7 @@ export function encodeInParts(frame: Frame, head: Uint8Array): { bytes: number; 
   return { bytes: 0, body: encodeFrame(frame) };
 }
 
-// Heads are written and read here, byte by byte, in the few forms of msgpack that they take.
+// Constants for the msgpack subset used to encode and decode headers by hand.
 const requestKind = kinds.indexOf("request");
 const replyKind = kinds.indexOf("reply");
 const itemKind = kinds.indexOf("item");
@@ -132,9 +130,9 @@ const uint8 = 0xcc;
 const uint16 = 0xcd;
 const uint32 = 0xce;
 const largestCount = 0xffffffff;
-/** Longest name of a method in a head. */
+/** Maximum method name length on the fast path. */
 const longestMethod = 31;
-/** Bytes of the longest head: list, kind, id, name of the method, deadline. */
+/** Maximum header size: list marker, kind, id, method name and deadline. */
 export const longestHeadBytes = 1 + 1 + 5 + (1 + longestMethod) + 5;
 
 function isShortAscii(method: string): boolean {
@@ -143,7 +141,7 @@ function isShortAscii(method: string): boolean {
   return true;
 }
 
-/** Writes an integer of up to 32 bits in its shortest form; where it ends. */
+/** Writes a 32-bit unsigned integer in its shortest form and returns the next offset. */
 function writeCount(target: Uint8Array, value: number, at: number): number {
   let to = at;
   if (value >= 0x10000) {
@@ -161,7 +159,7 @@ function writeCount(target: Uint8Array, value: number, at: number): number {
   return to;
 }
 
-/** Walks over a head. A form that `encodeInParts` does not write makes it `isLost`, and the general way is taken. */
+/** Parses a header from `encodeInParts`. Sets `isLost` if the general decoder is needed. */
 class HeadReader {
   at = 1;
   isLost = false;
@@ -203,7 +201,7 @@ class HeadReader {
   }
 }
 
-/** The kinds that make the load, their bodies as views of the payload; undefined for all others. */
+/** Decodes request, reply and item frames without copying. Returns undefined for others. */
 function decodeCommon(payload: Uint8Array): Frame | undefined {
   const first = payload[0];
   if (first !== listOf3 && first !== listOf5) return undefined;
@@ -244,8 +242,8 @@ function fieldsOf(frame: Frame): unknown[] {
 }
 
 /**
- * The frame of a payload. An error arrives as a WeirError whose cause is a `RemoteCause` that names `peer`.
- * @throws WeirError `ProtocolError` for anything that is no frame
+ * Decodes a frame. An error frame yields a WeirError whose `RemoteCause` names `peer`.
+ * @throws WeirError `ProtocolError` if the frame is malformed
  */
 export function decodeFrame(payload: Uint8Array, peer: string): Frame {
   const common = decodeCommon(payload);
@@ -254,9 +252,13 @@ export function decodeFrame(payload: Uint8Array, peer: string): Frame {
   try {
     wire = packr.unpack(payload);
   } catch (cause) {
-    throw new WeirError("ProtocolError", `Cannot read a message of ${peer}: it is no msgpack`, {
-      cause,
-    });
+    throw new WeirError(
+      "ProtocolError",
+      `Cannot read a message from ${peer}: it is not valid msgpack`,
+      {
+        cause,
+      },
+    );
   }
   if (!Array.isArray(wire)) return malformed(peer, "a list");
   const [number, id, first, second, third, fourth] = wire as unknown[];
@@ -296,10 +298,10 @@ function isCount(value: unknown): value is number {
 }
 
 function malformed(peer: string, wanted: string): never {
-  throw new WeirError("ProtocolError", `Cannot read a message of ${peer}: wanted ${wanted}`);
+  throw new WeirError("ProtocolError", `Cannot read a message from ${peer}: expected ${wanted}`);
 }
 
-/** The cause of an error that a server answered, as opposed to one of the connection to it. */
+/** Marks an error as returned by a server rather than caused by the connection. */
 export class RemoteCause {
   /** `host:port` of the server that answered. */
   readonly peer: string;
@@ -312,17 +314,17 @@ export class RemoteCause {
   }
 }
 
-/** True when a server answered with this error; false for what happened on the way. */
+/** Whether the error came from the server rather than from the transport. */
 export function isRemote(error: WeirError): boolean {
   return error.cause instanceof RemoteCause;
 }
 
-/** The leader that an answer `NotLeader` hints at. */
+/** Returns the leader hint of a `NotLeader` error. */
 export function leaderAddressOf(error: WeirError): string | undefined {
   return error.cause instanceof RemoteCause ? error.cause.leaderAddress : undefined;
 }
 
-/** What a master that does not lead answers to what only the leader does. */
+/** Creates the error that a follower returns for a leader-only call. */
 export function notLeader(leaderAddress: string | undefined): WeirError {
   return new WeirError(
     "NotLeader",

@@ -1,8 +1,7 @@
 /**
- * Which block files changed since when, for the reports to the masters: each master is told what it has not
- * acknowledged yet, in the order of the changes.
+ * An ordered log of block file changes, from which each master gets incremental reports.
  *
- * Invariant: a block file has one entry at most, that of its last change.
+ * Invariant: a block file has at most one entry, for its latest change.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 
@@ -12,18 +11,18 @@ export interface Change {
   readonly removed: boolean;
 }
 
-/** Removals that are remembered for masters which are away; those that miss more get a full report. */
+/** Removals retained for unreachable masters. A master that misses more gets a full report. */
 const maxRemovals = 100_000;
 
 export class ChangeLog {
   /** In ascending order of `sequence`: a change moves its entry to the end. */
   readonly #changes = new Map<string, Change>();
-  /** Those that are removals, in the same order. */
+  /** The removals among `#changes`, in the same order. */
   readonly #removals = new Map<string, Change>();
   #sequence = 0;
   #forgottenUpTo = 0;
 
-  /** The last change so far; 0 before the first. */
+  /** Sequence number of the latest change, or 0. */
   get sequence(): number {
     return this.#sequence;
   }
@@ -35,7 +34,7 @@ export class ChangeLog {
     if (!removed) return;
     this.#removals.set(key, change);
     if (this.#removals.size <= maxRemovals) return;
-    // Many at once: to find the first one takes a while where many before it are gone.
+    // Trim in batches: finding a Map's first entry is slow after many deletions.
     for (const [oldest, { sequence }] of this.#removals) {
       if (this.#removals.size <= 0.9 * maxRemovals) return;
       this.#forgottenUpTo = sequence;
@@ -43,12 +42,12 @@ export class ChangeLog {
     }
   }
 
-  /** Removals up to this change are forgotten; 0 while none is. */
+  /** Sequence number of the latest trimmed removal, or 0. */
   get forgottenUpTo(): number {
     return this.#forgottenUpTo;
   }
 
-  /** In the order of `sequence`; changes that come while somebody goes through them are there as well. */
+  /** Iterates in sequence order, including changes added during the iteration. */
   values(): Iterator<Change> {
     return this.#changes.values();
   }
@@ -59,19 +58,16 @@ export class ChangeLog {
   }
 }
 
-/** A part of the log, as it was given to who asked for what comes after `from`. */
+/** A page of the changes after sequence number `from`. */
 interface Page {
   readonly from: number | undefined;
   readonly found: readonly Change[];
-  /** The last change that was looked at, and those behind it. */
+  /** Sequence number of the last change scanned; `rest` continues after it. */
   readonly end: number;
   readonly rest: Iterator<Change>;
 }
 
-/**
- * What one master is told of the changes, page by page. Neither the next page nor the same one again, whose answer was lost, takes a
- * walk from the start of the log.
- */
+/** One master's cursor in the log. Advances or repeats a page without rescanning the log. */
 export class ChangeReader {
   readonly #log: ChangeLog;
   #last: Page | undefined;
@@ -81,8 +77,8 @@ export class ChangeReader {
   }
 
   /**
-   * Up to `limit` changes after `sequence`, oldest first; `undefined` when removals since then are forgotten. Those up to
-   * `begunAt` are left out, and may be forgotten: the master began with nothing there.
+   * Returns up to `limit` changes after `sequence`, or undefined if needed removals were trimmed.
+   * Omits removals up to `begunAt`, when the master's full report began.
    */
   since(sequence: number, limit: number, begunAt = 0): readonly Change[] | undefined {
     if (Math.max(sequence, begunAt) < this.#log.forgottenUpTo) return undefined;
@@ -94,7 +90,7 @@ export class ChangeReader {
     );
   }
 
-  /** The first `limit` for a master that knows nothing: it needs no removals. */
+  /** Returns the first page of a full report, which omits removals. */
   first(limit: number): readonly Change[] {
     return this.#select(this.#start(undefined), limit, ({ removed }) => !removed);
   }
@@ -103,7 +99,7 @@ export class ChangeReader {
     return { from, found: [], end: 0, rest: this.#log.values() };
   }
 
-  /** Where to go on for the changes after one. What was found before may have changed again since: it is there twice then. */
+  /** Returns the cursor after `sequence`. A block file that changed again may appear twice. */
   #pageAfter(sequence: number): Page {
     const last = this.#last;
     if (last?.from === sequence) return last;
@@ -116,7 +112,7 @@ export class ChangeReader {
     this.#last = undefined;
     const last = this.#log.sequence;
     let { end } = page;
-    // Not beyond the last one: an iterator that ended would not see what comes after it.
+    // Stop at the last entry: an exhausted iterator would miss later additions.
     while (found.length < limit && end < last) {
       const next = page.rest.next();
       if (next.done === true) return found;

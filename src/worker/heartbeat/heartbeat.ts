@@ -1,13 +1,11 @@
 /**
- * The worker's line to the masters: it registers with the leader, reports what it holds to all of them (also to those that
- * joined since, as the others say), takes tasks of the leader, and sends back results.
+ * Registers the worker, reports its replicas to all masters, receives tasks from the leader and
+ * delivers their results. Task state is in worker/tasks/task-table.ts.
  *
  * Invariants
- * 1. A master is told of every change after the last report that it answered, in order; one that asks for it is told
- *    everything anew.
- * 2. A result is sent until a leader took it or its term is over.
- *
- * What becomes of tasks here is in worker/tasks/task-table.ts.
+ * 1. Each master receives, in order, every change since its last acknowledged report, or a full
+ *    report on request.
+ * 2. A result is resent until a leader acknowledges it or its term ends.
  */
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -35,21 +33,21 @@ export interface HeartbeatOptions {
   };
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
-  /** Tasks at once, but for jobs. */
+  /** Maximum number of concurrent tasks, excluding jobs. */
   readonly slots: number;
-  /** Jobs at once; 0: none may run here. */
+  /** Maximum number of concurrent jobs; 0 disables jobs. */
   readonly jobSlots: number;
-  /** Whether it can hold jobs to limits of processor time and memory. */
+  /** Whether the worker can enforce CPU and memory limits on jobs. */
   readonly limitsJobs: boolean;
-  /** Where it can show jobs their files as on a mount, if anywhere. */
+  /** The mount point that the worker can emulate for jobs, if any. */
   readonly jobMountPoint?: string | undefined;
-  /** Mounts whose stores do not answer here. */
+  /** Returns the mounts whose UFS is unreachable. */
   readonly unhealthy: () => readonly UnhealthyMount[];
-  /** Pinned copies that do not lie where they are pinned. */
+  /** Returns the pinned data that is outside its required medium. */
   readonly misplaced: () => readonly MisplacedPins[];
   readonly blockSizeBytes: number;
   readonly logger: Logger;
-  /** The masters do not know this worker as it knows itself: it cannot go on. */
+  /** Called if the masters reject the worker or change its id. The worker must stop. */
   readonly onFatal: (error: WeirError) => void;
 }
 
@@ -65,7 +63,7 @@ const resultsPerCall = 64;
 
 interface Reporting {
   readonly ending: AbortController;
-  /** The master's address by its own word. */
+  /** The address that the master reports for itself. */
   knownAs: string;
 }
 
@@ -75,7 +73,7 @@ export class WorkerHeartbeat {
   readonly #stopping = new AbortController();
   readonly #tasks: WorkerTasks;
   readonly #loops: Promise<void>[] = [];
-  /** Masters that are reported to, by the address of the connection. */
+  /** Report loops, keyed by the connection's address. */
   readonly #reporting = new Map<string, Reporting>();
   #registration: Registration | undefined;
   #registering: Promise<void> | undefined;
@@ -90,25 +88,25 @@ export class WorkerHeartbeat {
   }
 
   /**
-   * Registers; waits for a leader as long as it takes. Rejects when the worker is stopped.
-   * @throws WeirError `ConfigInvalid` when the cluster cannot have this worker, `PermissionDenied` when it has another secret
+   * Registers the worker, waiting indefinitely for a leader. Rejects if the worker stops.
+   * @throws WeirError `ConfigInvalid` if it is incompatible, `PermissionDenied` for a wrong secret
    */
   async register(): Promise<Registration> {
     await this.#register();
     return this.#registration!;
   }
 
-  /** Starts to report and to take tasks; to be called when the worker can serve. */
+  /** Starts reporting and accepting tasks. Call once the worker is ready to serve. */
   start(): void {
     for (const master of this.#options.masters.each) this.#startReporting(master);
     this.#loops.push(this.#deliver());
-    // Nobody who stops the worker waits for that.
+    // Shutdown does not wait for this.
     void this.#correctQuotas();
   }
 
-  /** Ends tasks in flight. */
+  /** Cancels running tasks and stops reporting. */
   async stop(): Promise<void> {
-    const error = new WeirError("Unavailable", "The worker stops");
+    const error = new WeirError("Unavailable", "The worker is stopping");
     this.#stopping.abort(error);
     this.#tasks.stop(error);
     this.#wakeResults?.();
@@ -121,7 +119,7 @@ export class WorkerHeartbeat {
     for (let complained = false; ; complained = true) {
       signal.throwIfAborted();
       try {
-        const answer = await masters.call(
+        const response = await masters.call(
           masterApi.registerWorker,
           {
             ...identity,
@@ -131,24 +129,24 @@ export class WorkerHeartbeat {
           { deadlineMs: 10_000, signal, idempotent: true },
         );
         const known = this.#registration;
-        if (known !== undefined && known.worker !== answer.worker) {
+        if (known !== undefined && known.worker !== response.worker) {
           onFatal(
             new WeirError(
               "Stale",
-              `Cannot go on as worker ${known.worker}: the masters now call it ${answer.worker}, as they do when a lost worker was forgotten; start it again`,
+              `Cannot continue as worker ${known.worker}: the masters assigned the new id ${response.worker}, as they do when a lost worker was forgotten; start it again`,
             ),
           );
         }
-        this.#registration ??= answer;
-        this.#tasks.follow(answer.term ?? 0);
-        logger.info(answer, "registered");
+        this.#registration ??= response;
+        this.#tasks.follow(response.term ?? 0);
+        logger.info(response, "registered");
         return;
       } catch (err) {
         signal.throwIfAborted();
-        // One that was let in before waits for the secret of the masters to be its own again.
+        // A worker that has registered before keeps retrying until the secrets match again.
         const isBarred = this.#registration === undefined && hasCode(err, "PermissionDenied");
         if (isBarred || hasCode(err, "ConfigInvalid")) {
-          // Asking again does not help.
+          // These errors are permanent.
           onFatal(toWeirError(err, "Cannot register the worker"));
           throw err;
         }
@@ -158,13 +156,13 @@ export class WorkerHeartbeat {
     }
   }
 
-  /** What a tier may hold is known for sure only when it is known what it holds. */
+  /** Registers again if the startup scan changed the tiers' capacities. */
   async #correctQuotas(): Promise<void> {
     const { blockStore } = this.#options;
     const quotas = () => blockStore.usage.map(({ quotaBytes }) => quotaBytes).join();
-    const told = quotas();
+    const reported = quotas();
     await blockStore.scanned;
-    if (quotas() === told || this.#stopping.signal.aborted) return;
+    if (quotas() === reported || this.#stopping.signal.aborted) return;
     await this.#register().catch(() => undefined);
   }
 
@@ -177,8 +175,8 @@ export class WorkerHeartbeat {
     this.#loops.push(this.#reportTo(master, reporting, signal));
   }
 
-  /** Reports to masters that joined, and no more to those that are gone, if the leader says so and no file lists them. */
-  #follow({ masters: addresses, ownAddress, leader }: HeartbeatReply, by: Reporting): void {
+  /** Starts reporting to new masters. Stops for removed ones unless they are configured. */
+  #updateMasters({ masters: addresses, ownAddress, leader }: HeartbeatReply, by: Reporting): void {
     const { masters, logger } = this.#options;
     if (addresses === undefined) return;
     by.knownAs = ownAddress ?? by.knownAs;
@@ -187,18 +185,18 @@ export class WorkerHeartbeat {
     for (const address of addresses) {
       const master = known.has(address) ? undefined : masters.at(address);
       if (master === undefined || this.#reporting.has(address)) continue;
-      logger.info({ master: address }, "reports to a master that joined");
+      logger.info({ master: address }, "reporting to a new master");
       this.#startReporting(master);
     }
     for (const [address, reporting] of this.#reporting) {
       if (isListed(address)) continue;
       const isGone = leader && !addresses.includes(address);
-      // The one that answers, under another name of its host: two lines of reports would contradict each other.
-      const isTwice = reporting !== by && reporting.knownAs === by.knownAs;
-      if (!isGone && !isTwice) continue;
+      // The same master under two host names would receive conflicting report sequences.
+      const isDuplicate = reporting !== by && reporting.knownAs === by.knownAs;
+      if (!isGone && !isDuplicate) continue;
       this.#reporting.delete(address);
       reporting.ending.abort(
-        new WeirError("Cancelled", `Cannot report to "${address}": it is no master any more`),
+        new WeirError("Cancelled", `Cannot report to "${address}": it is no longer a master`),
       );
     }
   }
@@ -246,19 +244,19 @@ export class WorkerHeartbeat {
         if (report.slot === "wanted") reporter.slotAnswered(reply.slot);
         else if (reply.resync) reporter.reset();
         else reporter.acknowledged();
-        if (reply.term >= this.#tasks.term) this.#follow(reply, reporting);
+        if (reply.term >= this.#tasks.term) this.#updateMasters(reply, reporting);
         // Otherwise task results would first wait for a paused former leader to time out.
         if (reply.leader && reply.term >= this.#tasks.term)
           this.#options.masters.noteLeader(master);
-        await this.#take(reply, startedMs);
-        // A reply that came at once for no reason must not make a tight loop.
+        await this.#handleReply(reply, startedMs);
+        // Avoid a busy loop if the master responds immediately without tasks.
         const tookMs = performance.now() - startedMs;
         if (!report.more && reply.tasks.length === 0 && tookMs < 20) await sleep(20, signal);
       } catch (err) {
         if (signal.aborted) return;
         if (!silent) {
           const level = hasCode(err, "PermissionDenied") ? "warn" : "debug";
-          logger[level]({ err, master: master.address }, "a master does not answer");
+          logger[level]({ err, master: master.address }, "heartbeat failed");
         }
         silent = true;
         await sleep(Math.min(retryMs, heartbeatMs), signal).catch(() => undefined);
@@ -266,7 +264,7 @@ export class WorkerHeartbeat {
     }
   }
 
-  async #take(reply: HeartbeatReply, sentMs: number): Promise<void> {
+  async #handleReply(reply: HeartbeatReply, sentMs: number): Promise<void> {
     if (reply.register) {
       this.#registering ??= this.#register().finally(() => {
         this.#registering = undefined;
@@ -275,9 +273,9 @@ export class WorkerHeartbeat {
     }
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const blockFile of reply.released ?? []) {
-      // It counts at once. That it is noted on a disk, which may hang, is not to keep masters from hearing of this worker.
+      // The release applies immediately. Waiting for a hung disk would block heartbeats.
       void this.#options.blockStore.release(blockFile).catch((err: unknown) => {
-        this.#options.logger.warn({ err, blockFile }, "a block file stays kept");
+        this.#options.logger.warn({ err, blockFile }, "failed to mark a block file as clean");
       });
     }
   }
@@ -302,7 +300,7 @@ export class WorkerHeartbeat {
       } catch (thrown) {
         if (signal.aborted) return;
         const err = toWeirError(thrown, "Cannot deliver results");
-        logger.warn({ err, results: results.length }, "results wait for a leader");
+        logger.warn({ err, results: results.length }, "failed to deliver task results; retrying");
         await sleep(retryMs, signal).catch(() => undefined);
       }
     }

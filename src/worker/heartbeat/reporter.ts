@@ -1,27 +1,27 @@
-/** What one master is to be told next of the block files that this worker holds. */
+/** Builds the sequence of block file reports for one master. */
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { ChangeReader } from "./change-log.ts";
 
-/** Block files in one report: what a master, and the worker, take in one turn. */
+/** Block files per report; small enough to process in one event loop iteration. */
 const pageSize = 1000;
-/** Kept block files that are reported again with each heartbeat, in turn, to learn which may go. */
-const keptPerBeat = 500;
+/** Dirty replicas re-reported per heartbeat, round-robin, so that the leader can release them. */
+const dirtyPerHeartbeat = 500;
 
 type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "keptInTurn">;
 
 export class Reporter {
   readonly #blockStore: Reported;
   readonly #changes: ChangeReader;
-  /** The last change that the master has. */
-  #told = 0;
+  /** The latest change that the master acknowledged. */
+  #acknowledged = 0;
   /** The last change when the full report began. */
   #begunAt = 0;
   #sequence = 0;
   #pending = { told: 0 };
-  /** Those that are reported again, from the next one on. */
-  #kept: Iterator<BlockFileReport, undefined> | undefined;
-  /** The master takes the full report. */
+  /** Round-robin cursor over the dirty replicas. */
+  #dirty: Iterator<BlockFileReport, undefined> | undefined;
+  /** The master has granted a slot for the full report. */
   #hasSlot = false;
 
   constructor(blockStore: Reported) {
@@ -32,18 +32,20 @@ export class Reporter {
   next(): {
     sequence: number;
     full: boolean;
-    /** There is more to tell at once. */
+    /** Another page should be sent immediately. */
     more: boolean;
-    /** The master knows all that is here once it has this one. */
+    /** This report brings the master fully up to date. */
     complete: boolean;
     changed: BlockFileReport[];
     removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[];
-    /** See `heartbeat`; `wanted`: to be followed by `slotAnswered`, and no other answer. */
+    /** See `heartbeat`. After `wanted`, call only `slotAnswered`. */
     slot: "wanted" | "held" | undefined;
   } {
     const log = this.#blockStore.changes;
     const isBegun = this.#sequence > 0;
-    let changes = isBegun ? this.#changes.since(this.#told, pageSize, this.#begunAt) : undefined;
+    let changes = isBegun
+      ? this.#changes.since(this.#acknowledged, pageSize, this.#begunAt)
+      : undefined;
     if (changes === undefined) {
       this.#begin();
       this.#begunAt = log.sequence;
@@ -56,7 +58,7 @@ export class Reporter {
       return { sequence: 0, ...nothing, slot: "wanted" };
     }
     const last = changes[changes.length - 1];
-    // Without a next page the master has everything up to now.
+    // The last page covers the whole log.
     this.#pending = {
       told: more && last !== undefined ? last.sequence : log.sequence,
     };
@@ -68,7 +70,7 @@ export class Reporter {
       else changed.set(`${report.inode}.${report.writeId}`, report);
     }
     if (!more) {
-      for (const report of this.#nextKept()) {
+      for (const report of this.#nextDirty()) {
         changed.set(`${report.inode}.${report.writeId}`, report);
       }
     }
@@ -81,29 +83,29 @@ export class Reporter {
     };
   }
 
-  /** What the master said to who wanted a slot. */
+  /** Records whether the master granted the requested slot. */
   slotAnswered(isGiven: boolean | undefined): void {
     this.#hasSlot = isGiven === true;
   }
 
   acknowledged(): void {
-    this.#told = this.#pending.told;
+    this.#acknowledged = this.#pending.told;
     this.#sequence += 1;
   }
 
-  /** Begins anew, with a slot of its own if it takes one. */
+  /** Restarts with a full report, which needs a new slot if it has several pages. */
   reset(): void {
     this.#begin();
     this.#hasSlot = false;
   }
 
-  #nextKept(): readonly BlockFileReport[] {
+  #nextDirty(): readonly BlockFileReport[] {
     const found: BlockFileReport[] = [];
-    this.#kept ??= this.#blockStore.keptInTurn();
-    while (found.length < keptPerBeat) {
-      const next = this.#kept.next();
+    this.#dirty ??= this.#blockStore.keptInTurn();
+    while (found.length < dirtyPerHeartbeat) {
+      const next = this.#dirty.next();
       if (next.done === true) {
-        this.#kept = undefined;
+        this.#dirty = undefined;
         break;
       }
       found.push(next.value);
@@ -112,7 +114,7 @@ export class Reporter {
   }
 
   #begin(): void {
-    this.#told = 0;
+    this.#acknowledged = 0;
     this.#sequence = 0;
   }
 }

@@ -1,7 +1,7 @@
 /**
- * Empties directories whose disks fail: what is cached there goes, what is kept goes to others, as far as the disk still
- * gives it. What finds no other place here is endangered: masters are told, and have other workers keep it. Where a disk hangs all
- * stays as it is, since it may answer again, but what is kept there is endangered meanwhile.
+ * Empties directories on failing disks: drops clean replicas and moves dirty ones to other
+ * directories. Dirty replicas that cannot move are reported as endangered, so that the leader
+ * re-replicates them. A hung disk may recover, so its dirty replicas are only reported.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -9,8 +9,8 @@ import type { BlockStore } from "../storage/block-store.ts";
 import { isHang } from "./disk-errors.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
-/** How often they are looked for, and what found no room elsewhere is tried again. */
-const lookEveryMs = 5000;
+/** Interval between checks for failed directories, and between retries of failed moves. */
+const checkIntervalMs = 5000;
 
 export interface FailingDisksOptions {
   readonly blockStore: BlockStore;
@@ -42,14 +42,14 @@ export async function emptyFailingDisks(
       stuck.add(directory);
       logger.error(
         { path, left },
-        "what is kept on a failing disk has no other place here: other workers are to keep it",
+        "no local space for the dirty replicas of a failing disk; other workers must take them",
       );
     }
-    await sleepOn(clock, lookEveryMs, signal);
+    await sleepOn(clock, checkIntervalMs, signal);
   }
 }
 
-/** Returns how many block files found no room elsewhere. */
+/** Empties a directory. Returns the number of block files that did not fit elsewhere. */
 async function empty(
   directory: TierDirectory,
   { blockStore, logger }: FailingDisksOptions,
@@ -68,8 +68,11 @@ async function empty(
       if (isMoved || blockFile.dropped || blockFile.writers > 0) continue;
       left++;
     } catch (err) {
-      logger.warn({ err, blockFile: blockFile.key }, "what is kept cannot be moved off its disk");
-      // Masters are told what cannot be read, and have it copied from others.
+      logger.warn(
+        { err, blockFile: blockFile.key },
+        "failed to move a dirty replica off a failing disk",
+      );
+      // The check reports unreadable blocks to the masters, which schedule a repair.
       if (!isHang(err)) await blockStore.checks.check(blockFile).catch(() => undefined);
     }
     if (!blockFile.isStranded) blockStore.strand(blockFile);

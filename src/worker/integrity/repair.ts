@@ -1,21 +1,21 @@
 /**
- * Puts the right bytes in the place of damaged ones. They are those that were written there, as the sums say, so nobody who
- * reads sees anything change; and whatever else the copy has stays.
+ * Repairs corrupt parts of a block in place from other replicas. The new bytes must match the
+ * stored checksums, so readers never see the content change.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { checkBlock, fill } from "../storage/block-reader.ts";
 import { type BlockFile, crcUnitBytes, unitIsIntact } from "../storage/block-file.ts";
 import { writeFully } from "../storage/data-files.ts";
 
-/** Gives bytes of the block file from elsewhere, as many of them as there are. */
+/** Reads a range of the block file from other replicas. May return fewer bytes. */
 export type ReadOthers = (range: {
   readonly offset: number;
   readonly length: number;
 }) => AsyncIterable<Uint8Array>;
 
 /**
- * Resolves when a block is whole, on disk where the tier is one.
- * @throws WeirError `Corrupt` when others have other bytes than were written here, what `read` says, and what the disk does
+ * Repairs one block and, in a disk tier, syncs it. Read and disk errors propagate.
+ * @throws WeirError `Corrupt` if the fetched bytes do not match the local checksums
  */
 export async function repair(
   blockFile: BlockFile,
@@ -31,7 +31,7 @@ export async function repair(
       for (const unitIndex of damaged) {
         const offset = unitIndex * crcUnitBytes;
         const unit = Buffer.alloc(Math.min(crcUnitBytes, block.length - offset));
-        // The others may have less of the last one than was written here.
+        // Start from the local bytes: other replicas may have a shorter last unit.
         await fill(file, unit, position + offset);
         let filled = 0;
         for await (const bytes of read({ offset: position + offset, length: unit.length })) {
@@ -41,19 +41,19 @@ export async function repair(
         if (!unitIsIntact(block, unitIndex, unit)) {
           throw new WeirError(
             "Corrupt",
-            `Cannot repair block ${blockIndex} of "${key}": others have other bytes at ${offset}`,
+            `Cannot repair block ${blockIndex} of "${key}": other replicas fail the checksum at ${offset}`,
           );
         }
-        await noting(writeFully(file, unit, position + offset));
+        await trackErrors(writeFully(file, unit, position + offset));
       }
     }
-    if (directory.persistent) await noting(file.datasync());
+    if (directory.persistent) await trackErrors(file.datasync());
   } finally {
     await file.close();
   }
 
-  /** A disk that does not take the right bytes either is of no use. */
-  function noting(written: Promise<void>): Promise<void> {
+  /** Counts a failed repair write against the disk's health. */
+  function trackErrors(written: Promise<void>): Promise<void> {
     return written.catch((error: unknown) => {
       directory.noteError(error, "write");
       throw error;

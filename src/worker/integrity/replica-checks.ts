@@ -1,9 +1,9 @@
 /**
- * Whether copies are what was written, and what becomes of those that are not.
+ * Verifies replicas against their checksums and handles corruption.
  *
  * Invariants
- * 1. Damage costs no more than it must: of a cached copy the damaged block goes, since the store has its bytes.
- * 2. Of a copy that is to be kept nothing goes: what is good of it can be read, and masters are told which blocks are not.
+ * 1. A clean replica loses only the corrupt block, which can be reloaded from the UFS.
+ * 2. A dirty replica loses nothing: intact parts stay readable and corrupt blocks are reported.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -14,7 +14,7 @@ import { writeSidecar } from "../storage/data-files.ts";
 import { type ReadOthers, repair } from "./repair.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 
-/** A block file's file, and where it lay then: the block file may have left it since. */
+/** An open file and its path at that time. The block file may have moved since. */
 export interface Opened<F> {
   readonly file: F;
   readonly path: string;
@@ -22,19 +22,19 @@ export interface Opened<F> {
 
 export interface ReplicaChecksOptions {
   readonly open: (blockFile: BlockFile) => Promise<Opened<TierFile>>;
-  /** Takes a block out of a cached copy. */
+  /** Removes a block from a clean replica. */
   readonly dropBlock: (blockFile: BlockFile, blockIndex: number) => void;
-  /** Masters are to be told of the block file anew. */
+  /** Queues a new report of the block file to the masters. */
   readonly changed: (blockFile: BlockFile) => void;
   readonly logger: Logger;
 }
 
-/** Called after each piece of so many bytes. */
+/** Called after each chunk is read; throttles by delaying. */
 export type RateLimiter = (bytes: number) => Promise<void>;
 
 export class ReplicaChecks {
   readonly #options: ReplicaChecksOptions;
-  /** Those that nobody slows down. */
+  /** Running checks that have no rate limit. */
   readonly #inFlight = new Map<BlockFile, Promise<void>>();
   #damagedBlocks = 0;
   #repairedBlocks = 0;
@@ -48,14 +48,14 @@ export class ReplicaChecks {
     return this.#damagedBlocks;
   }
 
-  /** How many of them got the right bytes again from other workers. */
+  /** Blocks repaired from other workers since startup. */
   get repairedBlocks(): number {
     return this.#repairedBlocks;
   }
 
   /**
-   * Compares all of a copy with its sums; who asks while that goes on waits for the same end. What was damaged and is good
-   * again counts as good. Rejects when there is no file, and as `rateLimit`.
+   * Verifies a whole replica and updates its set of corrupt blocks. Concurrent unthrottled calls
+   * share one check. Rejects if the file is missing or `rateLimit` rejects.
    */
   async check(blockFile: BlockFile, rateLimit?: RateLimiter): Promise<void> {
     if (rateLimit !== undefined) return this.#check(blockFile, rateLimit);
@@ -68,7 +68,7 @@ export class ReplicaChecks {
     return checking;
   }
 
-  /** `block`: as it was when it was read. It may have been cut off, written on or repaired meanwhile. */
+  /** Records a corrupt block, unless `block` was truncated, extended or repaired since the read. */
   note(blockFile: BlockFile, blockIndex: number, block: BlockInfo, cause: unknown): void {
     if (blockFile.dropped || blockFile.blocks.get(blockIndex) !== block) return;
     if (blockFile.damaged.has(blockIndex)) return;
@@ -77,15 +77,15 @@ export class ReplicaChecks {
     blockFile.directory.noteError(cause, "read");
     blockFile.noteDamaged(blockIndex);
     if (kept) {
-      this.#options.logger.error({ path, blockIndex, cause }, "a block that is kept is damaged");
+      this.#options.logger.error({ path, blockIndex, cause }, "a dirty block is corrupt");
       this.#options.changed(blockFile);
     } else {
-      this.#options.logger.warn({ path, blockIndex, cause }, "a cached block is damaged, and goes");
+      this.#options.logger.warn({ path, blockIndex, cause }, "dropping a corrupt cached block");
       this.#options.dropBlock(blockFile, blockIndex);
     }
   }
 
-  /** Takes what was found out by reading all of a block file: these blocks are damaged, and no others. */
+  /** Replaces the set of corrupt blocks with the result of a full read. */
   noteAll(blockFile: BlockFile, damaged: readonly number[]): void {
     for (const index of blockFile.damaged) {
       if (!damaged.includes(index)) blockFile.forgetDamaged(index);
@@ -97,9 +97,8 @@ export class ReplicaChecks {
   }
 
   /**
-   * Puts the right bytes in the place of those that are known to be damaged. The caller is the only one that adds to the
-   * block file.
-   * @throws WeirError as `repair`, behind the blocks that can be repaired
+   * Repairs all known corrupt blocks. The caller must be the block file's only writer.
+   * @throws WeirError the first repair error, after trying every block
    */
   async repair(blockFile: BlockFile, read: ReadOthers): Promise<void> {
     const { blocks, path } = blockFile;
@@ -108,11 +107,11 @@ export class ReplicaChecks {
       try {
         await repair(blockFile, blockIndex, read);
       } catch (error) {
-        // Others may have the other blocks.
+        // The remaining blocks may still be repairable.
         failure ??= error;
         continue;
       }
-      // Who has read it before that, and finds damage, is not to be believed any more.
+      // A new object makes `note` ignore reports from reads that began before the repair.
       const { length, crcs } = blocks.get(blockIndex)!;
       blocks.set(blockIndex, { length, crcs });
       blockFile.forgetDamaged(blockIndex);
@@ -133,7 +132,7 @@ export class ReplicaChecks {
       return;
     }
     const { file, path } = opened;
-    // All of it was compared when it was moved.
+    // A move verifies the whole file, so the check can stop.
     const isOver = () => blockFile.dropped || blockFile.path !== path;
     try {
       for (const [index, block] of [...blockFile.blocks]) {

@@ -1,20 +1,20 @@
 /**
- * Looks for damage before a reader meets it, or the last good copy is lost: reads all copies, one after the other, and
- * compares them with their sums. Nothing else does so for clients that read the files of the tiers themselves.
+ * Verifies all replicas in the background, to find corruption while an intact replica still exists.
+ * Short-circuit reads skip checksums, so this is their only protection.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 
-/** From the begin of one round to that of the next, at least. */
+/** Minimum interval between the starts of two scrub rounds. */
 const roundMs = 24 * 3600 * 1000;
-/** Until what was being written is looked at again. */
+/** Delay before retrying block files that were being written. */
 const writtenMs = 1000;
 
 export interface ScrubberOptions {
   readonly blockStore: BlockStore;
-  /** At most; 0: nothing is looked at. */
+  /** Rate limit; 0 disables scrubbing. */
   readonly bytesPerSecond: number;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -39,10 +39,10 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
         return;
       }
       await blockStore.checks.check(blockFile, rateLimit).catch((err: unknown) => {
-        logger.debug({ err, blockFile: blockFile.key }, "a copy was not compared with its sums");
+        logger.debug({ err, blockFile: blockFile.key }, "failed to scrub a replica");
       });
     };
-    // Those first that nobody may read directly before.
+    // Unverified replicas go first, because they cannot serve short-circuit reads until then.
     const unsure = new WeakSet<BlockFile>();
     for await (const blockFile of blockStore.inTurns(signal)) {
       if (!blockFile.isUnsure) continue;
@@ -52,7 +52,7 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
     for await (const blockFile of blockStore.inTurns(signal)) {
       if (!unsure.has(blockFile)) await compare(blockFile);
     }
-    // What is written all the time is left to the next round.
+    // Block files that never stop being written wait for the next round.
     while (written.length > 0 && !signal.aborted && clock.monotonicMs() < beginMs + roundMs) {
       await sleepOn(clock, writtenMs, signal);
       const left = new Set(written);

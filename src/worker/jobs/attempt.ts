@@ -1,6 +1,6 @@
 /**
- * One attempt of a lineage job: inputs are staged as files of this machine, the job runs, and what it wrote becomes
- * block files that this worker keeps. Nothing is visible to anybody before the leader commits the attempt.
+ * Runs one attempt of a lineage job: stages its inputs as local files, runs it, and stores its
+ * outputs as dirty block files. The outputs stay invisible until the leader commits the attempt.
  */
 import { createHash, type Hash } from "node:crypto";
 import { constants } from "node:fs";
@@ -26,11 +26,11 @@ type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[n
 export interface JobOptions extends JobTreeOptions {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
-  /** Whom jobs run as, if not as the worker. */
+  /** The user that jobs run as. Default: the worker's user. */
   readonly jobUser?: JobUser | undefined;
-  /** Where jobs can be shown their files as on a mount, if anywhere. */
+  /** The mount point that the worker can emulate for jobs, if any. */
   readonly jobMountPoint?: string | undefined;
-  /** Attempts get a directory each below it. */
+  /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
   /** For outputs that no tier can hold; without it they fail with `NoSpace`. */
@@ -38,17 +38,17 @@ export interface JobOptions extends JobTreeOptions {
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
-/** Inputs that are fetched at once: of a small one most of the time is the way to its worker and back. */
-const stagedAtOnce = 4;
+/** Inputs fetched concurrently, to hide the round-trip latency of small files. */
+const stagingConcurrency = 4;
 
-/** @throws WeirError when the job could not be run, its inputs not be read or its outputs not be kept */
+/** Runs an attempt. @throws WeirError if staging, starting the job or storing its outputs fails */
 export async function runJob(
   task: RunJobTask,
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<TaskResult> {
   const { job } = task;
-  needMountPoint(job, options);
+  requireMountPoint(job, options);
   const root = join(options.scratchDir, String(task.epoch));
   const beganMs = performance.now();
   try {
@@ -61,45 +61,48 @@ export async function runJob(
       job.mount === undefined
         ? await options.runner.run(attempt)
         : await runInTree(attempt, { ...options, hasChecksums });
-    const kept: Output[] = [];
+    const stored: Output[] = [];
     if (ran.exitCode === 0) {
       // No output can be evicted before all are committed, so they must fit together.
       let spaceBytes = Math.max(...options.blockStore.tiers.map(({ limitBytes }) => limitBytes));
       for (const [place, { inode }] of task.outputs.entries()) {
         const id = { inode, writeId: task.epoch };
-        const output = await keepOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
+        const output = await storeOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
         if (output.staged === undefined) spaceBytes -= output.size;
-        kept.push(output);
+        stored.push(output);
       }
     }
     const { taskId, lineage, epoch } = task;
     const answer = { kind: "jobDone", taskId, lineage, epoch, ...ran } as const;
-    return { ...answer, outputs: ran.exitCode === 0 ? kept : undefined };
+    return { ...answer, outputs: ran.exitCode === 0 ? stored : undefined };
   } finally {
     await options.sweeper.remove(root, performance.now() - beganMs);
   }
 }
 
-/** The operator says where: over a directory of its own choice a job could lay programs that the worker then runs as root. */
-function needMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
+/** Allows only the configured mount point, or a job could shadow programs that root runs. */
+function requireMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
   if (mount === undefined || mount.point === jobMountPoint) return;
-  const why =
+  const reason =
     jobMountPoint === undefined
       ? "the runner of this worker has no mount points"
-      : `this worker shows them at "${jobMountPoint}" alone (fuse.mountPoint)`;
-  throw new WeirError("NotSupported", `Cannot show the job its files at "${mount.point}": ${why}`);
+      : `this worker supports only "${jobMountPoint}" (fuse.mountPoint)`;
+  throw new WeirError(
+    "NotSupported",
+    `Cannot show the job its files at "${mount.point}": ${reason}`,
+  );
 }
 
-/** However it ends, nothing is being written any more then. */
+/** Stages all inputs. Even on failure, returns only after all writes have stopped. */
 async function stageAll(
   task: RunJobTask,
   places: readonly JobFile[],
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // On a mount a file that is named twice has one place.
+  // With a mount point, an input that is listed twice has a single path.
   const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout]));
-  const lanes = Array.from({ length: stagedAtOnce }, async () => {
+  const lanes = Array.from({ length: stagingConcurrency }, async () => {
     for (const [path, layout] of left) {
       left.delete(path);
       await stage(path, layout, options, signal);
@@ -120,7 +123,7 @@ async function stage(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // It may be the program, whatever its mode has become since the job was recorded.
+  // Always executable: the input may be the job's program, even if its mode has changed.
   const file = await open(path, "wx", 0o700);
   try {
     let size = 0;
@@ -131,7 +134,7 @@ async function stage(
     if (size !== layout.status.size) {
       throw new WeirError(
         "Corrupt",
-        `Cannot stage inode ${layout.status.inode}: got ${size} bytes, wanted ${layout.status.size}`,
+        `Cannot stage inode ${layout.status.inode}: got ${size} bytes, expected ${layout.status.size}`,
       );
     }
   } finally {
@@ -139,14 +142,14 @@ async function stage(
   }
 }
 
-async function keepOutput(
+async function storeOutput(
   path: string,
   id: BlockFileId,
   options: JobOptions,
   { spaceBytes, signal }: { readonly spaceBytes: number; readonly signal: AbortSignal },
 ): Promise<Output> {
   const { inode, writeId: epoch } = id;
-  // Of the same attempt, asked for twice.
+  // An earlier run of the same attempt may have left a block file.
   const leftover = await options.blockStore.lookUp(id);
   if (leftover !== undefined) options.blockStore.drop(leftover);
   const hash = createHash("sha256");
@@ -187,7 +190,7 @@ async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGene
   }
 }
 
-/** The bytes of a file of about `size` bytes, all in one buffer: a chunk is good until the next is asked for. */
+/** Reads a file through one reused buffer. Each chunk is valid until the next is requested. */
 async function* chunksOf(file: FileHandle, size: number): AsyncGenerator<Uint8Array> {
   const buffer = Buffer.allocUnsafe(Math.min(size, 1024 * 1024));
   for (;;) {
@@ -198,14 +201,14 @@ async function* chunksOf(file: FileHandle, size: number): AsyncGenerator<Uint8Ar
 }
 
 /**
- * Opens what a job has made. Where it had a user of its own, nothing that this one put there has the worker read more than that user
- * could: what is open is looked at, not what the path leads to a moment later.
- * @throws WeirError `JobFailed` for anything but a regular file of that user
+ * Opens a job output without letting the job exploit the worker's privileges. Checks the open
+ * descriptor rather than the path, to avoid a TOCTOU race.
+ * @throws WeirError `JobFailed` unless it is a regular file owned by the job's user
  */
 export async function openOutput(path: string, user: JobUser | undefined): Promise<FileHandle> {
   const refusal = (what: string, cause?: unknown) =>
     new WeirError("JobFailed", `Cannot use the output "${path}": ${what}`, { cause });
-  // A pipe would be waited for.
+  // O_NONBLOCK prevents hanging on a FIFO.
   const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
   const file = await open(path, flags).catch((cause: unknown) => {
     const isLink = (cause as NodeJS.ErrnoException).code === "ELOOP";
@@ -215,7 +218,9 @@ export async function openOutput(path: string, user: JobUser | undefined): Promi
   const isOwn = user === undefined || stat.uid === user.uid;
   if (stat.isFile() && isOwn) return file;
   await file.close();
-  throw refusal(isOwn ? "it is no regular file" : `it belongs to uid ${stat.uid}, not to the job`);
+  throw refusal(
+    isOwn ? "it is not a regular file" : `it belongs to uid ${stat.uid}, not to the job`,
+  );
 }
 
 /** The extents of a block file of `size` bytes that holds a file from its start. */

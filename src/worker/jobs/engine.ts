@@ -1,4 +1,4 @@
-/** The runner of a worker that gives its jobs to an engine (`worker.engine`). */
+/** Sets up the runner that submits jobs to Slurm, Dask or Kubernetes (`worker.engine`). */
 import { createHash } from "node:crypto";
 import { basename, dirname } from "node:path";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
@@ -13,14 +13,15 @@ import { Slurm } from "../../lineage/engines/slurm.ts";
 import type { JobRunner } from "../../lineage/runner.ts";
 
 export interface EngineOptions extends Pick<Confinement, "user" | "programs"> {
-  /** Directly below `worker.scratchDir`; its name is this worker's alone. */
+  /** A child of `worker.scratchDir` whose name is unique to this worker. */
   readonly scratchDir: string;
   readonly logger: Logger;
 }
 
 /**
- * Ends what the worker has left on the engine. One that is away keeps no worker from starting, whose data others may need.
- * @throws WeirError `ConfigInvalid` for settings with which no job would run
+ * Connects to the engine and cancels this worker's leftover jobs. An unreachable engine does not
+ * block startup, because the worker's data may be needed.
+ * @throws WeirError `ConfigInvalid` if no job could run with these settings
  */
 export async function openEngine(
   settings: EngineConfig,
@@ -33,25 +34,25 @@ export async function openEngine(
   if (owner.user.uid === 0) {
     throw new WeirError(
       "ConfigInvalid",
-      'Cannot use "worker.engine": its nodes would run jobs as root, wanted "worker.jobUser"',
+      'Cannot use "worker.engine": its nodes would run jobs as root, expected "worker.jobUser"',
     );
   }
   const engine = engineOf(settings, owner, dirname(scratchDir));
   const { limitsJobs } = await engine.open().catch((error: unknown) => {
     if (!hasCode(error, "Unavailable")) throw error;
-    logger.warn({ reason: error.message }, "the engine of jobs does not answer");
+    logger.warn({ reason: error.message }, "the job engine is unreachable");
     return { limitsJobs: false };
   });
   logger.info(
     { engine: settings.kind, jobNames: `${owner.name}-*` },
-    "jobs run on an engine, and see what it lets them see",
+    "jobs run on an external engine, which controls their isolation",
   );
   const { queueTimeoutMs, heartbeatTimeoutMs } = settings;
   const times = { queueTimeoutMs, heartbeatTimeoutMs, beatMs: 1000, killGraceMs: 2000 };
   return { runner: new EngineRunner({ engine, owner, programs, times, logger }), limitsJobs };
 }
 
-/** `sharedDir` is `worker.scratchDir`. */
+/** Creates the configured engine's client. `sharedDir` is `worker.scratchDir`. */
 export function engineOf(settings: EngineConfig, owner: EngineOwner, sharedDir: string): Engine {
   switch (settings.kind) {
     case "slurm":

@@ -1,4 +1,4 @@
-/** How jobs run on this worker: by its settings, and as far as its machine lets it keep them to themselves. */
+/** Chooses the job runner from the worker's settings and the isolation that the host supports. */
 import { chmod, lstat, mkdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
@@ -25,17 +25,17 @@ type JobSettings = Pick<
 
 export interface OwnRunner {
   readonly runner: JobRunner;
-  /** Whom the files of a job belong to, if not to the worker. */
+  /** The owner of job files, if not the worker's user. */
   readonly user: JobUser | undefined;
   readonly limitsJobs: boolean;
 }
 
-/** How long a program may take that does nothing. */
+/** Timeout for the no-op job that tests the runner. */
 const trialMs = 30_000;
 
 /**
- * `scratchDir` is where attempts have their directories; its name is this worker's alone.
- * @throws WeirError `ConfigInvalid` where jobs cannot run as the settings say
+ * Creates the job runner. The name of `scratchDir` must be unique to this worker.
+ * @throws WeirError `ConfigInvalid` if jobs cannot run as configured
  */
 export async function openRunner(
   settings: JobSettings,
@@ -59,25 +59,25 @@ export async function openRunner(
   await makeScratch(scratchDir);
   const wanted = { paths: settings.jobPaths, network: settings.jobNetwork };
   const view = await usableView({ user, view: wanted }, scratchDir, logger);
-  const why = view === undefined ? await trial({ user }, scratchDir) : undefined;
-  if (why !== undefined) throw unusable(jobUser, `no program runs as that user: ${why}`);
+  const reason = view === undefined ? await trial({ user }, scratchDir) : undefined;
+  if (reason !== undefined) throw unusable(jobUser, `no program runs as that user: ${reason}`);
   const runner = new LocalRunner({ groups, confinement: { user, programs, view } });
   return { runner, user, limitsJobs };
 }
 
 /**
- * Makes the directory, which jobs have to pass whatever the umask says; they need not know what else is there.
- * @throws WeirError `ConfigInvalid` where others could put something else in the place of what root is about to give away or remove
+ * Creates the scratch directory, which jobs can traverse but not list, regardless of umask.
+ * @throws WeirError `ConfigInvalid` if other users could swap paths that root will chown or delete
  */
 async function makeScratch(scratchDir: string): Promise<void> {
   const above = dirname(scratchDir);
   await mkdir(above, { recursive: true, mode: 0o711 });
   const { uid, mode } = await lstat(above);
-  // A link is of mode 0777.
+  // This also rejects a symlink, whose mode is 0777.
   if (uid !== 0 || (mode & 0o022) !== 0) {
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.scratchDir" "${above}" with "worker.jobUser": wanted a directory, and no link to one, that belongs to root and that nobody else can write`,
+      `Cannot use "worker.scratchDir" "${above}" with "worker.jobUser": expected a directory, and no link to one, that belongs to root and that nobody else can write`,
     );
   }
   await chmod(above, mode | 0o111);
@@ -86,48 +86,48 @@ async function makeScratch(scratchDir: string): Promise<void> {
 }
 
 /**
- * What jobs can be let see: undefined where the machine gives them no namespaces.
- * @throws WeirError `ConfigInvalid` where it is the settings that keep them from running
+ * Tests the sandbox `view` and returns it, or undefined if namespaces are unavailable.
+ * @throws WeirError `ConfigInvalid` if the configured paths keep jobs from running
  */
 async function usableView(
   { user, view }: { readonly user: JobUser; readonly view: JobView },
   scratchDir: string,
   logger: Logger,
 ): Promise<JobView | undefined> {
-  const whyNoView = await trial({ user, view }, scratchDir);
-  if (whyNoView === undefined) return view;
+  const viewFailure = await trial({ user, view }, scratchDir);
+  if (viewFailure === undefined) return view;
   const limits = { timeoutMs: trialMs, killGraceMs: 0, tailBytes: 1024, stdout: undefined };
   const { signal } = new AbortController();
-  const reason = await whyNot(runProcess(namespaceTrial(view), { ...limits, signal }));
+  const reason = await failureOf(runProcess(namespaceTrial(view), { ...limits, signal }));
   if (reason === undefined) {
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.jobPaths" "${view.paths.join(", ")}": nothing runs where jobs see these and their own files below "${scratchDir}": ${whyNoView}`,
+      `Cannot use "worker.jobPaths" "${view.paths.join(", ")}": a test job failed with only these paths and its own files in "${scratchDir}": ${viewFailure}`,
     );
   }
   logger.warn(
     { reason },
-    "jobs see the files and processes of this machine, and its network: it gives them no namespaces",
+    "no namespaces are available: jobs can see this host's files, processes and network",
   );
   return undefined;
 }
 
 async function userOf(jobUser: string | number): Promise<JobUser> {
   if (process.getuid?.() !== 0) {
-    throw unusable(jobUser, "only a worker that root runs can have jobs run as somebody else");
+    throw unusable(jobUser, "the worker must run as root to run jobs as another user");
   }
   const { uidOfName, groups } = usersOf(await readUserFiles());
   const uid = typeof jobUser === "number" ? jobUser : uidOfName.get(jobUser);
   if (uid === undefined) throw unusable(jobUser, "this machine has no such user");
-  if (uid === 0) throw unusable(jobUser, "wanted a user without special rights");
+  if (uid === 0) throw unusable(jobUser, "expected a user without special rights");
   return { uid, gid: groups.get(uid)?.gid ?? uid };
 }
 
-function unusable(jobUser: string | number, why: string): WeirError {
-  return new WeirError("ConfigInvalid", `Cannot use "worker.jobUser" "${jobUser}": ${why}`);
+function unusable(jobUser: string | number, reason: string): WeirError {
+  return new WeirError("ConfigInvalid", `Cannot use "worker.jobUser" "${jobUser}": ${reason}`);
 }
 
-/** Runs a program that does nothing, as a job would run; why it does not work, if so. */
+/** Runs a no-op job. Returns the reason if it fails. */
 async function trial(confinement: Confinement, scratchDir: string): Promise<string | undefined> {
   const root = join(scratchDir, "trial");
   const directory = join(root, "work");
@@ -137,13 +137,15 @@ async function trial(confinement: Confinement, scratchDir: string): Promise<stri
   const job = { argv, environment: {}, timeoutMs: trialMs, captureStdout: false };
   const { signal } = new AbortController();
   const runner = new LocalRunner({ confinement });
-  const why = await whyNot(runner.run({ job, inputs: [], outputs: [], root, directory, signal }));
+  const reason = await failureOf(
+    runner.run({ job, inputs: [], outputs: [], root, directory, signal }),
+  );
   await removeTrees(root);
-  return why;
+  return reason;
 }
 
-/** Why a program did not end well; undefined: it did. */
-async function whyNot(
+/** Returns the reason why a program failed, or undefined if it succeeded. */
+async function failureOf(
   running: Promise<{ readonly exitCode: number; readonly stderrTail: string }>,
 ): Promise<string | undefined> {
   try {

@@ -1,11 +1,11 @@
 /**
- * The jobs that run here, by the epochs of their attempts. Nobody sees what a job writes before a leader commits it, so it goes on
- * when the term ends in which it was begun: the next leader asks for the same attempt and gets its end.
+ * Tracks running jobs by attempt epoch. Outputs are invisible until committed, so a job can outlive
+ * its leader term and deliver its result to the next leader.
  *
  * Invariants
- * 1. An attempt runs once, however often and by however many leaders it is handed over.
- * 2. What no leader asks for is ended after `keptMs`, and its result is forgotten. So is a result that one took: that leader may
- *    be gone before it is committed.
+ * 1. An attempt runs once, no matter how many times or by which leaders it is assigned.
+ * 2. An attempt that no leader claims is cancelled after `retentionMs`. A delivered result is
+ *    retained equally long, because the leader may fail before committing it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -13,19 +13,19 @@ import type { WriteId } from "../../lib/ids.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { RunJobTask } from "./attempt.ts";
 
-/** Longer than elections take, and than a leader takes to find what was in flight. */
-const keptMs = 60_000;
+/** Long enough for an election and for the new leader to find running attempts. */
+const retentionMs = 60_000;
 
 export interface JobRun {
   readonly epoch: WriteId;
   readonly abort: AbortController;
-  /** Set when the job has ended; for the task that asked last. */
+  /** Set when the job ends. Carries the id of the latest task for this attempt. */
   result: TaskResult | undefined;
 }
 
 interface Known extends JobRun {
   taskId: number;
-  /** Takes back that it is to be forgotten. */
+  /** Cancels the expiry timer. */
   keep: () => void;
 }
 
@@ -39,7 +39,7 @@ export class RunningJobs {
     this.#onResult = onResult;
   }
 
-  /** The run of the task's attempt, which begins with `execute` unless it was begun before. */
+  /** Returns the run for the task's attempt, starting it with `execute` if it is new. */
   take(task: RunJobTask, execute: (signal: AbortSignal) => Promise<TaskResult>): JobRun {
     const { taskId, epoch } = task;
     const known = this.#byEpoch.get(epoch);
@@ -61,18 +61,18 @@ export class RunningJobs {
     return run;
   }
 
-  /** Nobody waits for the run any more, for now. */
+  /** Starts the expiry timer of a run that no task is waiting for. */
   leave({ epoch }: JobRun): void {
     const run = this.#byEpoch.get(epoch);
     if (run === undefined) return;
     run.keep();
-    run.keep = this.#clock.after(keptMs, () => {
+    run.keep = this.#clock.after(retentionMs, () => {
       this.#byEpoch.delete(epoch);
-      run.abort.abort(new WeirError("Cancelled", "No leader asks for the job any more"));
+      run.abort.abort(new WeirError("Cancelled", "No leader has claimed the job"));
     });
   }
 
-  /** Ends all that runs. */
+  /** Cancels all running jobs. */
   stop(error: WeirError): void {
     for (const { abort, keep } of this.#byEpoch.values()) {
       keep();
@@ -82,6 +82,6 @@ export class RunningJobs {
 }
 
 function unknownAttempt({ taskId, epoch }: RunJobTask): TaskResult {
-  const message = `Cannot go on with attempt ${epoch}: this worker does not run it`;
+  const message = `Cannot resume attempt ${epoch}: this worker does not run it`;
   return { kind: "failed", taskId, code: "NotFound", message };
 }

@@ -1,6 +1,6 @@
 /**
- * Removes the directories of attempts. That takes a process (remove-trees.ts), and to start one costs a worker as much as a short job
- * does: so the directories of short attempts, which had no time to fill the disk, go together a little later.
+ * Deletes scratch directories. Each deletion spawns a process (remove-trees.ts), so directories of
+ * short attempts, which cannot have filled the disk, are deleted later in batches.
  */
 import type { Logger } from "../../lib/logger.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";
@@ -18,20 +18,22 @@ export class ScratchSweeper {
     this.#logger = logger;
   }
 
-  /** Of an attempt that has ended after `tookMs`. */
+  /** Deletes or queues the directory of an attempt that ran for `tookMs`. */
   async remove(directory: string, tookMs: number): Promise<void> {
     this.#waiting.push(directory);
     if (tookMs >= shortMs) await this.sweep();
     else this.#timer ??= setTimeout(() => void this.sweep(), sweepAfterMs).unref();
   }
 
-  /** Removes all that waits. What cannot be removed is logged, and tried again at the worker's next start. */
+  /** Deletes all queued directories. Failures are logged and retried at the next startup. */
   sweep(): Promise<void> {
     clearTimeout(this.#timer);
     this.#timer = undefined;
     this.#swept = this.#swept
       .then(() => removeTrees(...this.#waiting.splice(0)))
-      .catch((err: unknown) => this.#logger.warn({ err }, "files of jobs stay"));
+      .catch((err: unknown) =>
+        this.#logger.warn({ err }, "failed to delete job scratch directories"),
+      );
     return this.#swept;
   }
 }

@@ -1,4 +1,4 @@
-/** Where the files of a job lie in the directory of its attempt: each in a directory of its own, or all as on a mount. */
+/** Lays out a job's scratch directory: one directory per file, or a tree that mirrors the mount. */
 import { isUtf8 } from "node:buffer";
 import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
@@ -7,7 +7,7 @@ import { mountTreeOf } from "../../lineage/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 
-/** Paths are those of the namespace. */
+/** A job and the Weir paths of its files. */
 interface RecordedFiles {
   readonly job: Job;
   readonly inputs: readonly { readonly path: string }[];
@@ -17,31 +17,39 @@ interface RecordedFiles {
 type JobFiles = Pick<JobAttempt, "inputs" | "outputs">;
 
 /**
- * Makes `root` and the directories in it, and no files but a traced job's placeholders.
- * @throws WeirError `InvalidArgument` for a path that is no UTF-8, where the job is to find it on a mount
+ * Creates `root`, its subdirectories and a traced job's placeholder files.
+ * @throws WeirError `InvalidArgument` if a job with a mount point has a path that is not UTF-8
  */
 export async function makePlaces(
   root: string,
-  of: RecordedFiles,
+  recorded: RecordedFiles,
 ): Promise<Omit<JobAttempt, "job" | "signal">> {
-  await makePassage(root);
+  await createTraversable(root);
   const directory = join(root, "work");
   await mkdir(directory, { mode: 0o700 });
-  const mount = mountTreeOf({ job: of.job, root });
-  if (mount !== undefined) return { root, directory, ...(await inTree(mount.tree, of)) };
-  const inputs = await apart(join(root, "in"), of.inputs);
-  return { root, directory, inputs, outputs: await apart(join(root, "out"), of.outputs) };
+  const mount = mountTreeOf({ job: recorded.job, root });
+  if (mount !== undefined) return { root, directory, ...(await inTree(mount.tree, recorded)) };
+  const inputs = await inSeparateDirectories(join(root, "in"), recorded.inputs);
+  return {
+    root,
+    directory,
+    inputs,
+    outputs: await inSeparateDirectories(join(root, "out"), recorded.outputs),
+  };
 }
 
-/** The job has to pass it whatever the umask says, and cannot change what is directly below. */
-async function makePassage(path: string): Promise<void> {
+/** Creates a directory that the job can traverse but not modify, regardless of umask. */
+async function createTraversable(path: string): Promise<void> {
   await mkdir(path, { recursive: true });
   await chmod(path, 0o711);
 }
 
-/** `<side>/0/name`: names are kept, since programs look at them. */
-async function apart(side: string, files: RecordedFiles["inputs"]): Promise<JobFile[]> {
-  await makePassage(side);
+/** Assigns `<side>/<index>/<name>` paths. Names are preserved because programs inspect them. */
+async function inSeparateDirectories(
+  side: string,
+  files: RecordedFiles["inputs"],
+): Promise<JobFile[]> {
+  await createTraversable(side);
   const places: JobFile[] = [];
   for (const [place, { path }] of files.entries()) {
     const below = join(side, String(place));
@@ -51,21 +59,24 @@ async function apart(side: string, files: RecordedFiles["inputs"]): Promise<JobF
   return places;
 }
 
-async function inTree(tree: string, of: RecordedFiles): Promise<JobFiles> {
-  // From the root no ".." leads out.
+async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> {
+  // Resolving against "/" first keeps ".." from escaping the tree.
   const within = (path: string) => join(tree, join("/", path));
   const placeOf = ({ path }: { readonly path: string }) => {
     const text = textOf(path);
     if (text !== undefined) return { path: within(text) };
-    throw new WeirError("InvalidArgument", `Cannot show "${path}" to the job: it is no UTF-8`);
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot show "${path}" to the job: it is not valid UTF-8`,
+    );
   };
-  const [inputs, outputs] = [of.inputs.map(placeOf), of.outputs.map(placeOf)];
+  const [inputs, outputs] = [recorded.inputs.map(placeOf), recorded.outputs.map(placeOf)];
   const above = (files: readonly JobFile[]) => files.map(({ path }) => dirname(path));
-  const others = of.job.mount?.directories?.map(within) ?? above(outputs);
-  for (const path of new Set([within(of.job.directory ?? ""), ...above(inputs), ...others])) {
+  const others = recorded.job.mount?.directories?.map(within) ?? above(outputs);
+  for (const path of new Set([within(recorded.job.directory ?? ""), ...above(inputs), ...others])) {
     await mkdir(path, { recursive: true, mode: 0o700 });
   }
-  for (const path of of.job.mount?.trace?.placeholders ?? []) {
+  for (const path of recorded.job.mount?.trace?.placeholders ?? []) {
     const staging = path.endsWith("/")
       ? mkdir(within(path), { recursive: true, mode: 0o700 })
       : writeFile(within(path), "", { mode: 0o600 });
@@ -78,14 +89,14 @@ async function inTree(tree: string, of: RecordedFiles): Promise<JobFiles> {
   return { inputs, outputs };
 }
 
-/** Arguments of programs are text here; undefined for bytes that are none. */
+/** Decodes a name for use as a program argument. Returns undefined unless it is UTF-8. */
 function textOf(name: string): string | undefined {
   const bytes = Buffer.from(name, "latin1");
   return name !== "" && isUtf8(bytes) ? bytes.toString("utf8") : undefined;
 }
 
 /**
- * The directories of a tree are the job's: with a link in the place of one, the worker would read what the job cannot see.
+ * Rejects symlinks in output paths, which could make the worker read outside the sandbox.
  * @throws WeirError `JobFailed`
  */
 export async function needNoLinks({

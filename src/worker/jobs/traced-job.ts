@@ -1,6 +1,6 @@
 /**
- * Runs a job that sees its files at a mount point, and checks that nothing it did there is dropped:
- * only the recorded outputs are published, and half of a data set must not pass for all of it.
+ * Runs a job under an emulated mount point and fails it if it changes unrecorded files. Only
+ * recorded outputs are published, so the result would otherwise be silently incomplete.
  */
 import { lstat, readdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -13,13 +13,15 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { needNoLinks } from "./staging-paths.ts";
 
-/** The mtime of inputs. Programs such as gzip and tar write it into outputs, which must not vary. */
+/**
+ * The mtime of inputs. Programs such as gzip and tar write it into outputs, which must not vary.
+ */
 export const inputTime = new Date("2000-01-01T00:00:00Z");
 const resolveTimeoutMs = 30_000;
 
 export interface JobTreeOptions {
   readonly runner: JobRunner;
-  /** Tells whether the namespace has something at a path, which is text. */
+  /** Checks whether a path, given as Unicode text, exists in Weir. */
   readonly existsInNamespace: (path: string) => Promise<boolean>;
 }
 
@@ -42,7 +44,7 @@ export async function runInTree(
   const outcome = await runner.run(isRerun ? { ...attempt, traceLog: log } : attempt);
 
   const made = new Set([...pathsOf(attempt.outputs), ...(mount.trace?.made ?? [])]);
-  // Also after a failure, whose cause this may name better than the program does.
+  // Verify even after a failure: this may explain the cause better than the program does.
   if (isRerun) {
     const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
     await verifyRerun({ ...options, mount, log, startsIn, inputs, staged, made });

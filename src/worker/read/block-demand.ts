@@ -1,19 +1,21 @@
 /**
- * Which blocks that are not here are worth being loaded whole, by what is asked of them. Pure.
+ * Cache admission: decides from the access pattern whether to load a whole block. Pure.
  *
  * Invariants
- * 1. A large block is loaded for who reads on in it, or when what was asked of it makes up an eighth of it: scattered small
- *    reads cost what they ask, and a block is never read from its store for little.
- * 2. What is remembered is bounded, whatever is asked.
+ * 1. A large block is loaded only for a sequential reader, or once reads total an eighth of it.
+ *    Scattered small reads fetch only the requested bytes.
+ * 2. The read history is bounded.
  */
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
 
-/** To read so much takes a store no longer than to answer at all: such blocks are loaded at once. */
+/** Blocks up to this size are always loaded, because latency dominates their read time. */
 const smallBlockBytes = 1024 * 1024;
-/** Who has read so much in one go, from the beginning of a block or in several steps, will read on. */
+/**
+ * Contiguous bytes, from a block's start or over several reads, that indicate a sequential scan.
+ */
 const streamBytes = 128 * 1024;
 const worthwhilePart = 1 / 8;
-/** What was asked before counts as this part of the block, however little it is. */
+/** A repeated read counts as at least this fraction of the block. */
 const repeatedPart = 1 / 64;
 const rememberedReads = 8;
 const rememberedBlocks = 4096;
@@ -26,16 +28,16 @@ export interface Asked {
 }
 
 interface Demand {
-  /** Bytes that were asked for, repeated ones at their price. */
+  /** Total bytes requested, with repeated reads weighted by `repeatedPart`. */
   bytes: number;
-  /** The latest reads, oldest first; `run`: bytes up to `end` that were asked for one after the other. */
+  /** Recent reads, oldest first. `run` is the length of the sequential run ending at `end`. */
   readonly latest: { readonly start: number; readonly end: number; readonly run: number }[];
 }
 
 export class BlockDemand {
   readonly #blocks = new Map<string, Demand>();
 
-  /** Notes a read of the block `name` that is not here; true when the whole of it is to be loaded, and forgotten here. */
+  /** Records a cache miss. Returns true, and clears its history, if the block should be loaded. */
   isWorthwhile(name: string, { offset, length, blockLength }: Asked): boolean {
     if (blockLength <= smallBlockBytes) return true;
     const demand = this.#blocks.get(name) ?? { bytes: 0, latest: [] };

@@ -1,10 +1,9 @@
 /**
- * One block on its way from the store into its file, and those who follow it there.
+ * One in-flight load of a block from the UFS into a tier file, which readers can follow.
  *
  * Invariants
- * 1. What `written` counts is in the file, and good to read as soon as it is counted: the store gives bytes of the wanted
- *    version only.
- * 2. Who reads a small block has it from memory, and waits for no disk: of many small files that would be most of the time.
+ * 1. The first `written` bytes are safe to read: the UFS returns only the requested version.
+ * 2. Small blocks are served from memory, so that readers of small files never wait for a disk.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Demand } from "../../blocks/types.ts";
@@ -15,9 +14,9 @@ import { writeAllFully } from "../storage/data-files.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 
 const pieceBytes = 512 * 1024;
-/** Up to here a block is small. So much per stream may be held for its reader. */
+/** Maximum size of a block that is buffered in memory for its readers. */
 export const smallBlockBytes = 128 * 1024;
-/** What may wait for the file; then the store waits. */
+/** Buffered bytes at which the UFS read pauses for the disk (backpressure). */
 const maxUnwrittenBytes = 2 * 1024 * 1024;
 
 export class Load {
@@ -26,7 +25,7 @@ export class Load {
   readonly ended: Promise<void>;
   /** Bytes of the block that are in the file. */
   written = 0;
-  /** Why the file does not take them. */
+  /** The error from writing the file, if any. */
   refusal: Error | undefined;
   #markBegun: () => void = () => undefined;
   #markEnded: () => void = () => undefined;
@@ -36,7 +35,7 @@ export class Load {
   #gathered: Promise<Uint8Array> | undefined;
   #position = 0;
   #users = 0;
-  /** What goes into the file next. */
+  /** Chunks queued for the next write. */
   #unwritten: Uint8Array[] = [];
   /** The write that is in flight. */
   #writing: Promise<void> | undefined;
@@ -51,7 +50,7 @@ export class Load {
     });
   }
 
-  /** Whether there is a file that takes it. */
+  /** Whether the block is being written to a tier file. */
   get isCached(): boolean {
     return this.#file !== undefined;
   }
@@ -61,10 +60,10 @@ export class Load {
     return this.#gathered;
   }
 
-  /** Begins at once to read all of a small block, whether or not there will be a file for it; returns the bytes, for `fill`. */
+  /** Starts buffering a small block, even if it will not be cached. Returns input for `fill`. */
   gather(chunks: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const gathered = wholeOf(chunks);
-    // Who waits for it is told.
+    // Readers get the error when they await the promise.
     gathered.catch(() => undefined);
     this.#gathered = gathered;
     return (async function* () {
@@ -81,7 +80,7 @@ export class Load {
     this.#markBegun();
   }
 
-  /** Puts all chunks into the file. What comes while some are being written goes there next, in one write. */
+  /** Writes all chunks to the file, batching those that arrive during a write. */
   async fill(chunks: AsyncIterable<Uint8Array>): Promise<BlockInfo> {
     const checksums = new BlockChecksums();
     try {
@@ -93,7 +92,7 @@ export class Load {
         this.#writing ??= this.#write();
       }
       await this.#writing;
-      // It would land where the refused bytes belong.
+      // After a failed write, further chunks would land at the wrong offset.
       if (this.refusal === undefined) await this.#write();
     } finally {
       await this.#writing;
@@ -110,7 +109,7 @@ export class Load {
     this.#wake();
   }
 
-  /** Resolves when all of the block is in the file; rejects with why it will not be. */
+  /** Waits until the whole block is in the file. Rejects if the load fails. */
   async whole(): Promise<void> {
     await this.ended;
     if (this.#failure !== undefined) throw this.#failure;
@@ -120,13 +119,13 @@ export class Load {
     this.#users += 1;
   }
 
-  /** The file is closed behind its last user. */
+  /** Drops a reference. The last one closes the file. */
   release(): void {
     this.#users -= 1;
     if (this.#users === 0) void this.#file?.close();
   }
 
-  /** Resolves when the first `length` bytes of the block are in the file; rejects with why they will not be. */
+  /** Waits until the first `length` bytes are in the file. Rejects if the load fails. */
   async reaches(length: number, signal: AbortSignal): Promise<void> {
     while (this.written < length) {
       signal.throwIfAborted();
@@ -141,7 +140,7 @@ export class Load {
     }
   }
 
-  /** The bytes as they come; with `demand` no more of them at once than can leave. */
+  /** Yields a range as it is loaded. `demand` limits chunks to the reader's window. */
   async *follow(
     range: { offset: number; length: number },
     signal: AbortSignal,
@@ -167,15 +166,15 @@ export class Load {
     }
   }
 
-  /** Never rejects. */
+  /** Writes the queued chunks. Never rejects. */
   async #write(): Promise<void> {
-    // A socket gives all that it has in one turn, 64 KiB at a time. Each write wakes a thread, and all who follow the block.
+    // Batch all chunks of this event loop iteration: each write wakes a thread and every reader.
     if (this.#gathered === undefined) await nextTurn();
     const chunks = this.#unwritten;
     this.#unwritten = [];
     try {
       this.written += await writeAllFully(this.#file!, chunks, this.#position + this.written);
-      // Those of a small block are its readers'.
+      // The buffer of a small block is still in use by its readers.
       if (this.#gathered === undefined) chunks.forEach(freePassing);
       this.#wake();
     } catch (error) {

@@ -1,11 +1,10 @@
 /**
- * Blocks that are missing here, read from under storage: to the readers and into the tiers at once. Of a large block of
- * which little is asked only that is read (`BlockDemand`).
+ * Handles cache misses: reads blocks from the UFS and caches them while serving readers. Small
+ * reads of a large block bypass the cache (see `BlockDemand`).
  *
  * Invariants
- * 1. One load per block, however many readers: they follow it through its file, so that nothing piles up in memory, but for
- *    small blocks, which are held there until their readers have them.
- * 2. A block is published only when it is whole and the store said that the object was still the same.
+ * 1. All readers of a block share one load and read its file. Only small blocks stay in memory.
+ * 2. A block is published only when complete and the UFS has confirmed the object's version.
  */
 import { once, setMaxListeners } from "node:events";
 import { timeoutSignal } from "../../lib/clock.ts";
@@ -27,32 +26,32 @@ export interface BlockLoaderOptions {
   readonly logger: Logger;
 }
 
-/** Loads at once, of large blocks or of small ones; what comes beyond them is read without being cached. */
+/** Limits on concurrent loads of large and small blocks. Further reads bypass the cache. */
 const maxLoads = 16;
 const maxSmallLoads = 64;
 const smallBytes = 1024 * 1024;
-/** Blocks that nobody waits for yet are loaded within this part of them. */
+/** Fraction of the load capacity available to prefetches. */
 const aheadShare = 1 / 2;
-/** A reader further ahead of a load than this reads for itself. */
+/** A reader more than this far ahead of a load reads the UFS directly. */
 const followBytes = 4 * 1024 * 1024;
-/** How long who reads the file itself waits for an answer. */
+/** Maximum time that a short-circuit reader waits for a load. */
 const leadMs = 1000;
 
 type Source = NonNullable<BlockRead["ufs"]>;
 type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
-/** The bytes of a whole block from somewhere else than the store; they may end early. */
+/** Reads a block from other workers. The stream may end early. */
 type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
 export class BlockLoader {
   readonly #options: BlockLoaderOptions;
   readonly #loads = new Map<string, Load>();
-  /** The part that these are of all that there may be. */
+  /** Fraction of the load capacity in use. */
   #share = 0;
   readonly #demand = new BlockDemand();
-  /** Beginnings of loads wait for each other by block file, since one of them may have to move it. */
+  /** Serializes load starts per block file, because a start may have to move the file. */
   readonly #beginnings = new Map<string, Promise<unknown>>();
   readonly #closing = new AbortController();
-  #storeBytes = 0;
+  #ufsBytes = 0;
 
   constructor(options: BlockLoaderOptions) {
     this.#options = options;
@@ -61,10 +60,10 @@ export class BlockLoader {
 
   /** Bytes read from under storage since the start. */
   get storeBytes(): number {
-    return this.#storeBytes;
+    return this.#ufsBytes;
   }
 
-  /** Bytes [offset, offset + length) of a block. @throws WeirError what the store says, `Stale` for a changed object */
+  /** Reads a range of a block. @throws WeirError UFS errors; `Stale` if the object changed */
   async *read(
     request: BlockRead,
     source: Source,
@@ -92,7 +91,7 @@ export class BlockLoader {
     } finally {
       load.release();
     }
-    // The disk here is full, fails or hangs: that is no matter to who reads.
+    // A full, failed or hung local disk must not fail the read.
     const rest = {
       offset: source.blockOffset + request.offset + got,
       length: request.length - got,
@@ -101,22 +100,22 @@ export class BlockLoader {
   }
 
   /**
-   * Resolves when the whole block is in the tiers: from `others` as far as they have it, then from the store.
-   * @throws WeirError `NoSpace` when the tiers have no room for it, `Busy` while too many are being loaded, what the store says
+   * Caches a whole block, reading from `others` first and the remainder from the UFS.
+   * @throws WeirError `NoSpace` if the tiers are full, `Busy` at the load limit, or UFS errors
    */
   async hold(request: BlockRead, source: Source, others?: Others): Promise<void> {
     const { blockStore } = this.#options;
     const { blockFile, blockIndex } = request;
     const isHere = () => blockStore.peek(blockFile)?.blocks.has(blockIndex) === true;
     if (isHere()) return;
-    const operation = `Cannot hold block ${blockIndex} of "${blockFileName(blockFile)}"`;
+    const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
     if (!this.#hasSpace) {
       throw new WeirError("Busy", `${operation}: ${this.#loads.size} blocks are being loaded`);
     }
     const load = await this.#loadOf(request, source, others);
     if (load === undefined) {
       if (isHere()) return;
-      throw new WeirError("NoSpace", `${operation}: the tiers have no room for it`);
+      throw new WeirError("NoSpace", `${operation}: the tiers have no space for it`);
     }
     try {
       await load.whole();
@@ -126,9 +125,8 @@ export class BlockLoader {
   }
 
   /**
-   * For who reads the file of a block itself: loads it where it is missing, as `hold`, and resolves when its bytes [0, end) are
-   * in the file, or after a second. Returns how many are; `undefined` when the block is not cached, or when nothing of it is
-   * asked for yet and many others are being loaded.
+   * Loads a block for a short-circuit reader and waits up to a second for bytes [0, end). Returns
+   * the available length, or undefined if it is not cached or a prefetch is declined.
    * @throws WeirError as `read`
    */
   async lead(
@@ -148,7 +146,7 @@ export class BlockLoader {
       const late = once(attemptTimeout, "abort").then(() => "late" as const);
       const begun = await Promise.race([beginning, late]);
       if (begun === "late") {
-        // All of its block file may have to move before. Who asks reads it in another way until then.
+        // The block file may have to move first. Meanwhile the client streams the block.
         void beginning.then((each) => each?.release());
         return undefined;
       }
@@ -156,7 +154,7 @@ export class BlockLoader {
     }
     if (load === undefined) {
       const length = lengthHere();
-      // Of what was written here there may be a part alone: nothing comes behind that.
+      // A locally written block may be partial, and no load will extend it.
       return length !== undefined && length >= end ? length : undefined;
     }
     try {
@@ -170,7 +168,7 @@ export class BlockLoader {
   }
 
   async close(): Promise<void> {
-    this.#closing.abort(new WeirError("Unavailable", "The worker stops"));
+    this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
     await Promise.all([...this.#loads.values()].map((load) => load.ended));
   }
 
@@ -184,13 +182,13 @@ export class BlockLoader {
     return this.#loads.has(name) || this.#demand.isWorthwhile(name, request);
   }
 
-  /** As `#loadOf`; of a small block, which is read from memory, at once, even if no file takes it. */
+  /** Like `#loadOf`, but returns a small block's load immediately, even if it is not cached. */
   async #loadToFollow(request: Block, source: Source): Promise<Load | undefined> {
     const load = this.#join(request, source);
     return load?.gathered !== undefined ? load : this.#ifCached(load);
   }
 
-  /** The load of a block, retained for the caller, begun if need be; `undefined` when it cannot be cached. */
+  /** Joins or starts a load and retains it. Returns undefined if the block cannot be cached. */
   async #loadOf(request: Block, source: Source, others?: Others): Promise<Load | undefined> {
     return this.#ifCached(this.#join(request, source, others));
   }
@@ -202,7 +200,7 @@ export class BlockLoader {
     return undefined;
   }
 
-  /** The load that is in flight, or a new one if there is room; retained for the caller. */
+  /** Joins the running load, or starts one if under the limit. The caller must release it. */
   #join(request: Block, source: Source, others?: Others): Load | undefined {
     const key = blockName(request);
     const known = this.#loads.get(key);
@@ -220,7 +218,7 @@ export class BlockLoader {
     return load;
   }
 
-  /** Never rejects. */
+  /** Runs a load to completion. Never rejects. */
   async #run(load: Load, request: Block, source: Source, others?: Others): Promise<void> {
     const { blockStore, logger } = this.#options;
     let blockFile: BlockFile | undefined;
@@ -240,7 +238,7 @@ export class BlockLoader {
       const known = toWeirError(error, `Cannot load "${blockFileName(request.blockFile)}"`);
       logger.debug({ err: known }, "load failed");
       if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
-      // It is there though it could not be described: after the next start it is not.
+      // If only the sidecar write failed, the block stays usable until the next restart.
       const isThere = blockFile?.blocks.has(request.blockIndex) === true;
       if (blockFile !== undefined && !isThere) blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
@@ -268,13 +266,16 @@ export class BlockLoader {
       }
     } catch (error) {
       signal.throwIfAborted();
-      this.#options.logger.debug({ err: error, blockFile }, "the store has the rest");
+      this.#options.logger.debug(
+        { err: error, blockFile },
+        "replica read failed; reading the rest from the UFS",
+      );
     }
     const rest = { offset: source.blockOffset + at, length: blockLength - at };
     yield* this.#fromUfs(blockFile.inode, source, rest, signal);
   }
 
-  /** Takes the room and opens the file. */
+  /** Reserves space and opens the file. */
   async #begin(load: Load, request: Block): Promise<BlockFile | undefined> {
     const key = blockFileName(request.blockFile);
     const before = this.#beginnings.get(key) ?? Promise.resolve();
@@ -296,9 +297,9 @@ export class BlockLoader {
     if (found !== undefined && (!found.loaded || found.blocks.has(request.blockIndex))) {
       return undefined;
     }
-    // Readers do not wait for it to lie elsewhere: this once the block is not cached.
+    // Skip caching rather than make readers wait for a move.
     if (found?.stillness !== undefined) return undefined;
-    // Counted as a writer from here on: making room must not evict the very block file.
+    // Register as a writer now, so that freeing space cannot evict this block file.
     if (found !== undefined) found.writers += 1;
     let blockFile = found;
     try {
@@ -310,7 +311,7 @@ export class BlockLoader {
         });
         blockFile.writers += 1;
       } else if (!blockStore.grow(blockFile, bytes)) {
-        // Others write to the file where it is now.
+        // The file cannot move while other loads write to it.
         if (blockFile.writers > 1) throw new WeirError("NoSpace", "The tier is full");
         await blockStore.move(blockFile, bytes);
       }
@@ -319,7 +320,7 @@ export class BlockLoader {
       load.open(file, blockFile.blockSizeBytes * request.blockIndex);
       return blockFile;
     } catch (err) {
-      // Not to have it cached is no reason not to read it. A block file whose file cannot be opened is of no use.
+      // The read continues uncached. Drop the block file if it cannot be opened.
       this.#options.logger.debug({ err, blockFile: request.blockFile }, "not cached");
       if (blockFile !== undefined) {
         blockFile.writers -= 1;
@@ -329,7 +330,7 @@ export class BlockLoader {
     }
   }
 
-  /** An object whose last name goes meanwhile may lie aside by now. */
+  /** Reads from the UFS. If the file was unlinked meanwhile, tries the moved-aside object. */
   async *#fromUfs(
     inode: InodeId,
     source: Source,
@@ -354,21 +355,21 @@ export class BlockLoader {
       try {
         yield* this.#counted(readAt(aside));
       } catch (other) {
-        // Nothing is there for this file: what was said of its own place is what counts.
+        // If there is no moved-aside object either, report the original error.
         throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
       }
     }
     if (got !== range.length) {
       throw new WeirError(
         "Stale",
-        `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, wanted ${range.length}`,
+        `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
       );
     }
   }
 
   async *#counted(chunks: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     for await (const chunk of chunks) {
-      this.#storeBytes += chunk.length;
+      this.#ufsBytes += chunk.length;
       yield chunk;
     }
   }

@@ -1,17 +1,15 @@
 /**
- * The layout of a whole file, which may have millions of extents, as it is read: a page after the other, asked for ahead.
+ * Fetches a file's layout, which may have millions of extents, in pages with read-ahead.
  *
  * Invariants
- * 1. All pages are of one version of the file.
- * 2. No more than `maxAhead` pages are in memory beside the one that is being read.
+ * 1. All pages belong to the same file version.
+ * 2. At most `maxAhead` pages are in memory besides the current one.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 
-/**
- * Some 60,000 extents. A file that is written all the time has another version soon: what is asked for at once is of this one.
- */
+/** About 60,000 extents. Prefetching gets the pages before a busy file changes version. */
 const maxAhead = 16;
 
 /** Asks the masters for the layout of bytes [offset, offset + length), of `max` extents at most. */
@@ -26,8 +24,8 @@ export type AskForLayout = (
 ) => Promise<FileLayout>;
 
 /**
- * `first`, and what follows where it ends before the file does.
- * @throws WeirError `Stale` when the file has another version by now
+ * Yields `first` and all following pages.
+ * @throws WeirError `Stale` if the file's version has changed
  */
 export async function* layoutPages(
   first: FileLayout,
@@ -44,7 +42,7 @@ export async function* layoutPages(
   const ahead: (typeof last)[] = [];
   const askAhead = () => {
     last = last.then(pageAfter);
-    // Awaited below; while a page is being read, nobody listens yet.
+    // Avoid an unhandled rejection until the promise is awaited below.
     last.catch(() => undefined);
     ahead.push(last);
   };
@@ -58,11 +56,11 @@ export async function* layoutPages(
       yield page;
     }
   } finally {
-    ending.abort(new WeirError("Cancelled", "No more of the layout is wanted"));
+    ending.abort(new WeirError("Cancelled", "The rest of the layout is no longer needed"));
   }
 }
 
-/** How many of the file's bytes are holes: no extent has them, and no object of its store shows there. */
+/** Returns the total size of a file's holes. */
 export async function holeBytesOf(
   first: FileLayout,
   ask: AskForLayout,
@@ -83,9 +81,9 @@ async function nextPage(
   const { inode, version, size } = status;
   const page = await ask({ inode, offset, length: size - offset, max: layoutPageExtents });
   if (page.status.version !== version) {
-    const now = `it has version ${String(page.status.version)} by now, wanted ${String(version)}`;
+    const now = `it has version ${String(page.status.version)} by now, expected ${String(version)}`;
     throw new WeirError("Stale", `Cannot read inode ${String(inode)} to its end: ${now}`);
   }
-  // Who asked for the file said where its object is, which may have no name any more.
+  // Keep the first page's UFS object, because the file may have been unlinked since.
   return { ...page, ufs };
 }

@@ -1,4 +1,4 @@
-/** Reading files by their layout on a worker: its own copy first, then the store, then other workers. */
+/** Reads files by layout on a worker: from the local replica, then the UFS, then other workers. */
 import { hole, type Layout, readLayout, sourceOf } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
@@ -9,25 +9,25 @@ import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
 
 export interface LayoutSourceOptions {
-  /** This worker's own side. */
+  /** Reads through this worker's block service. */
   readonly read: (request: BlockRead, signal: AbortSignal) => AsyncIterable<Uint8Array>;
   readonly client: BlockClient;
   readonly worker: () => WorkerId | undefined;
-  /** For what a layout has not. */
+  /** Fetches further pages of a partial layout. */
   readonly ask: AskForLayout;
 }
 
-/** What is handed on at once of a block that is here. */
+/** Maximum chunk size for local reads. */
 const pieceBytes = 4 * 1024 * 1024;
-/** Of what is read in small pieces: the last parts of blocks that they were in. Each has one sum, and is read whole anyway. */
+/** Checksum units cached for small reads, since a unit must be read whole to be verified. */
 const unitsHeld = 64;
-/** Small pieces are handed on together. */
+/** Small chunks are coalesced up to this size. */
 const gatheredBytes = 256 * 1024;
 
 /**
- * All bytes of the file at the version of its layout, which may be the first page of it.
- * Bytes of the write `lost` that no worker can serve are read as zeros.
- * @throws WeirError as `readLayout`, and `Stale` when the rest of the layout is of another version
+ * Reads a whole file, given the first page of its layout. Unavailable bytes of the write id `lost`
+ * read as zeros.
+ * @throws WeirError as `readLayout`; `Stale` if a later page has another version
  */
 export function readWholeFile(
   layout: FileLayout,
@@ -35,7 +35,7 @@ export function readWholeFile(
   signal: AbortSignal,
   lost?: WriteId,
 ): AsyncIterable<Uint8Array> {
-  return gathered(readPages(layout, options, signal, lost));
+  return coalesce(readPages(layout, options, signal, lost));
 }
 
 async function* readPages(
@@ -80,8 +80,8 @@ async function* salvagePage(
   }
 }
 
-/** The same bytes, in pieces that are no smaller than need be: a file of small extents has very many. */
-async function* gathered(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+/** Coalesces the many small chunks of a fragmented file. */
+async function* coalesce(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
   let small: Uint8Array[] = [];
   let smallBytes = 0;
   for await (const piece of source) {
@@ -100,7 +100,7 @@ async function* gathered(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8
   if (small.length > 0) yield Buffer.concat(small);
 }
 
-/** As `readWholeFile`, of a part of the file that the layout has. */
+/** Reads a range that `layout` covers. */
 export async function* readRangeOf(
   layout: FileLayout,
   range: { readonly offset: number; readonly length: number },
@@ -120,7 +120,7 @@ export async function* readRangeOf(
     })),
   };
   const units = new Map<string, Uint8Array>();
-  /** Why the last piece was not to be had here, of the own copy or from the store. */
+  /** The error of the latest local or UFS read. */
   let failure: unknown;
   const here = (request: BlockRead) =>
     readHere(request, options, signal, (error) => {
@@ -137,15 +137,15 @@ export async function* readRangeOf(
       if (found === undefined) return undefined;
       const blockLength = found.length;
       const source = sourceOf(layout, found);
-      const of = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
+      const base = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
       if (length >= unitBytes) {
-        return here({ ...of, offset, length: Math.min(length, pieceBytes) });
+        return here({ ...base, offset, length: Math.min(length, pieceBytes) });
       }
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
       let unit = units.get(name);
       if (unit === undefined) {
-        const wanted = { ...of, offset: start, length: Math.min(unitBytes, blockLength - start) };
+        const wanted = { ...base, offset: start, length: Math.min(unitBytes, blockLength - start) };
         unit = await here(wanted);
         if (unit === undefined) return undefined;
         units.set(name, unit);
@@ -159,13 +159,13 @@ export async function* readRangeOf(
     yield* bytes;
   } catch (error) {
     if (!hasCode(error, "Unavailable") || !(failure instanceof Error)) throw error;
-    // Else a store that refuses would be told of as bytes that nobody has.
+    // Include the local error, or a UFS failure would look like missing replicas.
     const text = `${error.message}; this worker tried first: ${failure.message}`;
     throw new WeirError("Unavailable", text, { cause: failure });
   }
 }
 
-/** What this worker can give of a stretch of a block, from its start on; undefined: nothing. */
+/** Reads as long a prefix of the range as this worker can serve; undefined if it is empty. */
 async function readHere(
   request: BlockRead,
   { read }: LayoutSourceOptions,
@@ -180,11 +180,11 @@ async function readHere(
     if (hasCode(error, "Stale")) throw error;
     onFailure(error);
   }
-  // What came before an error is good; the rest is looked for elsewhere.
+  // Bytes before an error are valid. The caller fetches the rest elsewhere.
   return parts.length === 0 ? undefined : Buffer.concat(parts);
 }
 
-/** All bytes of a block from other workers that have it, as far as they give them. */
+/** Returns a function that reads a whole block from other workers' replicas. */
 export function readReplicas(
   { blockFile, blockIndex, blockLength: length }: Omit<BlockRead, "offset" | "length" | "cache">,
   locations: readonly WorkerId[],

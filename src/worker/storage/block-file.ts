@@ -1,10 +1,11 @@
 /**
- * A block file as the store knows it, and its sidecar: which blocks are there, how long they are, and a crc for each 64
- * KiB of them. Block i lies at i × block size in the data file.
+ * The in-memory state of a block file, and the format of its sidecar file, which lists its blocks
+ * with their lengths and one CRC per 64 KiB. Block i starts at i × block size.
  *
  * Invariants
- * 1. What `blocks` names is in the data file and never changes, but that the last block of a written block file may grow.
- * 2. A `BlockInfo` is never changed, only replaced: who holds one can check exactly the bytes that it describes.
+ * 1. Every block in `blocks` is in the data file and immutable, except that the last block of a
+ *    written block file may grow.
+ * 2. A `BlockInfo` is replaced, never mutated, so a reader can always verify the bytes it covers.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
@@ -26,19 +27,19 @@ import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { Tier } from "../tiers/tiers.ts";
 
-/** V8 has typed arrays of up to 64 bytes in its heap. */
+/** V8 stores typed arrays of up to 64 bytes on the heap. */
 const fewChecksums = 16;
 const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 
-/** Bytes under one crc. */
+/** Bytes covered by one CRC. */
 export const crcUnitBytes = unitBytes;
 
-/** What most block files share: a worker has a million of them. */
+/** Shared empty values, which save memory when a worker has a million block files. */
 const noBlocks: ReadonlySet<number> = new Set();
 const noFiles: readonly FormerFile[] = [];
 const done = Promise.resolve();
 
-/** Where a block file lay before. */
+/** A block file's location before a move. */
 export interface FormerFile {
   readonly directory: TierDirectory;
   readonly path: string;
@@ -49,42 +50,39 @@ export class BlockFile {
   readonly id: BlockFileId;
   readonly key: string;
   readonly blockSizeBytes: number;
-  /** Filled block by block from under storage; else written by a client or a job, from its start and without a gap. */
+  /** True if loaded block by block from a UFS; false if written sequentially by a client or job. */
   loaded: boolean;
   directory: TierDirectory;
-  /** That of `directory`. */
+  /** The tier that contains `directory`. */
   tier: Tier;
   kept: boolean;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
-  /**
-   * The machine was started anew since it was written, and it was not synced or looked at: to be read only by who compares
-   * the sums.
-   */
+  /** Not synced before a reboot and not verified since, so every read must check checksums. */
   isUnsure = false;
-  /** A sync of its data failed: the system may have given up what it was to write, and say nothing the next time. */
+  /** An fsync failed. The kernel may have dropped the dirty pages, so a retry proves nothing. */
   hasFailedSync = false;
-  /** Nobody but this process has its file open to write. A client that had it may write behind its end at any time yet. */
+  /** Only this process can write the file. Otherwise a former client might still append to it. */
   isOwn = false;
-  /** What is charged for it, reservations of blocks in flight included. */
+  /** Bytes charged to the tier, including reservations for blocks in flight. */
   bytes = 0;
   leases = 0;
   writers = 0;
-  /** It is kept on a disk that fails, and no other one of this worker has the room for it. */
+  /** The replica is dirty, its disk is failing, and no other local disk has space for it. */
   isStranded = false;
-  /** When it was last read, as far as that counted as a use of its own. */
+  /** Time of the last read that counted as a separate access. */
   usedMs: number | undefined = undefined;
-  /** Dropped: what is in flight on it must not publish anything. */
+  /** Once set, operations in flight must not publish anything. */
   dropped = false;
-  /** Settles when it need not lie still any more, to be moved or repaired: nobody begins to add to it before. */
+  /** Exclusive lock held during a move or repair. Writers must wait for it to settle. */
   stillness: Promise<void> | undefined = undefined;
-  /** Earlier places that leases still refer to. */
+  /** Old files that are retained for outstanding leases. */
   formerFiles: readonly FormerFile[] = noFiles;
-  /** Orders the writes of its sidecar. */
+  /** Serializes sidecar writes. */
   sidecarWrites: Promise<void> = done;
-  /** That of its last sidecar. */
+  /** Revision of the latest sidecar. */
   revision = 0;
-  /** That of the last one that was synced where it lies now: what that names is on the disk. 0: none was. */
+  /** Revision of the latest sidecar synced in the current directory, or 0. */
   syncedRevision = 0;
 
   constructor(options: {
@@ -104,14 +102,14 @@ export class BlockFile {
     this.tier = options.tier;
   }
 
-  /** Those that nothing holds any more but leases, which have ended: they are the caller's to remove. */
+  /** Returns and clears the old files, for the caller to delete after the leases end. */
   takeFormerFiles(): readonly FormerFile[] {
     const taken = this.formerFiles;
     this.formerFiles = noFiles;
     return taken;
   }
 
-  /** Blocks with bytes that are not what was written, or cannot be read, as far as anybody looked. */
+  /** Blocks known to be corrupt or unreadable. */
   get damaged(): ReadonlySet<number> {
     return this.#damaged;
   }
@@ -120,7 +118,7 @@ export class BlockFile {
     this.#damaged = new Set(this.#damaged).add(blockIndex);
   }
 
-  /** A block is sound, or gone. Answers whether it was known to be damaged. */
+  /** Clears a block's corrupt mark and returns whether it was set. */
   forgetDamaged(blockIndex: number): boolean {
     if (!this.#damaged.has(blockIndex)) return false;
     const left = [...this.#damaged].filter((each) => each !== blockIndex);
@@ -128,13 +126,13 @@ export class BlockFile {
     return true;
   }
 
-  /** Has no other blocks than these, which it had before; damage of those that go is none any more. */
+  /** Rolls back to an earlier set of blocks, clearing the corrupt marks of removed ones. */
   takeBack(blocks: Iterable<readonly [number, BlockInfo]>): void {
     this.blocks = new BlockTable(blocks);
     for (const index of this.#damaged) if (!this.blocks.has(index)) this.forgetDamaged(index);
   }
 
-  /** Whether it is kept, and others should do that: its disk fails and no other one here takes it, or hangs. */
+  /** Whether the replica is dirty and stuck on a failed or hung disk. */
   get isEndangered(): boolean {
     const { hangs, failure } = this.directory;
     return this.kept && (hangs || (this.isStranded && failure !== undefined));
@@ -144,7 +142,7 @@ export class BlockFile {
     return this.directory.dataPath(this.key);
   }
 
-  /** Where the last byte that is there ends in the file. */
+  /** The file offset at which the last block ends. */
   get end(): number {
     let end = 0;
     for (const [index, { length }] of this.blocks) {
@@ -153,7 +151,7 @@ export class BlockFile {
     return end;
   }
 
-  /** Bytes that are there from the start without a gap, damaged or not. */
+  /** Length of the contiguous data from offset 0, including corrupt blocks. */
   get prefixLength(): number {
     return this.#lengthWithout(noBlocks);
   }
@@ -179,23 +177,23 @@ const sidecar = struct({
   loaded: boolean,
   kept: boolean,
   blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
-  /** Counts the sidecars of a block file: of two the later one counts. */
+  /** Increases with each write. If there are two sidecars, the higher revision wins. */
   revision: unsigned(),
-  /** Of one that was not synced: the run of the machine in which it was written, whose memory alone vouches for the data. */
+  /** Boot id, set if unsynced. After a reboot the data can no longer be trusted. */
   run: appended(unsigned()),
 });
 
-/** A block file as a sidecar describes it. `run`: see there. */
+/** A decoded sidecar. `run` is its boot id if it was not synced. */
 export interface Described {
   readonly blockFile: BlockFile;
   readonly run: number | undefined;
 }
 
-/** The bytes of a sidecar, their crc at the end. */
+/** Encodes a sidecar with a trailing CRC. */
 export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
     blockSizeBytes: blockFile.blockSizeBytes,
-    // Not first: V8 would make a new hidden class each time.
+    // A leading spread would make V8 create a new hidden class on every call.
     ...blockFile.id,
     loaded: blockFile.loaded,
     kept: blockFile.kept,
@@ -212,7 +210,7 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
   return Buffer.concat([body, crc]);
 }
 
-/** @throws WeirError `Corrupt` or `ProtocolError` for bytes that are no sidecar */
+/** Decodes a sidecar. @throws WeirError `Corrupt` or `ProtocolError` if it is invalid */
 export function decodeSidecar(
   encoded: Buffer,
   place: { directory: TierDirectory; tier: Tier },
@@ -234,7 +232,7 @@ export function decodeSidecar(
   return { blockFile, run };
 }
 
-/** In the order of this machine, which wrote them. Few of them lie in the heap: memory of their own costs more than they do. */
+/** Decodes native-endian checksums. Short arrays stay on the heap, avoiding an ArrayBuffer. */
 function checksumsOf(encoded: Uint8Array): Uint32Array {
   const count = encoded.length / 4;
   if (count > fewChecksums) return new Uint32Array(Uint8Array.from(encoded).buffer);
@@ -244,7 +242,7 @@ function checksumsOf(encoded: Uint8Array): Uint32Array {
   return checksums;
 }
 
-/** Whether `unit`, the bytes of the block from `unitIndex` × 64 KiB on, is what was written. */
+/** Whether the block's 64 KiB unit at `unitIndex` matches its checksum. */
 export function unitIsIntact(block: BlockInfo, unitIndex: number, unit: Uint8Array): boolean {
   return crc32(unit) === block.crcs[unitIndex];
 }

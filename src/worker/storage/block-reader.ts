@@ -1,4 +1,4 @@
-/** Reading blocks from a data file, every 64 KiB of them checked. */
+/** Reads blocks from a data file and verifies the checksum of every 64 KiB unit. */
 import { readSync } from "node:fs";
 import type { Demand } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -8,23 +8,23 @@ import { crcUnitBytes, unitIsIntact } from "./block-file.ts";
 import { isDiskError, isHang } from "../integrity/disk-errors.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 
-/** Most bytes in one piece. */
+/** Maximum chunk size. */
 const pieceBytes = 512 * 1024;
-/** Memory of pieces that is used again, by its length. */
+/** Pool of reusable buffers, keyed by length. */
 const spares = new Map<number, Buffer[]>();
-/** Of each length. */
+/** Maximum number of pooled buffers per length. */
 const maxSpares = 8;
 
-/** A data file that is open. In memory it is read at once: that takes less time than to have another thread do it. */
+/** An open data file. Memory tiers are read synchronously, which beats the thread pool. */
 export interface DataFile {
   readonly file: ReadableFile;
   readonly inMemory: boolean;
 }
 
 /**
- * Bytes [offset, offset + length) of the block whose byte 0 is at `blockPosition` of the file. The caller may keep what is
- * yielded, but with `demand`: see there.
- * @throws WeirError `Corrupt` behind the last 64 KiB before damage, or before what the disk does not give
+ * Yields a verified range of the block at file offset `blockPosition`. The caller owns the chunks,
+ * unless it passes `demand`: then their buffers are reused.
+ * @throws WeirError `Corrupt` at the first corrupt or unreadable unit
  */
 export async function* readBlockFile(
   { file, inMemory }: DataFile,
@@ -40,20 +40,20 @@ export async function* readBlockFile(
     const max = demand === undefined ? pieceBytes : pieceFor(await demand());
     const wanted = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
     const to = Math.min(wanted, block.length);
-    let space = demand === undefined ? undefined : takeSpare(max);
-    const piece = space?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
+    let pooled = demand === undefined ? undefined : takeSpare(max);
+    const piece = pooled?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
     try {
       const position = blockPosition + from;
       const isFilled = inMemory && fillNow(file, piece, position);
       const filling = isFilled ? undefined : fill(file, piece, position);
       const cause = await filling?.catch((error: unknown) => {
-        // A disk that hangs may write there at any time.
-        space = undefined;
+        // Never reuse the buffer: a hung read may still write to it.
+        pooled = undefined;
         throw error;
       });
       const [damaged = Infinity] = damagedUnits(block, from, piece);
       const stop = Math.min(end, to, damaged * crcUnitBytes);
-      // Who sends it needs its sum again.
+      // Spare the sender from recomputing the checksums.
       if (damaged === Infinity) rememberChunkChecksums(piece, checksumsIn(block, from, to));
       if (stop > at) yield partOf(piece, at - from, stop - from);
       at = stop;
@@ -62,12 +62,12 @@ export async function* readBlockFile(
         throw new WeirError("Corrupt", what, { cause });
       }
     } finally {
-      if (space !== undefined) putSpare(space);
+      if (pooled !== undefined) putSpare(pooled);
     }
   }
 }
 
-/** The length of a piece that can leave nearly at once: of a few lengths, so that its memory fits others. */
+/** Picks a power-of-two chunk size for the reader's window, so that buffers can be pooled. */
 function pieceFor(demanded: number): number {
   let length = pieceBytes;
   while (length > demanded && length > crcUnitBytes) length /= 2;
@@ -88,7 +88,7 @@ function checksumsIn(block: BlockInfo, from: number, to: number): Uint32Array {
   return block.crcs.subarray(from / crcUnitBytes, Math.ceil(to / crcUnitBytes));
 }
 
-/** Whether the file gave all bytes at once; why it did not is found out by `fill`. */
+/** Tries a synchronous read. On failure, the caller retries with `fill` to get the error. */
 function fillNow(file: ReadableFile, buffer: Buffer, position: number): boolean {
   try {
     return readSync(file.fd, buffer, 0, buffer.length, position) === buffer.length;
@@ -97,7 +97,7 @@ function fillNow(file: ReadableFile, buffer: Buffer, position: number): boolean 
   }
 }
 
-/** Units that are not what was written, by their index in the block, of a piece that begins at byte `from` of it. */
+/** Returns the indexes of the corrupt units in a chunk that starts at block offset `from`. */
 function damagedUnits(block: BlockInfo, from: number, piece: Buffer): number[] {
   const damaged: number[] = [];
   for (let at = 0; at < piece.length; at += crcUnitBytes) {
@@ -110,13 +110,13 @@ function damagedUnits(block: BlockInfo, from: number, piece: Buffer): number[] {
 
 export interface CheckedPiece {
   readonly length: number;
-  /** Units that are not what was written or cannot be read, by their index in the block. */
+  /** Indexes within the block of corrupt or unreadable units. */
   readonly damaged: readonly number[];
   /** Why a unit could not be read. */
   readonly cause: unknown;
 }
 
-/** Compares all of a block with its crcs, piece by piece. */
+/** Verifies a whole block, yielding one result per chunk. */
 export async function* checkBlock(
   file: ReadableFile,
   blockPosition: number,
@@ -131,13 +131,13 @@ export async function* checkBlock(
 }
 
 /**
- * Fills the buffer with what the disk gives, and zeros in the place of the rest; returns why there is a rest.
- * @throws WeirError `Unavailable` when the disk hangs
+ * Reads into `buffer`, zero-filling unreadable units. Returns the read error, if any.
+ * @throws WeirError `Unavailable` if the disk hangs
  */
 export async function fill(file: ReadableFile, buffer: Buffer, position: number): Promise<unknown> {
   let cause = await errorOf(readFully(file, buffer, position));
   if (cause === undefined) return undefined;
-  // A piece that cannot be read as a whole may be good but for one unit.
+  // Retry unit by unit, since most of the chunk may be readable.
   for (let at = 0; at < buffer.length; at += crcUnitBytes) {
     const unit = buffer.subarray(at, at + crcUnitBytes);
     const error = await errorOf(readFully(file, unit, position + at));
@@ -156,7 +156,7 @@ function errorOf(done: Promise<void>): Promise<unknown> {
   );
 }
 
-/** @throws WeirError `Corrupt` when the file ends before, or the disk does not give the bytes */
+/** Fills `buffer`. @throws WeirError `Corrupt` on a short file or a disk error */
 export async function readFully(
   file: ReadableFile,
   buffer: Buffer,
@@ -169,7 +169,7 @@ export async function readFully(
       .catch((cause: unknown) => {
         const place = `${buffer.length} bytes at ${position} of its file`;
         throw isDiskError(cause)
-          ? new WeirError("Corrupt", `Cannot read a block: the disk does not give ${place}`, {
+          ? new WeirError("Corrupt", `Cannot read a block: the disk failed to read ${place}`, {
               cause,
             })
           : cause;
@@ -177,7 +177,7 @@ export async function readFully(
     if (bytesRead === 0) {
       throw new WeirError(
         "Corrupt",
-        `Cannot read a block: its file ends at ${position + filled}, wanted ${position + buffer.length}`,
+        `Cannot read a block: its file ends at ${position + filled}, expected ${position + buffer.length}`,
       );
     }
     filled += bytesRead;

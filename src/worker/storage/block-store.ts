@@ -1,11 +1,12 @@
 /**
- * The block files of this worker: what of them is there, and who may read and change it. In which tier they lie is the part
- * of `space` and `placement`.
+ * The worker's block store: tracks its block files and coordinates access to them. `space` and
+ * `placement` decide which tier holds each one.
  *
  * Invariants
- * 1. Bytes at a published address never change, and files go as a whole: who has one open reads on undisturbed.
- * 2. What is kept, leased, being written or being loaded is never evicted; when nothing else is left, the tiers are full.
- * 3. A block file is in `#block files` if and only if it can be read or is being made; its bytes are charged to its tier.
+ * 1. Published bytes never change, and files are only unlinked, so open readers are unaffected.
+ * 2. Block files that are dirty, leased, being written or being loaded are never evicted.
+ * 3. `#blockFiles` holds exactly the block files that are readable or being created. Their bytes
+ *    are charged to their tiers.
  */
 import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -43,9 +44,9 @@ export interface BlockStoreOptions {
   readonly logger: Logger;
 }
 
-/** Block files that wait to be looked at by who promotes them, at most. */
-const maxRead = 1000;
-/** Block files that somebody who looks through all of them passes in one turn. */
+/** Maximum number of queued promotion candidates. */
+const maxPromotionCandidates = 1000;
+/** Block files visited per event loop iteration in a full scan. */
 const perTurn = 1000;
 /** How long the store counts as full after it has refused a write. */
 const fullForMs = 3000;
@@ -58,9 +59,9 @@ export class BlockStore {
   readonly placement: Placement;
   readonly #options: BlockStoreOptions;
   readonly #blockFiles = new Map<string, BlockFile>();
-  readonly #kept = new DirtyBlockFiles();
-  /** Those in slower tiers that were read again since somebody took them, and whether a reader asked for them to go up. */
-  #readAgain = new Map<BlockFile, boolean>();
+  readonly #dirty = new DirtyBlockFiles();
+  /** Promotion candidates, mapped to whether a reader explicitly requested promotion. */
+  #promotionCandidates = new Map<BlockFile, boolean>();
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
@@ -79,7 +80,7 @@ export class BlockStore {
       removals: this.#removals,
       open,
       noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
-      grown: (blockFile, bytes) => this.#kept.charged(blockFile, bytes),
+      grown: (blockFile, bytes) => this.#dirty.charged(blockFile, bytes),
     });
     this.checks = new ReplicaChecks({
       open,
@@ -95,8 +96,8 @@ export class BlockStore {
   }
 
   /**
-   * Takes over what the directories hold: unfinished block files are cleaned, the others served again. That goes on behind it
-   * (`scanned`); who asks for a block file by `lookUp` need not wait for all of them.
+   * Opens the block store and recovers existing block files in the background (see `scanned`).
+   * `lookUp` works before the scan completes.
    */
   static async open(options: BlockStoreOptions): Promise<BlockStore> {
     const { tiers, logger } = options;
@@ -106,21 +107,18 @@ export class BlockStore {
     const scan = await BlockFileScan.begin({ ...options, found });
     blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
-      // Who stops it does not know all, and says so as long as he is asked.
+      // A stopped scan stays set, so that `isScanned` remains false.
       if (!(await scan.run())) return;
       if (scan.isWhole) blockStore.#scan = undefined;
       await limitMemory(tiers, { isUsageKnown: true, logger });
     };
     blockStore.#scanned = finish().catch((err: unknown) => {
-      logger.warn({ err }, "the room of the MEM tiers is not known");
+      logger.warn({ err }, "failed to determine the capacity of the MEM tiers");
     });
     return blockStore;
   }
 
-  /**
-   * Resolves when all is known that the directories held at the start, but those whose disks hang, or the store is closed
-   * before.
-   */
+  /** Resolves when the startup scan has covered all responsive disks, or on close. */
   get scanned(): Promise<void> {
     return this.#scanned;
   }
@@ -145,18 +143,18 @@ export class BlockStore {
     return this.#blockFiles.size;
   }
 
-  /** Those that are there now, and stay until it is their turn. There may be a million: others have turns in between. */
+  /** Iterates over the current block files, yielding to the event loop periodically. */
   async *inTurns(signal: AbortSignal): AsyncGenerator<BlockFile, void> {
     let left = this.#blockFiles.size;
     for (const blockFile of this.#blockFiles.values()) {
-      // What comes meanwhile is at the end.
+      // Skip block files added during the iteration, which come last.
       if (left-- === 0 || signal.aborted) return;
       if (left % perTurn === 0) await ownTurn();
       yield blockFile;
     }
   }
 
-  /** What is known to be wrong with the disks; `undefined` while nothing is. */
+  /** Known disk problems, or undefined if there are none. */
   get diskTrouble(): DiskTrouble | undefined {
     const { damagedBlocks, repairedBlocks } = this.checks;
     const failing = this.#options.tiers
@@ -164,8 +162,8 @@ export class BlockStore {
       .flatMap((directory) => {
         const { path, failure: reason, hangs } = directory;
         if (reason === undefined) return [];
-        const of = { path, reason, blockFiles: this.keptIn(directory) };
-        return [hangs ? { ...of, hangs } : of];
+        const entry = { path, reason, blockFiles: this.keptIn(directory) };
+        return [hangs ? { ...entry, hangs } : entry];
       });
     if (damagedBlocks + failing.length === 0) return undefined;
     return { damagedBlocks, repairedBlocks, failing };
@@ -177,24 +175,24 @@ export class BlockStore {
   }
 
   get dirtyBytes(): number {
-    return this.#kept.bytes;
+    return this.#dirty.bytes;
   }
 
   /**
-   * As `peek`, of what is not looked at yet after a start as well.
-   * @throws WeirError `Unavailable` when it may lie on a disk that has hung since then
+   * Like `peek`, but also finds block files that the startup scan has not reached.
+   * @throws WeirError `Unavailable` if the file may be on a disk that has hung since startup
    */
   async lookUp(id: BlockFileId): Promise<BlockFile | undefined> {
     await this.#scan?.look(blockFileName(id));
     return this.peek(id);
   }
 
-  /** The block file, if it is known to be here; does not count as a use. */
+  /** Returns a known block file without recording an access. */
   peek(id: BlockFileId): BlockFile | undefined {
     return this.#blockFiles.get(blockFileName(id));
   }
 
-  /** The block's description if the whole range is there; counts as a use. */
+  /** Returns a block if it extends to `endOffset`, and records an access. */
   find(id: BlockFileId, blockIndex: number, endOffset: number): BlockInfo | undefined {
     const blockFile = this.peek(id);
     const block = blockFile?.blocks.get(blockIndex);
@@ -204,7 +202,7 @@ export class BlockStore {
     return block;
   }
 
-  /** Notes that a block file is read. */
+  /** Records a read, for eviction and promotion. */
   touch(blockFile: BlockFile): void {
     const { order, clock } = this.#options;
     const { tier, usedMs } = blockFile;
@@ -218,29 +216,28 @@ export class BlockStore {
     if (usedMs !== undefined) this.#noteRead(blockFile, false);
   }
 
-  /** Has a block file go to the fastest tier soon: who reads it does not wait for that. */
+  /** Queues a block file for background promotion to the fastest tier. */
   promoteSoon(blockFile: BlockFile): void {
     this.#noteRead(blockFile, true);
   }
 
-  /** Block files in slower tiers that were read again since the last call, with whether a reader asked for them to go up. */
+  /** Returns and clears the promotion candidates, each with whether it was requested. */
   takeReadAgain(): Iterable<readonly [BlockFile, boolean]> {
-    const taken = this.#readAgain;
-    this.#readAgain = new Map();
+    const taken = this.#promotionCandidates;
+    this.#promotionCandidates = new Map();
     return taken;
   }
 
   #noteRead(blockFile: BlockFile, isAsked: boolean): void {
     if (blockFile.tier.place === 0 || blockFile.dropped) return;
-    const known = this.#readAgain.get(blockFile);
-    if (known === undefined && this.#readAgain.size >= maxRead) return;
-    this.#readAgain.set(blockFile, isAsked || known === true);
+    const known = this.#promotionCandidates.get(blockFile);
+    if (known === undefined && this.#promotionCandidates.size >= maxPromotionCandidates) return;
+    this.#promotionCandidates.set(blockFile, isAsked || known === true);
   }
 
   /**
-   * Bytes [offset, offset + length) of a block, checked against their crcs. `demand`: as `readBlockFile`.
-   * @throws WeirError `NotFound` when they are not here (any more); `Corrupt` for those that are damaged or that the disk
-   * does not give. All other bytes can still be read.
+   * Reads and verifies a range of a block. For `demand`, see `readBlockFile`.
+   * @throws WeirError `NotFound` if the range is missing; `Corrupt` if it is corrupt or unreadable
    */
   async *read(
     id: BlockFileId,
@@ -257,7 +254,7 @@ export class BlockStore {
       const source = { file: opened.file, inMemory: !blockFile.directory.persistent };
       yield* readBlockFile(source, blockIndex * blockFile.blockSizeBytes, block, range, demand);
     } catch (error) {
-      // Damage of a file that the block file has left is not that of its new one.
+      // If the block file has moved, corruption in the old file is irrelevant.
       const isItsFile = opened === undefined || opened.path === blockFile.path;
       if (hasCode(error, "Corrupt") && isItsFile) {
         this.checks.note(blockFile, blockIndex, block, error);
@@ -282,7 +279,7 @@ export class BlockStore {
       if (error.code === "NotFound" && !blockFile.dropped) {
         this.#options.logger.error(
           { blockFile: blockFile.key, kept: blockFile.kept },
-          "a copy is gone",
+          "a replica's data file is missing",
         );
         this.drop(blockFile);
       }
@@ -291,7 +288,7 @@ export class BlockStore {
   }
 
   /**
-   * A new block file, empty, in the tier that `Room.find` says.
+   * Creates an empty block file in the tier that `Capacity.find` selects.
    * @throws WeirError `NoSpace`
    */
   async create(
@@ -300,11 +297,15 @@ export class BlockStore {
   ): Promise<BlockFile> {
     const key = blockFileName(id);
     await this.lookUp(id);
-    for (let going = this.#removals.of(key); going !== undefined; going = this.#removals.of(key)) {
-      await going;
+    for (
+      let removal = this.#removals.of(key);
+      removal !== undefined;
+      removal = this.#removals.of(key)
+    ) {
+      await removal;
     }
     if (this.#blockFiles.has(key)) {
-      throw new WeirError("AlreadyExists", `Cannot make block file "${key}": it is there`);
+      throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
     const { loaded, kept, bytes } = options;
     const tier = this.space.find(id.inode, options);
@@ -312,16 +313,14 @@ export class BlockStore {
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
     const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
-    // Later than that of a copy that may lie on a disk which did not answer at the start.
+    // A time-based revision outranks any old file on a disk that was hung at startup.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
     this.#add(blockFile, 0);
     return blockFile;
   }
 
-  /**
-   * Charges `bytes` more to a block file; false when its disk or its tier has no room for them (others may, see `move`).
-   */
+  /** Reserves `bytes` more. Returns false if the disk or tier is full; `move` may still work. */
   grow(blockFile: BlockFile, bytes: number): boolean {
     if (!this.space.make(blockFile.tier, bytes, blockFile.kept)) return false;
     if (blockFile.directory.freeBytes < bytes) return false;
@@ -329,21 +328,21 @@ export class BlockStore {
     return true;
   }
 
-  /** Gives back what was charged and not used. */
+  /** Releases an unused reservation. */
   shrink(blockFile: BlockFile, bytes: number): void {
     if (!blockFile.dropped) this.#charge(blockFile, -bytes);
   }
 
-  /** As `Placement.outgrow`. @throws WeirError `NoSpace` when no tier has the room */
+  /** Moves a block file so that it can grow by `bytes`. @throws WeirError `NoSpace` */
   async move(blockFile: BlockFile, bytes: number): Promise<void> {
     if (await this.placement.outgrow(blockFile, bytes)) return;
-    // The room that was made for all of it may be where it lies, and be enough for the rest.
+    // Evictions during the attempt may have freed enough space to grow in place.
     if (!this.grow(blockFile, bytes)) throw this.#full(blockFile);
   }
 
   /**
-   * Puts the right bytes, as others have them, in the place of those that are known to be damaged.
-   * @throws WeirError `Busy` while somebody adds to the block file; else as `ReplicaChecks.repair`
+   * Repairs known corrupt blocks from other replicas.
+   * @throws WeirError `Busy` while the block file has a writer; otherwise as `ReplicaChecks.repair`
    */
   async repair(blockFile: BlockFile, read: ReadOthers): Promise<void> {
     while (blockFile.stillness !== undefined) await blockFile.stillness;
@@ -376,13 +375,13 @@ export class BlockStore {
     });
   }
 
-  /** To be called when leases of a block file ended: frees what only they held. */
+  /** Frees files and space that only leases were holding. Call when a lease ends. */
   settleLeases(blockFile: BlockFile): void {
     this.#moves.settleLeases(blockFile);
     if (isEvictable(blockFile)) this.space.lookAgain(blockFile.tier);
   }
 
-  /** Makes blocks readable that are in the data file: describes them in the sidecar, then to everybody. */
+  /** Makes blocks in the data file readable and records them in the sidecar. */
   async publish(
     blockFile: BlockFile,
     blocks: ReadonlyMap<number, BlockInfo>,
@@ -394,31 +393,31 @@ export class BlockStore {
     await writeSidecar(blockFile, options);
   }
 
-  /** Makes it a duty to keep a block file: it is being written again. */
+  /** Marks a block file as dirty, because it is being written again. */
   keep(blockFile: BlockFile): void {
     blockFile.kept = true;
-    this.#kept.add(blockFile);
+    this.#dirty.add(blockFile);
   }
 
-  /** Has the masters know that what is kept on a failing disk finds no other place here. */
+  /** Reports to the masters that a dirty replica cannot be moved off its failing disk. */
   strand(blockFile: BlockFile): void {
     blockFile.isStranded = true;
     this.#changed(blockFile);
   }
 
-  /** Ends the duty to keep a block file: it is cache from now on. */
+  /** Marks a block file as clean, which allows its eviction. */
   async release(id: BlockFileId): Promise<void> {
     const blockFile = await this.lookUp(id);
     if (blockFile?.kept !== true || blockFile.writers > 0) return;
     blockFile.kept = false;
-    this.#kept.delete(blockFile);
+    this.#dirty.delete(blockFile);
     this.space.lookAgain(blockFile.tier);
     this.#changed(blockFile);
     for (const blockIndex of [...blockFile.damaged]) this.#dropBlock(blockFile, blockIndex);
     await writeSidecar(blockFile, { sync: false });
   }
 
-  /** Takes a block out of a cached copy, which is as one that was loaded then: the block may be loaded anew. */
+  /** Removes a block from a clean replica, and marks it `loaded` so the block can be reloaded. */
   #dropBlock(blockFile: BlockFile, blockIndex: number): void {
     const { length } = blockFile.blocks.get(blockIndex)!;
     blockFile.forgetDamaged(blockIndex);
@@ -430,16 +429,16 @@ export class BlockStore {
     blockFile.loaded = true;
     this.#charge(blockFile, -length);
     this.#changed(blockFile);
-    // If that fails, the block is found damaged again after the next start.
+    // If this fails, the corruption is detected again after a restart.
     void writeSidecar(blockFile, { sync: false }).catch(() => undefined);
   }
 
-  /** Takes a block file away; who has its file open reads on. */
+  /** Deletes a block file. Readers that have it open are unaffected. */
   drop(blockFile: BlockFile): void {
     if (blockFile.dropped) return;
     blockFile.dropped = true;
     this.#blockFiles.delete(blockFile.key);
-    this.#kept.delete(blockFile);
+    this.#dirty.delete(blockFile);
     blockFile.tier.blockFiles.delete(blockFile);
     this.changes.note(blockFile.key, blockFile.id, true);
     this.#charge(blockFile, -blockFile.bytes);
@@ -447,14 +446,14 @@ export class BlockStore {
     this.settleLeases(blockFile);
     const { key, directory, stillness } = blockFile;
     this.#removals.add(key, directory, async () => {
-      // Who moves it takes his copy away, under the same name.
+      // Wait for a running move to clean up its own file, which has the same name.
       await stillness;
       await blockFile.sidecarWrites.catch(() => undefined);
       await removeCopy(directory, key);
     });
   }
 
-  /** What a master is to be told of a block file; `undefined` when it is gone. */
+  /** Returns a block file's heartbeat report, or undefined if it is missing or empty. */
   report(id: BlockFileId): BlockFileReport | undefined {
     const blockFile = this.peek(id);
     if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
@@ -464,25 +463,25 @@ export class BlockStore {
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
     const length = isDense ? blockFile.prefixLength : undefined;
-    // The spread comes last: for an object that begins with one and grows V8 makes a new hidden class each time.
-    const of = { blocks, kept, length, ...blockFile.id };
-    return isEndangered ? { ...of, isEndangered } : of;
+    // A leading spread would make V8 create a new hidden class on every call.
+    const entry = { blocks, kept, length, ...blockFile.id };
+    return isEndangered ? { ...entry, isEndangered } : entry;
   }
 
-  /** Reports of the kept block files, each made when it is taken. */
+  /** Lazily yields a report for each dirty block file. */
   *keptInTurn(): Generator<BlockFileReport, undefined> {
-    for (const { id } of this.#kept) {
+    for (const { id } of this.#dirty) {
       const report = this.report(id);
       if (report !== undefined) yield report;
     }
   }
 
-  /** How many block files are kept in a directory. */
+  /** Counts the dirty block files in a directory. */
   keptIn(directory: TierDirectory): number {
-    return this.#kept.countIn(directory);
+    return this.#dirty.countIn(directory);
   }
 
-  /** Drops all that may be evicted, of one directory or of all. */
+  /** Drops all evictable block files, optionally only in `directory`. */
   dropCache(directory?: TierDirectory): void {
     for (const blockFile of [...this.#blockFiles.values()]) {
       if (directory !== undefined && blockFile.directory !== directory) continue;
@@ -490,7 +489,7 @@ export class BlockStore {
     }
   }
 
-  /** Resolves when files that are to go are gone. */
+  /** Waits for pending file deletions. */
   async settle(): Promise<void> {
     await this.#removals.settle();
   }
@@ -513,7 +512,7 @@ export class BlockStore {
   #add(blockFile: BlockFile, ageMs: number): void {
     const { order, clock } = this.#options;
     this.#blockFiles.set(blockFile.key, blockFile);
-    if (blockFile.kept) this.#kept.add(blockFile);
+    if (blockFile.kept) this.#dirty.add(blockFile);
     blockFile.tier.blockFiles.set(
       blockFile,
       evictionScoreOfUse(order, clock.monotonicMs() - ageMs),
@@ -521,7 +520,7 @@ export class BlockStore {
   }
 
   #charge(blockFile: BlockFile, bytes: number): void {
-    this.#kept.charged(blockFile, bytes);
+    this.#dirty.charged(blockFile, bytes);
     blockFile.bytes += bytes;
     blockFile.directory.usedBytes += bytes;
   }

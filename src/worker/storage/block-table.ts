@@ -1,6 +1,6 @@
 /**
- * The blocks of a block file, by index. Of a million block files nearly all have a first block alone, of less than 64 KiB: so that one
- * takes no Map, and its only sum no array.
+ * A compact map from index to block. Most block files have a single block under 64 KiB, so that
+ * case allocates no Map and no checksum array.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 
@@ -24,7 +24,7 @@ export class BlockTable implements Iterable<[number, BlockInfo]> {
     return index === 0 ? this.#first : this.#others?.get(index);
   }
 
-  /** `get` gives what is equal to `block`, and the same until the next `set`. */
+  /** Stores `block`. `get` returns an equal object, whose identity is stable until replaced. */
   set(index: number, block: BlockInfo): void {
     const known = compact(block);
     if (index === 0) this.#first = known;
@@ -52,18 +52,18 @@ function compact(block: BlockInfo): BlockInfo {
   return crcs.length === 1 ? new ShortBlock(length, crcs[0]!) : block;
 }
 
-/** A block of at most 64 KiB, with its one sum. */
+/** A block of at most 64 KiB, which has a single checksum. */
 class ShortBlock implements BlockInfo {
   readonly length: number;
-  /** As a signed number, which V8 keeps in place. */
-  readonly #sum: number;
+  /** Signed, so that V8 stores it inline. */
+  readonly #checksum: number;
 
-  constructor(length: number, sum: number) {
+  constructor(length: number, checksum: number) {
     this.length = length;
-    this.#sum = sum | 0;
+    this.#checksum = checksum | 0;
   }
 
   get crcs(): Uint32Array {
-    return Uint32Array.of(this.#sum);
+    return Uint32Array.of(this.#checksum);
   }
 }

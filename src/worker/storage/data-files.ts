@@ -1,10 +1,11 @@
 /**
- * The files of a block file: its data, and the sidecar that says what of the data counts.
+ * I/O on a block file's data file, and on the sidecar that records which data is valid.
  *
  * Invariants
- * 1. The sidecar on disk never says more than the data file holds: what grows, grows before it, what shrinks, after it.
- * 2. A sidecar that was synced gives way only to one that is synced, too. Others are written beside it: after a power cut
- *    nothing may be left of them, or of the data that they alone name.
+ * 1. A sidecar never describes more than the data file holds: data is written before the sidecar
+ *    update and truncated after it.
+ * 2. A synced sidecar is replaced only by another synced one. Unsynced updates go to a second file,
+ *    because a power failure may destroy them and their data.
  */
 import { renameSync, writeFileSync } from "node:fs";
 import { rename, unlink, writeFile } from "node:fs/promises";
@@ -18,11 +19,11 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import { syncPath } from "../sync-path.ts";
 
-/** In one piece. */
+/** Size of the copy buffer. */
 const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
-/** Describes the block file as it is now, behind all descriptions before; nothing is written of one that is dropped. */
+/** Writes the sidecar, after any earlier writes of it. Does nothing for a dropped block file. */
 export async function writeSidecar(
   blockFile: BlockFile,
   options: { readonly sync: boolean },
@@ -48,7 +49,7 @@ export async function writeSidecar(
       await removeFile(directory, beside);
       blockFile.syncedRevision = revision;
     }
-    // Dropped meanwhile: its files went before this one came.
+    // A concurrent drop would have missed this file.
     if (blockFile.dropped) await removeFile(directory, file);
   };
   blockFile.sidecarWrites = blockFile.sidecarWrites.then(write, write);
@@ -66,15 +67,15 @@ async function replaceFile(
   await directory.call(() => rename(`${file}.tmp`, file));
 }
 
-/** For files in memory: it takes less time than to have another thread do it. */
+/** Synchronous variant for memory tiers, where it is faster than the thread pool. */
 function replaceFileNow(file: string, bytes: Uint8Array): void {
   writeFileSync(`${file}.tmp`, bytes, { mode: 0o600 });
   renameSync(`${file}.tmp`, file);
 }
 
 /**
- * Has all data of a block file on the disk, where its tier is one. Never tries again after a failure: the system may have given up
- * what it was to write. @throws WeirError `Unavailable`, or what the system says
+ * Syncs the data file in a disk tier. Never retries: after a failed fsync the kernel may have
+ * dropped the dirty pages. @throws WeirError `Unavailable`, or the I/O error
  */
 export async function syncData(
   blockFile: BlockFile,
@@ -98,27 +99,24 @@ export async function syncData(
   }
 }
 
-/** What is left is no block file any more: data without a sidecar is cleaned at the next start. */
+/** Deletes both sidecars. A data file without one is deleted at the next startup. */
 export async function removeSidecars(directory: TierDirectory, key: string): Promise<void> {
   const [main, beside] = sidecarsOf(directory.dataPath(key));
   await removeFile(directory, beside);
   await removeFile(directory, main);
 }
 
-/** Removes all files that a directory has of a block file. */
+/** Deletes a block file's sidecars and data from one directory. */
 export async function removeCopy(directory: TierDirectory, key: string): Promise<void> {
   await removeSidecars(directory, key);
   await removeFile(directory, directory.dataPath(key));
 }
 
-/**
- * Moves the files of a block file that cannot be served out of the way. They are left for people: maybe nobody else has the
- * bytes.
- */
+/** Quarantines an unusable block file for manual recovery, as it may be the only replica. */
 export async function putAside(directory: TierDirectory, key: string): Promise<void> {
   const path = directory.dataPath(key);
   const nowMs = Date.now();
-  // The data first: it must not be found without a sidecar.
+  // Move the data first: startup would delete it if it had no sidecar.
   for (const file of [path, ...sidecarsOf(path)]) {
     const target = join(directory.asidePath, `${nowMs}.${basename(file)}`);
     await directory.call(() => rename(file, target)).catch(ignoreMissing);
@@ -126,9 +124,9 @@ export async function putAside(directory: TierDirectory, key: string): Promise<v
 }
 
 /**
- * Copies all that was written, published or not, to a new file of the same length in `directory`; holes of blocks that are not there stay
- * holes. With `salvage` damaged blocks are copied as far as they can be read; returns which these are.
- * @throws WeirError `Corrupt` when what is published is not what was written, or cannot be read: the copy is of no use then
+ * Copies the data file, including unpublished bytes and holes, to `directory`. With `salvage`,
+ * copies the readable parts of corrupt blocks and returns their indexes.
+ * @throws WeirError `Corrupt` if published data is corrupt or unreadable, without `salvage`
  */
 export async function copyData(
   blockFile: BlockFile,
@@ -141,7 +139,7 @@ export async function copyData(
   const read = salvage ? fill : readFully;
   const target = await directory.openFile(directory.dataPath(blockFile.key), "w");
   try {
-    // A file that is too short is damaged, too.
+    // Read up to the published end, so that a truncated file is detected as corrupt.
     const size = Math.max((await source.stat()).size, blockFile.end);
     for (let from = 0, index = 0; from < size; from += blockSizeBytes, index++) {
       const block = blocks.get(index);
@@ -156,7 +154,7 @@ export async function copyData(
         `Cannot copy block file "${blockFile.key}": block ${index} is not what was written`,
       );
     }
-    // Zeros were not written: the last bytes may be some.
+    // Set the length explicitly, because trailing zeros were skipped.
     await target.truncate(size);
     if (sync) await target.datasync();
     return damaged;
@@ -165,7 +163,7 @@ export async function copyData(
   }
 }
 
-/** Copies bytes [from, to) but zeros; returns the sums of the first `counted` of them. */
+/** Copies [from, to), skipping zeros. Returns checksums of the first `counted` bytes. */
 export async function copyRange(
   range: {
     readonly source: TierFile;
@@ -188,7 +186,7 @@ export async function copyRange(
   return checksums.info();
 }
 
-/** Writes all of `bytes`: one call may write less, most of all on a disk that is nearly full. */
+/** Writes all of `bytes`, continuing after short writes. */
 export async function writeFully(
   file: Pick<TierFile, "write">,
   bytes: Uint8Array,
@@ -200,7 +198,7 @@ export async function writeFully(
   }
 }
 
-/** The same for several pieces, in one call where the disk takes them; returns their length. */
+/** Writes all `pieces`, with a single writev if possible, and returns their total length. */
 export async function writeAllFully(
   file: Pick<TierFile, "write" | "writev">,
   pieces: readonly Uint8Array[],

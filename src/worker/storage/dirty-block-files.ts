@@ -1,4 +1,4 @@
-/** The block files that this worker has to keep, and how many bytes they have: there may be a million of them. */
+/** The set of dirty block files, with a running total of their size. */
 import type { BlockFile } from "./block-file.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
@@ -6,12 +6,11 @@ export class DirtyBlockFiles implements Iterable<BlockFile> {
   readonly #all = new Set<BlockFile>();
   #bytes = 0;
 
-  /** What is charged for all of them. */
   get bytes(): number {
     return this.#bytes;
   }
 
-  /** In the order of their coming; those that come meanwhile are there as well. */
+  /** Iterates in insertion order, including block files added meanwhile. */
   [Symbol.iterator](): Iterator<BlockFile> {
     return this.#all.values();
   }
@@ -26,7 +25,7 @@ export class DirtyBlockFiles implements Iterable<BlockFile> {
     if (this.#all.delete(blockFile)) this.#bytes -= blockFile.bytes;
   }
 
-  /** So many bytes more are charged for a block file, kept or not. */
+  /** Adjusts the total after a block file's size changed by `bytes`. Ignores clean ones. */
   charged(blockFile: BlockFile, bytes: number): void {
     if (this.#all.has(blockFile)) this.#bytes += bytes;
   }

@@ -1,15 +1,15 @@
 /**
- * Files on their way out, by block file: one of the same name is made only after that. What lies on a disk that hangs goes when that
- * answers.
+ * Tracks pending deletions, so that a block file is not recreated before its old files are gone.
+ * Deletions on a hung disk resume when it recovers.
  */
 import type { Logger } from "../../lib/logger.ts";
 import { isMissing } from "./data-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
 interface Removal {
-  /** Rejects when a disk hangs. */
+  /** The first attempt. Rejects if the disk hangs. */
   readonly tried: Promise<void>;
-  /** Never rejects. */
+  /** Resolves when the deletion finally ends. Never rejects. */
   readonly done: Promise<void>;
   isHeldUp: boolean;
 }
@@ -22,15 +22,12 @@ export class FileRemovals {
     this.#logger = logger;
   }
 
-  /**
-   * Resolves when the files that went by this name are gone; `undefined` when there are none. Rejects with `Unavailable` when the
-   * disk hangs that has them.
-   */
+  /** Returns the pending deletion of `key`, if any. It rejects `Unavailable` on a hung disk. */
   of(key: string): Promise<void> | undefined {
     return this.#removals.get(key)?.tried;
   }
 
-  /** Runs `remove` for files in a directory, behind the removals before it. */
+  /** Queues `remove` after earlier deletions of the same block file. */
   add(key: string, directory: TierDirectory, remove: () => Promise<void>): void {
     const before = this.#removals.get(key);
     const attempt = async (): Promise<void> => {
@@ -39,7 +36,7 @@ export class FileRemovals {
       } catch (err) {
         if (directory.hangs) throw err;
         if (!isMissing(err))
-          this.#logger.warn({ err, key }, "a file of a dropped block file stays");
+          this.#logger.warn({ err, key }, "failed to delete a dropped block file");
       }
     };
     const tried = (before?.tried ?? Promise.resolve()).then(attempt);
@@ -61,7 +58,7 @@ export class FileRemovals {
     });
   }
 
-  /** Resolves when files that are to go are gone, but those on disks that hang. */
+  /** Waits for all pending deletions, except those on hung disks. */
   async settle(): Promise<void> {
     const going = () => [...this.#removals.values()].filter((each) => !each.isHeldUp);
     for (let left = going(); left.length > 0; left = going()) {

@@ -1,7 +1,7 @@
 /**
- * Block files on their way from one directory to another. Their bytes are charged to both until the former file is gone.
+ * Moves block files between directories. Both are charged until the old file is deleted.
  *
- * Invariant: a block file is described in one place at least at any time; where a kill leaves two, the later one counts.
+ * Invariant: a sidecar always exists in at least one place. After a crash the later one wins.
  */
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -17,9 +17,9 @@ import type { Tier } from "../tiers/tiers.ts";
 export interface BlockFileMovesOptions {
   readonly removals: FileRemovals;
   readonly open: (blockFile: BlockFile) => Promise<Opened<TierFile>>;
-  /** These blocks turned out to be damaged, and no others. */
+  /** Records the complete set of corrupt blocks found while copying. */
   readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
-  /** So many bytes more are charged for a block file than before it was moved. */
+  /** Called with the change in a block file's charged size. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
 }
 
@@ -31,10 +31,9 @@ export class BlockFileMoves {
   }
 
   /**
-   * Has a block file lie in another tier, or elsewhere in its own, where `bytes` more are charged for it. The caller is the
-   * only one that adds to it. With `salvage` it is moved though some of it cannot be read.
-   * @throws WeirError `Corrupt` when it is damaged, `NotFound` when it was dropped meanwhile, `Busy` when the tier has a file of
-   *   it already; then it is where it was
+   * Moves a block file to a directory of `tier` and reserves `bytes` more. The caller must be its
+   * only writer. `salvage` allows moving corrupt data. On failure the file stays in place.
+   * @throws WeirError `Corrupt`; `NotFound` if dropped meanwhile; `Busy` if no directory is usable
    */
   async move(
     blockFile: BlockFile,
@@ -43,8 +42,8 @@ export class BlockFileMoves {
   ): Promise<void> {
     const directory = tier.directoryFor(blockFile);
     if (directory === undefined) {
-      const is = "no directory in service is without a file of it";
-      throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${is}`);
+      const reason = "every usable directory already has a file for it";
+      throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${reason}`);
     }
     const reserved = blockFile.bytes + bytes;
     directory.usedBytes += reserved;
@@ -61,25 +60,30 @@ export class BlockFileMoves {
       }
     } catch (error) {
       directory.usedBytes -= reserved;
-      // What was reserved there is no room either.
+      // The disk is full, so the released reservation must not count as free space.
       if (isFullDisk(error)) directory.noteError(error, "write");
       await this.#removeFrom(directory, blockFile.key);
       throw error;
     }
-    // Before anybody gets the new file to read it without comparing.
+    // Record corruption before a short-circuit reader can get the new file.
     this.#options.noteDamage(blockFile, damaged);
     const { path, key, syncedRevision } = blockFile;
     const former = { directory: blockFile.directory, tier: blockFile.tier, bytes: blockFile.bytes };
-    this.#settleIn(blockFile, { directory, tier, bytes: former.bytes + bytes, syncedRevision: 0 });
-    // Damaged blocks may have gone meanwhile.
+    this.#setLocation(blockFile, {
+      directory,
+      tier,
+      bytes: former.bytes + bytes,
+      syncedRevision: 0,
+    });
+    // Corrupt blocks may have been dropped meanwhile.
     directory.usedBytes += blockFile.bytes - reserved;
     try {
       await writeSidecar(blockFile, { sync });
     } catch (error) {
-      // What is dropped is nowhere any more.
+      // A dropped block file needs no rollback.
       if (!blockFile.dropped) {
         directory.usedBytes -= blockFile.bytes;
-        this.#settleIn(blockFile, { ...former, syncedRevision });
+        this.#setLocation(blockFile, { ...former, syncedRevision });
         await this.#removeFrom(directory, blockFile.key);
         throw error;
       }
@@ -94,12 +98,12 @@ export class BlockFileMoves {
       this.settleLeases(blockFile);
       return;
     }
-    // The disk may give more of it one day.
+    // Quarantine the old file: more of it may be recoverable later.
     former.directory.usedBytes -= former.bytes;
     await putAside(former.directory, blockFile.key).catch(() => undefined);
   }
 
-  /** To be called when leases of a block file ended: frees what only they held. */
+  /** Deletes a block file's old files once it has no leases. */
   settleLeases(blockFile: BlockFile): void {
     if (blockFile.leases > 0) return;
     for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
@@ -109,7 +113,7 @@ export class BlockFileMoves {
     }
   }
 
-  /** Takes away what a move left that did not come to its end. Never rejects. */
+  /** Cleans up after a failed move. Never rejects. */
   async #removeFrom(directory: TierDirectory, key: string): Promise<void> {
     const remove = () => removeCopy(directory, key);
     await remove().catch(() => {
@@ -122,13 +126,13 @@ export class BlockFileMoves {
     directory: TierDirectory,
     options: { readonly sync: boolean; readonly salvage: boolean },
   ): Promise<readonly number[]> {
-    // No other block file of this name is made meanwhile, but files of former ones may still be on their way out.
+    // Older files with the same name may still be awaiting deletion.
     await this.#options.removals.of(blockFile.key);
     const { file: source } = await this.#options.open(blockFile);
     try {
       return await copyData(blockFile, source, directory, options);
     } catch (error) {
-      // What the disk does not give is `Corrupt`: all else is said of the one that takes it.
+      // Source errors are reported as `Corrupt`, so other errors belong to the target disk.
       if (!hasCode(error, "Corrupt")) directory.noteError(error, "write");
       throw error;
     } finally {
@@ -136,8 +140,8 @@ export class BlockFileMoves {
     }
   }
 
-  /** Has a block file count where it lies from now on, as warm as it was. */
-  #settleIn(
+  /** Updates a block file's location and accounting, preserving its eviction score. */
+  #setLocation(
     blockFile: BlockFile,
     place: Pick<BlockFile, "directory" | "tier" | "bytes" | "syncedRevision">,
   ): void {
@@ -146,7 +150,7 @@ export class BlockFileMoves {
     blockFiles.delete(blockFile);
     this.#options.grown(blockFile, place.bytes - blockFile.bytes);
     Object.assign(blockFile, place);
-    // What was dropped meanwhile is nowhere.
+    // A dropped block file has no score and joins no tier.
     if (evictionScore !== undefined) place.tier.blockFiles.set(blockFile, evictionScore);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Gives a block file a file of its own. A client that had the former one open to write may do so at any time yet, though it is
- * dead for everybody else: paused, or behind a disk that stood still.
+ * Fences a former short-circuit writer by copying the block file to a new inode. A client that is
+ * presumed dead may only be paused, and could still write through its open descriptor.
  */
 import { rename } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
@@ -10,8 +10,8 @@ import type { BlockFile } from "./block-file.ts";
 import { copyRange, removeFile } from "./data-files.ts";
 
 /**
- * Puts a copy of what is published in the place of the file; who reads the former one goes on in it.
- * @throws WeirError `NoSpace`, and what the disk says
+ * Replaces the data file with a copy of its published bytes. Open readers keep the old file.
+ * @throws WeirError `NoSpace`, or a disk error
  */
 export async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {
   const { path, key, directory, prefixLength } = blockFile;
@@ -24,7 +24,7 @@ export async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile
     try {
       const target = await directory.openFile(copy, "w");
       try {
-        // In pieces: a disk that takes long over one call is taken for one that hangs.
+        // Copy in chunks: one long call would look like a hung disk.
         await copyRange({ source, target, from: 0, to: prefixLength, read: readFully }, 0);
         await target.truncate(prefixLength);
         if (directory.persistent) await target.datasync();

@@ -1,7 +1,4 @@
-/**
- * What the files of one block file say at a start that there is of it: what was written, less what a power cut, a kill or a move that
- * was cut short took away.
- */
+/** Recovers one block file at startup, after a power failure, a crash or an interrupted move. */
 import { readFile, stat, truncate } from "node:fs/promises";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -24,7 +21,7 @@ export interface Home {
 
 export interface Named extends Home {
   readonly key: string;
-  /** There is no sidecar beside the main one. */
+  /** The block file has no `.unsynced` sidecar. */
   readonly isSynced: boolean;
   readonly logger: Logger;
 }
@@ -35,14 +32,14 @@ export interface Found {
   readonly writtenMs: number;
 }
 
-/** The block file if its files are as the latest sidecar has them; `undefined` where there is more to read, or something to mend. */
+/** Fast path for files that match their latest sidecar. Returns undefined if `load` is needed. */
 export function asDescribed(home: Home, key: string, files: ReadFiles): Found | undefined {
   const { sidecars, size, writtenMs } = files;
   let known: readonly Described[];
   try {
     known = describedBy(sidecars, home, key);
   } catch {
-    // Who looks at it by itself says so.
+    // The slow path reports the error.
     return undefined;
   }
   const { blockFile, isVouchedFor } = latestOf(known, home.directory) ?? {};
@@ -51,9 +48,8 @@ export function asDescribed(home: Home, key: string, files: ReadFiles): Found | 
 }
 
 /**
- * A block file as its latest sidecar has it, if what that names is there; `undefined` when it is of no use. Data behind it
- * was never flushed, and is cut.
- * @throws WeirError when it cannot be told what it was
+ * Recovers a block file and truncates its unflushed data. Returns undefined if it is unusable.
+ * @throws WeirError if no sidecar is readable or no data is intact
  */
 export async function load(named: Named): Promise<Found | undefined> {
   const { directory, key } = named;
@@ -83,10 +79,7 @@ export async function load(named: Named): Promise<Found | undefined> {
   return { blockFile, writtenMs };
 }
 
-/**
- * The block file by the latest of its descriptions; `isVouchedFor`: what that names was written since the machine was started, or
- * synced.
- */
+/** Picks the latest sidecar. `isVouchedFor` means that it is synced or from this boot. */
 function latestOf(
   known: readonly Described[],
   { machineRun }: TierDirectory,
@@ -97,12 +90,12 @@ function latestOf(
   const isVouchedFor = run === undefined || run === machineRun;
   const synced = known.find((each) => each.run === undefined);
   blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
-  // To read all that is cached would take hours.
+  // Clean replicas are verified lazily, since reading them all could take hours.
   blockFile.isUnsure = !blockFile.kept && !isVouchedFor;
   return { blockFile, isVouchedFor };
 }
 
-/** What sidecars say of the block file of this name, the latest first. @throws WeirError as `decodeSidecar` */
+/** Decodes the sidecars of `key`, latest first. @throws WeirError as `decodeSidecar` */
 function describedBy(sidecars: readonly Buffer[], home: Home, key: string): readonly Described[] {
   return sidecars
     .map((encoded) => decodeSidecar(encoded, home))
@@ -114,7 +107,7 @@ function latestFirst(one: Described, other: Described): number {
   return other.blockFile.revision - one.blockFile.revision;
 }
 
-/** The descriptions of a block file that can be read, the latest first. */
+/** Reads a block file's valid sidecars, latest first. */
 async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<Described[]> {
   const known: Described[] = [];
   let failure: unknown;
@@ -122,7 +115,7 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
   for (const file of isSynced ? files.slice(0, 1) : files) {
     try {
       const encoded = await directory.call(() => readFile(file));
-      // It was not synced, and this is all that a power cut left.
+      // A power failure can leave an unsynced file empty.
       if (encoded.length === 0) continue;
       known.push(...describedBy([encoded], { directory, tier }, key));
     } catch (error) {
@@ -134,10 +127,7 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
   return known.sort(latestFirst);
 }
 
-/**
- * Has the latest description say what a power cut left: what was synced, and of what came later all up to the first 64 KiB
- * that are not what was written.
- */
+/** Trims a block file to its synced data plus later data up to the first corrupt unit. */
 async function keepIntact(
   { directory, key, logger }: Named,
   known: readonly Described[],
@@ -168,7 +158,7 @@ async function keepIntact(
   if (blockFile.bytes > 0) await trying(directory, writeSidecar(blockFile, { sync: true }));
 }
 
-/** What is intact of a written block file, from its start up to the first damage. */
+/** Returns the blocks of a written block file up to the first corruption. */
 async function intactBlocks(
   file: TierFile,
   { blocks, blockSizeBytes }: BlockFile,
@@ -184,7 +174,7 @@ async function intactBlocks(
   }
 }
 
-/** How many units of a block are intact before the first that is not. */
+/** Counts a block's leading intact units. */
 async function intactUnits(file: TierFile, position: number, block: BlockInfo): Promise<number> {
   for await (const { damaged } of checkBlock(file, position, block)) {
     const [first] = damaged;
@@ -200,8 +190,8 @@ function lengthOf(blocks: BlockTable): number {
 }
 
 /**
- * Of two copies, as a move leaves them that is cut short, the one that was written to last. Where bytes have to be kept and
- * are damaged, the one that has more of them; the other one is put aside then.
+ * Chooses between two files left by an interrupted move: the later one or, for corrupt dirty data,
+ * the more intact one. The other is deleted, or quarantined if the winner is incomplete.
  */
 export async function oneOf(one: Found, other: Found, logger: Logger): Promise<Found> {
   const [later, earlier] =
@@ -211,7 +201,7 @@ export async function oneOf(one: Found, other: Found, logger: Logger): Promise<F
   if (later.blockFile.kept || earlier.blockFile.kept) {
     const has = await intactLength(later.blockFile);
     const had = await intactLength(earlier.blockFile);
-    // What a writer took back may have been longer.
+    // An intact later file wins even if shorter, because the writer may have rolled back.
     const isSure =
       later.blockFile.revision > earlier.blockFile.revision && has === later.blockFile.bytes;
     if (!isSure && had > has) chosen = earlier;
@@ -219,7 +209,7 @@ export async function oneOf(one: Found, other: Found, logger: Logger): Promise<F
   }
   const { key, path } = chosen.blockFile;
   const spare = (chosen === later ? earlier : later).blockFile;
-  logger.warn({ key, chosen: path, isWhole }, "a block file was there twice");
+  logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
   const isGoing = isWhole ? removeCopy(spare.directory, key) : putAside(spare.directory, key);
   await trying(spare.directory, isGoing);
   return chosen;
@@ -240,7 +230,7 @@ async function intactLength(blockFile: BlockFile): Promise<number> {
   }
 }
 
-/** Waits for a change of what lies in a directory. Where the disk takes none any more, what is there is still to be read. */
+/** Awaits a write, recording disk errors instead of throwing: the data may still be readable. */
 export async function trying(directory: TierDirectory, change: Promise<void>): Promise<void> {
   await change.catch((error: unknown) => {
     if (!isDiskError(error)) throw error;

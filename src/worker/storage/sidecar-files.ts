@@ -1,11 +1,11 @@
 /**
- * Which files describe a block file, and reading those of very many: one small file after the other, with calls that wait for the
- * disk. That costs a tenth of having each of them made by another thread, and is for a thread alone.
+ * Names sidecar files and reads them in bulk. The reads are synchronous, which is much cheaper than
+ * the thread pool, so they must run on a dedicated thread.
  */
 import { closeSync, openSync, readSync, statSync } from "node:fs";
 import { join } from "node:path";
 
-/** The sidecar, and the one beside it that was written later and not synced. */
+/** Returns the paths of the main sidecar and of the newer, unsynced one. */
 export function sidecarsOf(path: string): readonly [string, string] {
   return [`${path}.meta`, `${path}.unsynced`];
 }
@@ -14,17 +14,17 @@ export interface FilesRequest {
   /** The directory of the block files. */
   readonly path: string;
   readonly keys: readonly string[];
-  /** Those of them with a sidecar that was not synced. */
+  /** The keys that also have an unsynced sidecar. */
   readonly withTwo: ReadonlySet<string>;
 }
 
-/** What was read of the first of them, at least of one: see `filesOf`. */
+/** Results for a non-empty prefix of the requested keys. Decode with `filesOf`. */
 export interface FilesReply {
-  /** The sidecars, one after the other. */
+  /** The concatenated sidecars. */
   readonly sidecars: Uint8Array;
   /**
-   * Of each block file `valuesEach`: bytes of the sidecar, and of the one beside it, 0 where there is none; bytes of the data, and
-   * when that was last written. What could not be read, or is too much for this, is `notRead`.
+   * Four values per block file: main sidecar size, unsynced sidecar size (0 if none), data size and
+   * data mtime. A size is `notRead` if the file was unreadable or too large.
    */
   readonly values: Float64Array;
 }
@@ -35,19 +35,19 @@ const notRead = -1;
 /** The files of one block file. */
 export interface ReadFiles {
   readonly sidecars: readonly Buffer[];
-  /** Bytes of the data. */
+  /** Size of the data file in bytes. */
   readonly size: number;
   /** Wall time at which its data was last written. */
   readonly writtenMs: number;
 }
 
-/** An answer ends when so much was read, or it took so long: nobody waits for many files of a slow disk. */
+/** Size and time limits per batch, so that a slow disk still responds promptly. */
 const enoughBytes = 512 * 1024;
 const enoughMs = 100;
 
 export function readFiles({ path, keys, withTwo }: FilesRequest): FilesReply {
   const endMs = performance.now() + enoughMs;
-  // Of what is not used the system gives nothing.
+  // Untouched pages use no physical memory.
   const memory = Buffer.allocUnsafeSlow(2 * enoughBytes);
   const values = new Float64Array(valuesEach * keys.length);
   let used = 0;
@@ -68,7 +68,7 @@ export function readFiles({ path, keys, withTwo }: FilesRequest): FilesReply {
   return { sidecars, values: values.slice(0, valuesEach * count) };
 }
 
-/** What an answer says of each block file; `undefined` where not all could be read. */
+/** Decodes a reply. An entry is undefined if any of its files could not be read. */
 export function filesOf({ sidecars, values }: FilesReply): readonly (ReadFiles | undefined)[] {
   const found: (ReadFiles | undefined)[] = [];
   let at = 0;
@@ -77,8 +77,8 @@ export function filesOf({ sidecars, values }: FilesReply): readonly (ReadFiles |
     return Buffer.from(sidecars.buffer, sidecars.byteOffset + at - length, length);
   };
   for (let i = 0; i < values.length; i += valuesEach) {
-    const of = values.subarray(i, i + valuesEach);
-    const [main = notRead, beside = notRead, size = notRead, writtenMs = 0] = of;
+    const row = values.subarray(i, i + valuesEach);
+    const [main = notRead, beside = notRead, size = notRead, writtenMs = 0] = row;
     const read = [main, beside].filter((length) => length > 0).map(next);
     const isAll = main > 0 && beside !== notRead && size !== notRead;
     found.push(isAll ? { sidecars: read, size, writtenMs } : undefined);
@@ -87,14 +87,14 @@ export function filesOf({ sidecars, values }: FilesReply): readonly (ReadFiles |
 }
 
 /** Reads a whole file; returns its length. */
-function readTo(space: Buffer, path: string): number {
+function readTo(buffer: Buffer, path: string): number {
   let file: number | undefined;
   try {
     file = openSync(path, "r");
-    const length = readSync(file, space, 0, space.length, 0);
-    return length < space.length ? length : notRead;
+    const length = readSync(file, buffer, 0, buffer.length, 0);
+    return length < buffer.length ? length : notRead;
   } catch {
-    // Who looks at the block file by itself hears what is wrong.
+    // The slow path retries this block file and reports the error.
     return notRead;
   } finally {
     if (file !== undefined) closeSync(file);

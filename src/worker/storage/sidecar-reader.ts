@@ -1,4 +1,4 @@
-/** The program of the thread that reads the files of block files at a start (sidecar-thread.ts). */
+/** Entry point of the thread that reads sidecars at startup (see sidecar-thread.ts). */
 import { parentPort } from "node:worker_threads";
 import { type FilesRequest, readFiles } from "./sidecar-files.ts";
 

@@ -1,4 +1,4 @@
-/** A thread that reads the files which describe block files, for a worker that starts and has very many (sidecar-reader.ts). */
+/** Client of the thread that reads sidecars in bulk at startup (see sidecar-reader.ts). */
 import type { Worker } from "node:worker_threads";
 import { WeirError } from "../../lib/errors.ts";
 import { startThread } from "../../lib/os/threads.ts";
@@ -11,13 +11,13 @@ interface Waiting {
 
 export class SidecarThread {
   readonly #worker: Worker;
-  /** Who waits for an answer; they come in the order of the requests. */
+  /** Pending requests. Responses arrive in the same order. */
   readonly #waiting: Waiting[] = [];
   #failure: WeirError | undefined;
 
   constructor() {
     this.#worker = startThread("worker/storage/sidecar-reader", { name: "sidecars" });
-    // A disk that hangs holds it for ever.
+    // A hung disk could block the thread forever.
     this.#worker.unref();
     this.#worker.on("message", (reply: FilesReply) => this.#waiting.shift()?.resolve(reply));
     this.#worker.on("error", (cause: unknown) => this.#fail(String(cause), cause));
@@ -33,7 +33,7 @@ export class SidecarThread {
     });
   }
 
-  /** It ends as soon as the disk lets it. */
+  /** Terminates the thread once its current disk call returns. */
   close(): void {
     void this.#worker.terminate();
   }

@@ -1,11 +1,11 @@
 /**
- * Appending to block files of this worker: what is sent here, or what a client writes into the file itself.
+ * Appends to block files, for both streamed and short-circuit writes.
  *
  * Invariants
- * 1. One writer per block file: a later one ends the earlier one, which keeps what it had flushed.
- * 2. Room is taken as data arrives; a block file that outgrows its tier moves to the next one that has room.
- * 3. Readers see exactly what was flushed.
- * 4. A file that a client may still write to, or reads, gets no bytes of others: who goes on with the block file does so in a copy.
+ * 1. A block file has one writer. A new writer aborts the old one, whose flushed data remains.
+ * 2. Space is reserved as data arrives. A block file that outgrows its tier moves to another.
+ * 3. Readers see exactly the flushed data.
+ * 4. If a client may still have the file open, the next writer continues in a copy.
  */
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import {
@@ -22,27 +22,26 @@ import { syncData, writeFully } from "./data-files.ts";
 import { copyToOwnFile } from "./private-copy.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
-/** The file of a block file that a client writes to itself. */
+/** The data file of a short-circuit write. */
 export interface LentFile {
   readonly directory: TierDirectory;
   readonly path: string;
   /** `st_ino` */
   readonly fileId: number;
-  /** There is room for its bytes [0, end). */
+  /** Space is reserved for bytes [0, end). */
   readonly end: number;
 }
 
-/** A block file whose file a client writes to, from its start and without a gap. */
+/** A block file that a co-located client writes directly and sequentially. */
 export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
   /**
-   * Makes room for bytes [0, `min`), and up to `max` where that costs nothing but cached copies. The file may be another one
-   * after that, which has all that was written.
+   * Reserves `min` bytes in total, or `max` if evicting cache suffices. May move the file.
    * @throws WeirError `NoSpace`
    */
   makeSpace(ends: { readonly min: number; readonly max: number }): Promise<LentFile>;
   /**
-   * As `flush` of a sink: the client has written these blocks, and those before them. Room that it did not use is given back.
-   * @throws WeirError `InvalidArgument` for blocks that cannot be those of the file
+   * Publishes the blocks that the client has written and releases its unused reservation.
+   * @throws WeirError `InvalidArgument` if the blocks do not match the file
    */
   publish(
     blocks: ReadonlyMap<number, BlockInfo>,
@@ -50,11 +49,11 @@ export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
   ): Promise<void>;
 }
 
-/** The writers of a store. */
+/** Tracks the open writers of a block store. */
 export class BlockFileWriters {
   readonly #blockStore: BlockStore;
   readonly #sinks = new Map<string, StoreSink>();
-  /** Openings wait for each other by block file. */
+  /** Serializes open and sync calls per block file. */
   readonly #openings = new Map<string, Promise<unknown>>();
   #writtenBytes = 0;
   #isStopping = false;
@@ -69,16 +68,17 @@ export class BlockFileWriters {
   }
 
   /**
-   * @throws WeirError `InvalidArgument` when `resumeAt` is not the length of what is there, `NotFound` when nothing is
-   * there to resume
+   * Opens a block file for appending at `resumeAt`.
+   * @throws WeirError `InvalidArgument` if that is not its length; `NotFound` if resuming a missing
+   *   file
    */
   open(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
-    return this.#inTurn(blockFileName(id), () => this.#open(id, resumeAt));
+    return this.#serialized(blockFileName(id), () => this.#open(id, resumeAt));
   }
 
   /**
-   * Makes a block file for a client that writes its file itself. `undefined` where something is there already, or the new one does
-   * not lie in a directory that `isShared`.
+   * Creates a block file for a short-circuit write. Returns undefined if it already exists or its
+   * directory is not shared.
    * @throws WeirError `NoSpace`
    */
   lend(
@@ -86,7 +86,7 @@ export class BlockFileWriters {
     isShared: (directory: TierDirectory) => boolean,
   ): Promise<LentBlockFile | undefined> {
     const key = blockFileName(id);
-    return this.#inTurn(key, async () => {
+    return this.#serialized(key, async () => {
       await this.#sinks.get(key)?.abort();
       if ((await this.#blockStore.lookUp(id)) !== undefined) return undefined;
       const blockFile = await this.#blockStore.create(id, { loaded: false, kept: true, bytes: 0 });
@@ -97,21 +97,21 @@ export class BlockFileWriters {
   }
 
   /**
-   * Has what is there of a block file on the disk, where its tier is one, whoever wrote it and is gone.
-   * With `toDisk` it is moved out of memory first, and `NoSpace` is thrown if that is impossible.
-   * @throws WeirError `NotFound`, also where its bytes up to `end` are not kept here; `Unavailable`
+   * Syncs a block file in a disk tier, with or without a writer. `toDisk` first moves it to one.
+   * @throws WeirError `NotFound` if it is missing or not held dirty up to `end`; `NoSpace`;
+   *   `Unavailable`
    */
   sync(id: BlockFileId, end?: number, { toDisk = false } = {}): Promise<void> {
     const key = blockFileName(id);
-    const missing = (why: string) =>
-      new WeirError("NotFound", `Cannot sync block file "${key}": ${why}`);
-    return this.#inTurn(key, async () => {
+    const missing = (reason: string) =>
+      new WeirError("NotFound", `Cannot sync block file "${key}": ${reason}`);
+    return this.#serialized(key, async () => {
       const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
       const blockFile = await this.#blockStore.lookUp(id);
       if (blockFile === undefined) throw missing("it is not here");
       const dirtyBytes = blockFile.kept ? blockFile.soundLength : 0;
       if (dirtyBytes < (end ?? 0))
-        throw missing(`${dirtyBytes} bytes are kept here, wanted ${end}`);
+        throw missing(`${dirtyBytes} bytes are kept here, expected ${end}`);
       if (!isSynced) await this.#blockStore.sync(blockFile, { toDisk });
       if (toDisk && !blockFile.directory.persistent) {
         throw new WeirError("NoSpace", `Cannot sync block file "${key}": no disk tier can take it`);
@@ -126,12 +126,12 @@ export class BlockFileWriters {
     await this.close();
   }
 
-  /** Ends all writers: what they flushed stays. */
+  /** Aborts all writers, preserving their flushed data. */
   async close(): Promise<void> {
     await Promise.allSettled([...this.#sinks.values()].map((sink) => sink.abort()));
   }
 
-  async #inTurn<T>(key: string, open: () => Promise<T>): Promise<T> {
+  async #serialized<T>(key: string, open: () => Promise<T>): Promise<T> {
     const before = this.#openings.get(key) ?? Promise.resolve();
     const opening = before.then(open, open);
     this.#openings.set(key, opening);
@@ -168,8 +168,8 @@ export class BlockFileWriters {
     this.#blockStore.keep(blockFile);
     blockFile.writers += 1;
     try {
-      if (this.#isStopping) throw new WeirError("Unavailable", "The worker stops");
-      // Who has a lease may read the file to its end, wherever that is.
+      if (this.#isStopping) throw new WeirError("Unavailable", "The worker is stopping");
+      // A client with a lease may read to the end of the file and would see unflushed bytes.
       const isFree = blockFile.isOwn && blockFile.leases === 0;
       if (!isNew && !isFree) await copyToOwnFile(this.#blockStore, blockFile);
       const file = await blockFile.directory.openForPieces(blockFile.path, isNew ? "w+" : "r+");
@@ -200,15 +200,15 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   readonly #blockFile: BlockFile;
   readonly #onAppend: (bytes: number) => void;
   readonly #onEnd: () => void;
-  /** What was there before this writer came. */
+  /** The state when this writer opened the block file. */
   readonly #opened: { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
-  /** What readers see. */
+  /** The state visible to readers. */
   #flushed: { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
-  /** Of what is sent here. */
+  /** Running checksums of streamed data. */
   readonly #growing: GrowingBlocks;
   #file: TierFile;
   #length: number;
-  /** Room behind `#length` that is charged for a client: bytes of its own may lie there. */
+  /** Space reserved after `#length`, which a short-circuit client may already have written. */
   #lentBytes = 0;
   #ended = false;
   /** Operations run one after the other. */
@@ -238,11 +238,11 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   append(chunk: Uint8Array): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       this.#check();
       if (!this.#blockStore.grow(this.#blockFile, chunk.length)) await this.#move(chunk.length);
-      // The file system may be fuller than was known: another one may do.
-      while (!(await this.#isWritten(chunk))) await this.#move(chunk.length);
+      // The disk may be fuller than last measured; try another.
+      while (!(await this.#tryWrite(chunk))) await this.#move(chunk.length);
       this.#growing.add(this.#length, chunk, this.#blockFile.blocks);
       this.#length += chunk.length;
       this.#onAppend(chunk.length);
@@ -250,16 +250,16 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   flush(options: FlushOptions): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       this.#check();
       if (options.toDisk === true) await this.#moveToDisk();
       await this.#flush(options);
     });
   }
 
-  /** For others than its writer, who may be closing it: false when he came first. */
+  /** Syncs on behalf of another caller. Returns false if the writer has already closed. */
   syncUnlessEnded({ toDisk }: { toDisk: boolean }): Promise<boolean> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       if (this.#ended) return false;
       this.#check();
       if (toDisk) await this.#moveToDisk();
@@ -271,7 +271,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   makeSpace({ min, max }: { min: number; max: number }): Promise<LentFile> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       this.#check();
       const blockFile = this.#blockFile;
       const needed = min - this.#length - this.#lentBytes;
@@ -288,7 +288,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   publish(blocks: ReadonlyMap<number, BlockInfo>, options: { sync: boolean }): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       this.#check();
       const length = await this.#lengthWith(blocks);
       const addedBytes = length - this.#length;
@@ -302,17 +302,17 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   close(options: { keep: boolean }): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       if (this.#ended) return;
       try {
         if (options.keep) {
           this.#check();
           await this.#flush({ sync: false });
-          await this.#cutTo(this.#flushed);
+          await this.#rollBack(this.#flushed);
         } else {
-          await this.#cutTo(this.#opened);
+          await this.#rollBack(this.#opened);
         }
-        // Who closes it has written all that he ever will.
+        // After a clean close, the client will not write again.
         this.#blockFile.isOwn = true;
       } finally {
         await this.#end();
@@ -321,10 +321,10 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   abort(): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#serialized(async () => {
       if (this.#ended) return;
       try {
-        await this.#cutTo(this.#flushed);
+        await this.#rollBack(this.#flushed);
       } finally {
         await this.#end();
       }
@@ -347,14 +347,14 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     }
   }
 
-  #inTurn<T>(action: () => Promise<T>): Promise<T> {
+  #serialized<T>(action: () => Promise<T>): Promise<T> {
     const turn = this.#queue.then(action, action);
     this.#queue = turn.catch(() => undefined);
     return turn;
   }
 
-  /** False when the disk is full; what was charged for the chunk is given back then. */
-  async #isWritten(chunk: Uint8Array): Promise<boolean> {
+  /** Writes a chunk. If the disk is full, releases its reservation and returns false. */
+  async #tryWrite(chunk: Uint8Array): Promise<boolean> {
     try {
       await writeFully(this.#file, chunk, this.#length);
       return true;
@@ -383,7 +383,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     this.#file = await this.#blockFile.directory.openForPieces(this.#blockFile.path, "r+");
   }
 
-  /** Where the block file ends with blocks that a client has written. */
+  /** Validates the blocks that a client wrote and returns the resulting length. */
   async #lengthWith(blocks: ReadonlyMap<number, BlockInfo>): Promise<number> {
     const { blockSizeBytes } = this.#blockFile;
     let length = this.#length;
@@ -402,11 +402,11 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     return length;
   }
 
-  #misfit(why: string): WeirError {
-    return new WeirError("InvalidArgument", `${this.#operation}: ${why}`);
+  #misfit(reason: string): WeirError {
+    return new WeirError("InvalidArgument", `${this.#operation}: ${reason}`);
   }
 
-  /** `written`: blocks that a client has written. */
+  /** Publishes the appended data, or the short-circuit client's `written` blocks. */
   async #flush(
     options: { sync: boolean },
     written?: ReadonlyMap<number, BlockInfo>,
@@ -419,8 +419,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     this.#flushed = { length: this.#length, blocks: new Map(blockFile.blocks) };
   }
 
-  /** Takes back what came after a state. */
-  async #cutTo(state: {
+  /** Rolls the block file back to an earlier state. */
+  async #rollBack(state: {
     readonly length: number;
     readonly blocks: ReadonlyMap<number, BlockInfo>;
   }): Promise<void> {
@@ -430,17 +430,17 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       this.#blockStore.drop(blockFile);
       return;
     }
-    const goingBytes = this.#length + this.#lentBytes - state.length;
-    if (goingBytes === 0) return;
+    const releasedBytes = this.#length + this.#lentBytes - state.length;
+    if (releasedBytes === 0) return;
     if (state.length < this.#length) {
-      // What was synced may name more than is to stay: nothing else may be found after a power cut once that is cut off.
+      // Replace a synced sidecar durably, or after a power failure it would list truncated data.
       const sync = blockFile.syncedRevision > 0;
       if (sync) await syncData(blockFile, this.#file);
       blockFile.takeBack(state.blocks);
       await this.#blockStore.publish(blockFile, state.blocks, { sync });
     }
     await this.#file.truncate(state.length);
-    this.#blockStore.shrink(blockFile, goingBytes);
+    this.#blockStore.shrink(blockFile, releasedBytes);
     this.#length = state.length;
     this.#lentBytes = 0;
   }

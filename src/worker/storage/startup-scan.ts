@@ -1,10 +1,9 @@
 /**
- * What the tiers hold when the worker starts: whole block files are taken over, leftovers are cleaned.
+ * Scans the tiers at startup, recovering valid block files and deleting leftovers.
  *
- * Only names are read before the worker serves. What belongs to them is looked at behind that, and at once where somebody asks for
- * it. Where a directory has very many block files a thread reads their files, and those that are as they are described are taken over
- * at once, by the hundred; the others are looked at one by one. What lies on a disk that hangs meanwhile is neither there nor gone
- * until that answers.
+ * Only file names are read before the worker serves. Sidecars are read in the background or on
+ * first access, and by dedicated threads in large directories. Block files on a hung disk stay
+ * unknown until it responds.
  */
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
@@ -23,34 +22,34 @@ import type { Tier } from "../tiers/tiers.ts";
 
 const parallel = 16;
 const lackPauseMs = 100;
-/** Names that are read at once. */
+/** Directory entries read per batch. */
 const namesAtOnce = 1024;
-/** Block files whose files a thread reads at once: what they come to is taken over in one turn. */
+/** Block files per thread request; each batch is registered in one event loop iteration. */
 const filesAtOnce = 500;
-/** Threads of a directory: a disk gives more to two that wait for it, and one reads on while what the other read is taken over. */
+/** Threads per directory. A second one keeps the disk busy while a batch is registered. */
 const threadsEach = 2;
-/** With fewer left a thread takes longer to start than they do. */
-const veryMany = 1000;
-/** Names of the files of a block file; what goes by another one was being made. */
+/** Minimum number of block files that justifies starting threads. */
+const bulkScanThreshold = 1000;
+/** Matches data files and sidecars. Any other name is a leftover temporary file. */
 const fileName = /^(\d+\.\d+)(?:\.meta|(\.unsynced))?$/;
 
 export interface BlockFileScanOptions {
   readonly tiers: readonly Tier[];
   readonly blockSizeBytes: number;
   readonly logger: Logger;
-  /** Takes over a block file, each once. `ageMs`: since its data was last written. */
+  /** Called once per recovered block file, with the time since its last write. */
   readonly found: (blockFile: BlockFile, ageMs: number) => void;
 }
 
 interface Searched extends Home {
   /**
-   * Block files with files here that were not looked at, and whether one of these is a sidecar that was not synced. A block file may be
-   * in more than one place, as a move leaves it that is cut short.
+   * Unscanned block files, mapped to whether they have an unsynced sidecar. After an interrupted
+   * move, a block file can appear in several directories.
    */
   readonly left: Map<string, boolean>;
 }
 
-/** What was left of a block file in a directory. */
+/** One directory in which a block file was found. */
 interface Place {
   readonly home: Searched;
   readonly isUnsynced: boolean;
@@ -60,7 +59,7 @@ export class BlockFileScan {
   readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
   readonly #inFlight = new Map<string, Promise<void>>();
-  /** Disks that hang and have what is left. */
+  /** Hung directories whose scan resumes when they recover. */
   readonly #awaited = new Set<TierDirectory>();
   #isListed = true;
   #stopped = false;
@@ -72,25 +71,25 @@ export class BlockFileScan {
     );
   }
 
-  /** Reads the names; nothing may be put into the directories before that is done. */
+  /** Lists all file names. Nothing may be written to the directories until this resolves. */
   static async begin(options: BlockFileScanOptions): Promise<BlockFileScan> {
     const scan = new BlockFileScan(options);
     for (const home of scan.#homes) await scan.#list(home);
     return scan;
   }
 
-  /** Whether all is known that the directories held. */
+  /** Whether the scan is complete. */
   get isWhole(): boolean {
     const isLeft = this.#homes.some(({ left }) => left.size > 0);
     return this.#isListed && !isLeft && this.#inFlight.size === 0;
   }
 
-  /** Looks at all that is left, but on disks that hang: that follows when they answer. False when it was stopped before. */
+  /** Scans the remaining block files, deferring hung disks. Returns false if stopped. */
   async run(): Promise<boolean> {
     await Promise.all(this.#homes.map((home) => this.#takeMany(home)));
     const hanging = this.#homes.filter(({ directory, left }) => directory.hangs && left.size > 0);
     for (const { directory } of hanging) this.#await(directory);
-    // What cannot be looked at is left at the end.
+    // Block files on hung disks remain in `left`.
     const open = this.#homes.filter(({ directory }) => !directory.hangs);
     const keys = open.flatMap(({ left }) => [...left.keys()]).values();
     const work = async (): Promise<void> => {
@@ -109,8 +108,8 @@ export class BlockFileScan {
   }
 
   /**
-   * Resolves when it is known what there is of a block file.
-   * @throws WeirError `Unavailable` when its disk hangs
+   * Scans one block file now, unless that is already done.
+   * @throws WeirError `Unavailable` if its disk hangs
    */
   async look(key: string): Promise<void> {
     const homes = this.#homes.filter(({ left }) => left.has(key));
@@ -152,7 +151,7 @@ export class BlockFileScan {
         }
       }
     } catch (error) {
-      // None of a disk that does not give them.
+      // A failed disk is taken out of service instead of failing startup.
       if (directory.failure === undefined && !isDiskError(error)) throw error;
       directory.noteError(error, "write");
       if (!directory.hangs) return;
@@ -161,10 +160,10 @@ export class BlockFileScan {
     }
   }
 
-  /** Has threads read the files of a directory, if there are very many, and takes over what is as it is described. */
+  /** Scans a large directory with threads, registering the block files that need no repair. */
   async #takeMany(home: Searched): Promise<void> {
     const { directory, left } = home;
-    if (left.size < veryMany) return;
+    if (left.size < bulkScanThreshold) return;
     const keys = left.keys();
     const unread: string[] = [];
     const next = (): readonly string[] => {
@@ -190,7 +189,7 @@ export class BlockFileScan {
         }
       } catch (err) {
         if (!isHang(err))
-          this.#options.logger.warn({ err }, "block files are looked at one by one");
+          this.#options.logger.warn({ err }, "bulk scan failed; scanning block files individually");
       } finally {
         thread?.close();
       }
@@ -207,7 +206,7 @@ export class BlockFileScan {
     const nowMs = Date.now();
     for (const [i, read] of files.entries()) {
       const key = keys[i]!;
-      // Somebody may have asked for it meanwhile, and changed it.
+      // It may have been looked up and modified since the thread read it.
       const known = read && home.left.has(key) ? asDescribed(home, key, read) : undefined;
       if (known === undefined || isOfOtherSize(known.blockFile, blockSizeBytes)) continue;
       home.left.delete(key);
@@ -215,7 +214,7 @@ export class BlockFileScan {
     }
   }
 
-  /** @throws WeirError `Unavailable` when a disk hangs: then nothing is taken over */
+  /** Recovers and registers one block file. @throws WeirError `Unavailable` if a disk hangs */
   async #takeOver(key: string, places: readonly Place[]): Promise<void> {
     const { blockSizeBytes, logger, found } = this.#options;
     let chosen: Found | undefined;
@@ -223,17 +222,18 @@ export class BlockFileScan {
       const { directory, tier } = home;
       try {
         const named = { directory, tier, key, isSynced: !isUnsynced, logger };
-        const copy = await withoutLack(() => load(named));
+        const copy = await retryOnExhaustion(() => load(named));
         if (copy === undefined || isOfOtherSize(copy.blockFile, blockSizeBytes)) {
           await trying(directory, removeCopy(directory, key));
         } else {
           const other = chosen;
-          chosen = other === undefined ? copy : await withoutLack(() => oneOf(copy, other, logger));
+          chosen =
+            other === undefined ? copy : await retryOnExhaustion(() => oneOf(copy, other, logger));
         }
       } catch (err) {
         if (isHang(err)) throw err;
-        logger.error({ err, key }, "a block file cannot be taken over");
-        // What cannot be moved stays: it may be all that there is of it.
+        logger.error({ err, key }, "failed to recover a block file");
+        // If quarantine fails, leave the files in place: they may be the only replica.
         await putAside(directory, key).catch(() => undefined);
       }
     }
@@ -241,7 +241,7 @@ export class BlockFileScan {
   }
 }
 
-/** Whether it is of no use, since the blocks of the cluster have another size now. The store has its bytes. */
+/** Whether a replica was loaded from the UFS with another block size, and can be discarded. */
 function isOfOtherSize({ loaded, blockSizeBytes }: BlockFile, now: number): boolean {
   return loaded && blockSizeBytes !== now;
 }
@@ -260,7 +260,7 @@ async function* namesIn(directory: TierDirectory): AsyncIterable<readonly string
   }
 }
 
-/** The next names: one call for all, as there may be millions. */
+/** Reads the next batch of names, so that one guarded disk call covers many entries. */
 async function pageOf(names: Dir): Promise<readonly string[]> {
   const page: string[] = [];
   while (page.length < namesAtOnce) {
@@ -271,8 +271,8 @@ async function pageOf(names: Dir): Promise<readonly string[]> {
   return page;
 }
 
-/** Tries again until the process has what it lacks. */
-async function withoutLack<T>(look: () => Promise<T>): Promise<T> {
+/** Retries `look` while it fails from resource exhaustion, such as EMFILE. */
+async function retryOnExhaustion<T>(look: () => Promise<T>): Promise<T> {
   for (;;) {
     try {
       return await look();

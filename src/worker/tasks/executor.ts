@@ -1,4 +1,4 @@
-/** Executes what a leader asks of this worker. Every task ends in a result; none throws. */
+/** Executes the leader's tasks. Errors are returned as `failed` results, never thrown. */
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -26,10 +26,10 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly logger: Logger;
 }
 
-/** An attempt of a task: whether it may go on, and what goes on behind its end. */
+/** Cancellation and fencing for one task attempt. `outlives` registers calls that outlast it. */
 export interface Attempt {
   readonly signal: AbortSignal;
-  /** Asked before each step on a store that others see; throws when the step must not be taken. */
+  /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
   readonly permit: () => void;
   readonly outlives: (ended: Promise<unknown>) => void;
 }
@@ -61,9 +61,9 @@ export class TaskExecutor {
     }
   }
 
-  async #execute(task: Task, going: Attempt): Promise<TaskResult> {
+  async #execute(task: Task, attempt: Attempt): Promise<TaskResult> {
     const { taskId } = task;
-    const { signal } = going;
+    const { signal } = attempt;
     switch (task.kind) {
       case "listDirectory": {
         const { mounts } = this.#options;
@@ -72,7 +72,7 @@ export class TaskExecutor {
           task.mount.id === unmountedId
             ? await mounts.useOnce(task.mount, async (ufs) => {
                 const page = await list(ufs);
-                await needWritable(ufs);
+                await requireWritable(ufs);
                 return page;
               })
             : await list(mounts.use(task.mount));
@@ -80,13 +80,13 @@ export class TaskExecutor {
       }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
-        const done = await new WritebackExecutor(ufs, this.#options, going).perform(task.action);
+        const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(task.action);
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "stage":
-        return stage(task, this.#options, going);
+        return stage(task, this.#options, attempt);
       case "deleteStaging":
-        return deleteStaging(task, this.#options, going);
+        return deleteStaging(task, this.#options, attempt);
       case "freeSpace":
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
@@ -129,7 +129,7 @@ export class TaskExecutor {
 }
 
 /** Refuses a UFS that is about to be mounted read-write and cannot be written. */
-async function needWritable(ufs: UnderFileSystem): Promise<void> {
+async function requireWritable(ufs: UnderFileSystem): Promise<void> {
   try {
     await ufs.checkWritable?.();
   } catch (cause) {
@@ -141,7 +141,7 @@ async function needWritable(ufs: UnderFileSystem): Promise<void> {
   }
 }
 
-/** A page of a directory, or what is known of one name in it. */
+/** Lists a page of a UFS directory, or stats the names given in `only` or `paths`. */
 async function listIn(
   ufs: UnderFileSystem,
   { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,

@@ -1,6 +1,6 @@
 /**
- * Has a block file here that other workers or the store have: as this worker's duty where no store has it, else as a cached
- * copy, or a range of its blocks. What is here already is as good as its sums say, and only the rest is fetched, and what is damaged.
+ * Replicates a block file to this worker: as a dirty replica if it is unpersisted, otherwise as
+ * cache. Only missing or corrupt data is fetched.
  */
 import { type Layout, readLayout } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
@@ -22,35 +22,35 @@ export interface CopyOptions {
 }
 
 /**
- * Resolves when the bytes are here, on disk where the tier is one and they are to be kept.
- * @throws WeirError when nobody gives them, or no tier has the room
+ * Creates the replica and, if it is dirty and in a disk tier, syncs it.
+ * @throws WeirError if no source has the data or no tier has space
  */
 export async function copyBlockFile(
   task: CopyTask,
   options: CopyOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // The masters are asked for pins now and then: what is copied for one lies there from the first.
+  // Record the pin before the next poll, so that the replica starts in the right medium.
   if (task.medium !== undefined) options.blockStore.space.pinned.set(task.inode, task.medium);
-  if (task.ufs === undefined) await keep(task, options, signal);
+  if (task.ufs === undefined) await copyDirty(task, options, signal);
   else await cache(task, task.ufs, options, signal);
 }
 
-async function keep(task: CopyTask, options: CopyOptions, signal: AbortSignal): Promise<void> {
+async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSignal): Promise<void> {
   const { blockStore, writers } = options;
   const { inode, writeId, size } = task;
   const found = await blockStore.lookUp({ inode, writeId });
-  // It may have gaps, and nobody can write on there.
+  // A replica loaded from the UFS may have gaps and cannot be appended to.
   if (found?.loaded === true) blockStore.drop(found);
-  else if (found !== undefined) await makeSound(found, task, options, signal);
+  else if (found !== undefined) await verifyAndRepair(found, task, options, signal);
   const resumeAt = blockStore.peek({ inode, writeId })?.prefixLength ?? 0;
   const sink = await writers.open({ inode, writeId }, { resumeAt });
   try {
     const rest = { offset: resumeAt, length: Math.max(0, size - resumeAt) };
     for await (const chunk of readOthers(task, rest, options, signal)) await sink.append(chunk);
     if (sink.length < size) {
-      const is = `got ${sink.length} bytes, wanted ${size}`;
-      throw new WeirError("Corrupt", `Cannot copy block file ${inode}.${writeId}: ${is}`);
+      const reason = `got ${sink.length} bytes, expected ${size}`;
+      throw new WeirError("Corrupt", `Cannot copy block file ${inode}.${writeId}: ${reason}`);
     }
     await sink.flush({ sync: true, toDisk: task.toDisk !== undefined });
     if (task.toDisk === "required") await writers.sync({ inode, writeId }, size, { toDisk: true });
@@ -61,18 +61,18 @@ async function keep(task: CopyTask, options: CopyOptions, signal: AbortSignal): 
   await sink.close({ keep: true });
 }
 
-/** Has the bytes that are here be those that were written. */
-async function makeSound(
+/** Verifies the existing local replica and repairs it if needed. */
+async function verifyAndRepair(
   blockFile: BlockFile,
   task: CopyTask,
   options: CopyOptions,
   signal: AbortSignal,
 ): Promise<void> {
   const { blockStore } = options;
-  // Of a copy that is to be kept nothing goes, whatever of it is damaged.
+  // Mark it dirty first, so that the check does not drop corrupt blocks.
   blockStore.keep(blockFile);
   await blockStore.checks.check(blockFile).catch((error: unknown) => {
-    // It is dropped then, and made anew.
+    // If the file is missing, the replica is dropped and copied again.
     if (!hasCode(error, "NotFound")) throw error;
   });
   if (blockFile.dropped || blockFile.damaged.size === 0) return;
@@ -90,14 +90,14 @@ async function cache(
   const blockFile = { inode, writeId };
   const { blockSizeBytes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
-  // The beginning of what was written: loaded blocks do not go together with it.
+  // A partial written replica cannot be completed with loaded blocks.
   const isPart = found?.loaded === false && found.prefixLength < size;
-  const isToGo = isPart && !found.kept && found.writers === 0;
-  if (isToGo) blockStore.drop(found);
+  const mustDrop = isPart && !found.kept && found.writers === 0;
+  if (mustDrop) blockStore.drop(found);
   const beganMs = performance.now();
   const { from = 0, to = Infinity } = task.blocks ?? {};
-  // Who asks for a range counts on what is dropped.
-  const begin = isToGo ? 0 : from * blockSizeBytes;
+  // Reload the dropped prefix too, because the leader assumes that it is still here.
+  const begin = mustDrop ? 0 : from * blockSizeBytes;
   const end = Math.min(size, to * blockSizeBytes);
   for (let offset = begin; offset < end; offset += blockSizeBytes) {
     signal.throwIfAborted();
@@ -119,7 +119,7 @@ async function cache(
   }
 }
 
-/** Bytes of the block file from the workers that have it. */
+/** Reads a range of the block file from the source workers. */
 function readOthers(
   { inode, writeId, size, from }: CopyTask,
   range: { readonly offset: number; readonly length: number },

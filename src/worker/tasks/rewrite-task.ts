@@ -1,4 +1,4 @@
-/** Puts the bytes of a range of a file together in one block file, on this worker and others. */
+/** Rewrites a range of a file into a single block file on a chain of workers. */
 import type { BlockClient } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -18,8 +18,8 @@ export interface CompactOptions {
 }
 
 /**
- * Ends when all workers of the chain hold the block file, on disk where they have one; else none of them is to keep it.
- * @throws WeirError when bytes could not be read, or a worker of the chain fails
+ * Writes and syncs the block file on the whole chain. On failure, discards it everywhere.
+ * @throws WeirError if the read or a worker in the chain fails
  */
 export async function compact(
   task: CompactTask,
@@ -38,7 +38,7 @@ export async function compact(
     if (writer.length !== range.length) {
       throw new WeirError(
         "Corrupt",
-        `Cannot compact inode ${inode}: got ${writer.length} bytes, wanted ${range.length}`,
+        `Cannot compact inode ${inode}: got ${writer.length} bytes, expected ${range.length}`,
       );
     }
     await writer.flush({ sync: true, toDisk: task.toDisk !== undefined });
@@ -46,7 +46,7 @@ export async function compact(
       await writers.sync({ inode, writeId }, range.length, { toDisk: true });
     }
   } catch (error) {
-    // What stays of it at a worker that does not answer is dropped as nobody's.
+    // A replica left on an unreachable worker is deleted later as an orphan.
     await writer.close({ keep: false }).catch(() => undefined);
     throw error;
   }

@@ -1,14 +1,13 @@
 /**
- * The tasks that leaders gave this worker: those in flight, and the results that no leader has taken yet.
+ * Tracks this worker's running tasks and their unacknowledged results.
  *
  * Invariants
- * 1. Tasks of a term that is over are refused, and those in flight are ended: a later leader may have asked another
- *    worker for the opposite. Jobs alone go on (worker/jobs/running-jobs.ts).
- * 2. A side effect on a store is in flight once at a time, and goes on only while the leader that asked for it is heard of
- *    (worker/writeback/lease.ts). What leaders must wait for, since it cannot be called back, is in `ending`: what an earlier one
- *    asked for, and what hangs in a store that does not answer.
- * 3. A side effect that is handed over again after it was answered is not done again, but answered again: the hand-over and
- *    the answer may have crossed.
+ * 1. Tasks from an old term are rejected or cancelled, because the new leader may have issued
+ *    conflicting ones. Only jobs continue (worker/jobs/running-jobs.ts).
+ * 2. A write-back operation has one attempt at a time and needs the lease
+ *    (worker/writeback/lease.ts). `ending` lists hung and old-term attempts, which the leader must
+ *    wait for.
+ * 3. A redelivered write-back task gets its cached result, since task and result may have crossed.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { dropOldest } from "../../lib/collections/drop-oldest.ts";
@@ -30,23 +29,23 @@ import type { Attempt } from "./executor.ts";
 interface Running {
   readonly term: number;
   readonly abort: AbortController;
-  /** Set when it is done and not delivered. */
+  /** Set once the task has finished. */
   result: TaskResult | undefined;
 }
 
-/** Answers about side effects that are kept for when their tasks are handed over again. */
-const keptAnswers = 1000;
+/** Number of results cached for redelivered tasks. */
+const maxCachedResults = 1000;
 
-/** The latest attempt of a side effect that has not ended. */
+/** The latest unfinished attempt of a write-back operation. */
 interface WritebackEntry {
   readonly running: Running;
-  /** Resolves when nothing goes on any more, in the store neither. */
+  /** Resolves when the attempt and all its UFS calls have ended. */
   readonly ended: Promise<unknown>;
-  /** It was answered, and goes on. */
+  /** The attempt has returned a result, but a UFS call is still running. */
   hangs: boolean;
 }
 
-/** What a leader says of tasks. */
+/** The task-related fields of a heartbeat response. */
 export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "writebackLeaseMs">;
 
 export class WorkerTasks {
@@ -55,16 +54,16 @@ export class WorkerTasks {
   readonly #running = new Map<number, Running | JobRun>();
   readonly #jobs: RunningJobs;
   readonly #writeback = new Map<WritebackOpId, WritebackEntry>();
-  /** That have not ended: one that is to end does so with the block that is on its way. */
-  readonly #replicas = new Map<CopyTask, Running>();
-  /** Of this term, delivered ones. */
+  /** Running copy tasks. A cancelled one still finishes its current block. */
+  readonly #copyTasks = new Map<CopyTask, Running>();
+  /** Results delivered in the current term. */
   readonly #answered = new Map<number, TaskResult>();
   readonly #lease: WritebackLease;
   #term = 0;
 
   constructor(options: {
     execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
-    /** There are results to deliver. */
+    /** Called when a result is ready for delivery. */
     onResult: () => void;
     clock: Clock;
   }) {
@@ -76,58 +75,58 @@ export class WorkerTasks {
     });
   }
 
-  /** The latest term of a leader that was heard of. */
+  /** The highest leader term seen. */
   get term(): number {
     return this.#term;
   }
 
-  /** Tasks that are no jobs: in flight, or with results to deliver. */
+  /** Number of non-job tasks that are running or have undelivered results. */
   get besidesJobs(): number {
     let count = 0;
     for (const running of this.#running.values()) if (!isJob(running)) count++;
     return count;
   }
 
-  /** Of all tasks in flight, and of those with results to deliver. */
+  /** Ids of all tasks that are running or have undelivered results. */
   get ids(): number[] {
     return [...this.#running.keys()];
   }
 
-  /** Side effects that go on here though nobody waits for their results. */
+  /** Write-back operations that are still running although hung or from an earlier term. */
   get ending(): WritebackOpId[] {
     return [...this.#writeback]
       .filter(([, { running, hangs }]) => hangs || running.term < this.#term)
       .map(([op]) => op);
   }
 
-  /** There was a leader of this term: none of before is obeyed, by a process that has just begun neither. */
+  /** Advances to `term` if it is newer, which fences off earlier leaders. */
   follow(term: number): void {
     if (term > this.#term) this.#supersede(term);
   }
 
-  /** Takes what a leader answered to a request that was sent at `sentMs` (monotonic). False: its term is over. */
+  /** Applies the response to a heartbeat sent at monotonic `sentMs`. False if its term is stale. */
   take(orders: Orders, sentMs: number): boolean {
     if (orders.term < this.#term) return false;
     this.follow(orders.term);
     this.#lease.extend(sentMs, orders.writebackLeaseMs);
     for (const taskId of orders.cancelled ?? []) {
-      const error = new WeirError("Cancelled", "It is not wanted any more");
+      const error = new WeirError("Cancelled", "The leader cancelled the task");
       this.#running.get(taskId)?.abort.abort(error);
     }
     for (const task of orders.tasks) this.#start(task);
     return true;
   }
 
-  /** Blocks of which some may still come, for leaders that are none any more. */
+  /** Block ranges that copy tasks from earlier terms may still be loading. */
   get arriving(): BlockSpan[] {
-    return [...this.#replicas]
+    return [...this.#copyTasks]
       .filter(([, { term }]) => term < this.#term)
       .map(([{ inode, writeId, blocks }]) => {
         return { inode, writeId, ...(blocks ?? { from: 0, to: Number.MAX_SAFE_INTEGER }) };
       });
   }
 
-  /** The first `limit` results that no leader has taken. */
+  /** Returns up to `limit` undelivered results. */
   results(limit: number): TaskResult[] {
     const done: TaskResult[] = [];
     for (const { result } of this.#running.values()) {
@@ -136,7 +135,7 @@ export class WorkerTasks {
     return done;
   }
 
-  /** A leader took these results. */
+  /** Marks results as acknowledged by the leader. */
   delivered(results: readonly TaskResult[]): void {
     for (const result of results) {
       const running = this.#running.get(result.taskId);
@@ -145,11 +144,11 @@ export class WorkerTasks {
       if (isJob(running)) this.#jobs.leave(running);
       if (!["ufsDone", "staged", "failed"].includes(result.kind)) continue;
       this.#answered.set(result.taskId, result);
-      dropOldest(this.#answered, keptAnswers);
+      dropOldest(this.#answered, maxCachedResults);
     }
   }
 
-  /** Ends what is in flight. */
+  /** Cancels all running tasks. */
   stop(error: WeirError): void {
     for (const { abort } of this.#running.values()) abort.abort(error);
     this.#jobs.stop(error);
@@ -168,7 +167,7 @@ export class WorkerTasks {
   }
 
   #start(task: Task): void {
-    // The leader may hand over a task twice; the one in flight answers for both.
+    // Ignore a duplicate of a running task.
     if (this.#running.has(task.taskId)) return;
     if (task.kind === "runJob") {
       this.#startJob(task);
@@ -184,10 +183,10 @@ export class WorkerTasks {
       return;
     }
     const result =
-      task.kind === "writebackOp" ? this.#affect(task, running) : this.#run(task, running);
-    if (task.kind === "copyBlockFile") this.#replicas.set(task, running);
+      task.kind === "writebackOp" ? this.#runWriteback(task, running) : this.#run(task, running);
+    if (task.kind === "copyBlockFile") this.#copyTasks.set(task, running);
     void result.then((answer) => {
-      if (task.kind === "copyBlockFile") this.#replicas.delete(task);
+      if (task.kind === "copyBlockFile") this.#copyTasks.delete(task);
       running.result = answer;
       this.#onResult();
     });
@@ -196,7 +195,7 @@ export class WorkerTasks {
   #startJob(task: RunJobTask): void {
     const free = { permit: () => undefined, outlives: () => undefined };
     const run = this.#jobs.take(task, (signal) => this.#execute(task, { signal, ...free }));
-    // The task by which it was handed over before is nobody's any more.
+    // Forget earlier task ids for the same attempt.
     for (const [taskId, each] of this.#running) if (each === run) this.#running.delete(taskId);
     this.#running.set(task.taskId, run);
     if (run.result !== undefined) this.#onResult();
@@ -211,8 +210,11 @@ export class WorkerTasks {
     return this.#execute(task, { signal: running.abort.signal, permit, outlives });
   }
 
-  /** Starts side effects when the attempts before them have ended, in the store as well. */
-  #affect(task: Extract<Task, { kind: "writebackOp" }>, running: Running): Promise<TaskResult> {
+  /** Runs a write-back task once earlier attempts and their UFS calls have ended. */
+  #runWriteback(
+    task: Extract<Task, { kind: "writebackOp" }>,
+    running: Running,
+  ): Promise<TaskResult> {
     const ops = opsOf(task);
     const before = Promise.all(ops.map(async (op) => this.#writeback.get(op)?.ended));
     const hanging: Promise<unknown>[] = [];
@@ -243,7 +245,6 @@ export class WorkerTasks {
   }
 }
 
-/** A job is of no term. */
 function isJob(running: Running | JobRun): running is JobRun {
   return "epoch" in running;
 }

@@ -1,6 +1,6 @@
 /**
- * The stores below the mounts, opened when first needed, each under a guard of its own. A mount's id is never used again, so
- * what is open stays right until its mount is changed.
+ * Opens each mount's UFS on demand, with its own timeouts and circuit breaker. Mount ids are never
+ * reused, so an open UFS stays valid until its mount is updated.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -10,32 +10,32 @@ import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/guarded.t
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
-/** One store, as it is opened. */
+/** The settings needed to open one UFS. */
 export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options">;
 
 export interface UfsMountsOptions {
-  /** All mounts, from a master. */
+  /** Fetches all mounts from a master. */
   readonly targets: () => Promise<readonly MountTarget[]>;
-  readonly open: (store: UfsTarget) => Promise<UnderFileSystem>;
+  readonly open: (target: UfsTarget) => Promise<UnderFileSystem>;
   readonly clock: Clock;
-  /** Reads and looks in one local store at once: each may hold a thread of the process. */
+  /** Concurrent reads and stats per local UFS. Each can block an I/O thread. */
   readonly localInFlight: number;
-  /** Other deadlines than those of the product. */
+  /** Overrides for the default limits. */
   readonly limits?: Partial<GuardLimits>;
 }
 
-/** Reads and looks in one store of another machine at once: as many as it gets connections. */
+/** Concurrent reads and stats per remote UFS; matches its connection pool size. */
 const remoteInFlight = 64;
-/** Readers learn of changed mounts this late at most. */
+/** Age at which the cached mount table is refreshed. */
 const freshMs = 2000;
-/** A store that is asked for a look before it is mounted answers within this, or is refused. */
+/** Call timeout for a UFS that is being checked before it is mounted. */
 const onceLimitMs = 7000;
 
 interface Mounted {
-  /** What it was opened by. */
+  /** The serialized settings, to detect mount updates. */
   readonly key: string;
   readonly ufs: UnderFileSystem;
-  /** Each store under a guard of its own: one, or the layers of a union by their names. */
+  /** One guard for a plain mount, or one per layer for a union mount. */
   readonly guards: readonly { readonly layer: string | undefined; readonly guard: GuardedUfs }[];
 }
 
@@ -49,7 +49,7 @@ export class UfsMounts {
     this.#options = options;
   }
 
-  /** @throws WeirError `NotFound` for a mount that is gone; what the masters say */
+  /** Returns a mount's UFS. @throws WeirError `NotFound` if it was unmounted; RPC errors */
   async get(id: MountId): Promise<UnderFileSystem> {
     if (this.#mounted.has(id)) this.#refreshIfOld();
     else await this.#refresh();
@@ -58,7 +58,7 @@ export class UfsMounts {
     throw new WeirError("NotFound", `Cannot read from mount ${id}: it is not mounted any more`);
   }
 
-  /** The store of a mount as a task describes it: its options may be newer than ours. */
+  /** Returns the UFS for a task's mount, reopening it if the settings have changed. */
   use(target: MountTarget): UnderFileSystem {
     const key = keyOf(target);
     const known = this.#mounted.get(target.id);
@@ -69,13 +69,13 @@ export class UfsMounts {
     return mounted.ufs;
   }
 
-  /** Uses a store that is not mounted (yet): opened for this once. */
+  /** Opens a UFS that need not be mounted, calls `use`, and closes it. */
   async useOnce<T>(target: MountTarget, use: (ufs: UnderFileSystem) => Promise<T>): Promise<T> {
     const { ufs } = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits });
     try {
       return await use(ufs);
     } finally {
-      // One that hangs is closed when it comes back.
+      // Do not wait: the UFS may be hung.
       void ufs.close().catch(() => undefined);
     }
   }
@@ -89,7 +89,7 @@ export class UfsMounts {
     if (root !== undefined) await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
   }
 
-  /** The mounts whose stores do not answer here. */
+  /** Lists the mounts whose UFS is unreachable. */
   unhealthy(): UnhealthyMount[] {
     const found = [...this.#mounted].flatMap(([mount, { guards }]) =>
       guards.flatMap(({ layer, guard }) => {
@@ -98,7 +98,7 @@ export class UfsMounts {
         return [{ mount, ...state, ...(layer === undefined ? {} : { layer }) }];
       }),
     );
-    // One of them may be mounted no more.
+    // An unreachable UFS may have been unmounted since.
     if (found.length > 0) this.#refreshIfOld();
     return found;
   }
@@ -125,20 +125,20 @@ export class UfsMounts {
     return { ufs, guards };
   }
 
-  #guard(store: UfsTarget, limits: Partial<GuardLimits> | undefined): GuardedUfs {
+  #guard(target: UfsTarget, limits: Partial<GuardLimits> | undefined): GuardedUfs {
     const { open, clock, localInFlight } = this.#options;
-    const { uri, readOnly } = store;
+    const { uri, readOnly } = target;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
     return new GuardedUfs({
       ...{ uri, readOnly, clock },
-      open: () => open(store),
+      open: () => open(target),
       limits: { ...defaultLimits, inFlight, ...limits },
     });
   }
 
   #refreshIfOld(): void {
     if (this.#options.clock.monotonicMs() - this.#knownMs < freshMs) return;
-    // What is known serves until the masters answer.
+    // Keep using the cached table during the refresh.
     this.#refresh().catch(() => undefined);
   }
 
@@ -162,14 +162,14 @@ export class UfsMounts {
   }
 }
 
-/** What reads from it may finish. */
+/** Retires a mount's UFS clients, letting running reads finish. */
 function retire({ guards }: Mounted): void {
   for (const { guard } of guards) guard.retire();
 }
 
 function keyOf({ uri, readOnly, options, layers, writeLayer }: MountTarget): string {
-  const sorted = (of: Readonly<Record<string, string>>) =>
-    Object.entries(of).sort(([a], [b]) => (a < b ? -1 : 1));
+  const sorted = (record: Readonly<Record<string, string>>) =>
+    Object.entries(record).sort(([a], [b]) => (a < b ? -1 : 1));
   const shownLayers = layers?.map((layer) => ({ ...layer, options: sorted(layer.options) }));
   return JSON.stringify([uri, readOnly, sorted(options), shownLayers, writeLayer]);
 }

@@ -1,9 +1,9 @@
 /**
- * Has the tiers hold what they are best at, ahead of need: above its high watermark a tier is relieved of what is coldest,
- * which goes a tier down, and out of the last one; what is read again in a slower tier goes up, in exchange for colder
- * block files where there is no room; so does what a reader asks for, in exchange for any that are colder.
+ * Moves block files between tiers in the background. Above its high watermark, a tier demotes its
+ * coldest block files; the last tier evicts them. Block files that are re-read or explicitly
+ * requested are promoted, displacing colder ones.
  *
- * Invariant: it takes a tenth of the process's time at most, and half of the disks'.
+ * Invariant: balancing uses at most a tenth of the process's time and half of the disks' time.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -13,9 +13,8 @@ import type { BlockFile } from "../storage/block-file.ts";
 import { chooseLeavers, isEvictable } from "./eviction.ts";
 import type { Tier } from "./tiers.ts";
 
-/** How often the tiers are looked at. */
-const lookEveryMs = 250;
-/** Until what could not be moved is tried again: its disk may be full, whatever the quota says. */
+const roundIntervalMs = 250;
+/** Backoff after a failed move. The disk may be full even though the quota is not. */
 const retryMs = 60_000;
 
 export interface BalancerOptions {
@@ -35,38 +34,38 @@ export class Balancer {
   /** Runs until the signal ends it. */
   async run(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
-    // Before that it is not known what is there.
+    // Tier usage is unknown until the startup scan ends.
     await blockStore.scanned;
     while (!signal.aborted) {
       await this.round(signal);
-      await sleepOn(clock, lookEveryMs, signal);
+      await sleepOn(clock, roundIntervalMs, signal);
     }
   }
 
-  /** First what is too much goes down, then what is read again goes up. */
+  /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
     for (const tier of blockStore.tiers) {
       const beganMs = clock.monotonicMs();
       const leavers = this.#leaversOf(tier);
-      // There may be very many that cannot leave.
+      // Throttle, because the search may have visited many immovable block files.
       await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
       for (const blockFile of leavers) {
         if (signal.aborted) return;
-        const isGone = await this.#ended(blockFile, blockStore.placement.leave(blockFile));
+        const isGone = await this.#awaitMove(blockFile, blockStore.placement.leave(blockFile));
         if (!isGone) this.#retryLater(blockFile);
-        // Very many may go at once.
+        // Yield to the event loop during mass evictions.
         await ownTurn();
       }
     }
     for (const [blockFile, isAsked] of blockStore.takeReadAgain()) {
       if (signal.aborted) return;
-      // It may be on its way from the store yet.
+      // The block file may still be loading; retry in the next round.
       if (isAsked && blockFile.writers > 0) blockStore.promoteSoon(blockFile);
       if (blockFile.writers > 0 || !this.#mayMove(blockFile)) continue;
       const beganMs = clock.monotonicMs();
-      await this.#ended(blockFile, blockStore.placement.promote(blockFile, { isAsked }));
-      // The disks are there for readers first.
+      await this.#awaitMove(blockFile, blockStore.placement.promote(blockFile, { isAsked }));
+      // Leave half of the disk time to readers.
       await sleepOn(clock, clock.monotonicMs() - beganMs, signal);
     }
   }
@@ -90,8 +89,8 @@ export class Balancer {
     this.#retryAtMs.set(blockFile, this.#options.clock.monotonicMs() + retryMs);
   }
 
-  /** Whether a block file was moved. Never rejects. */
-  async #ended(blockFile: BlockFile, move: Promise<boolean>): Promise<boolean> {
+  /** Awaits a move and returns whether it succeeded. Never rejects. */
+  async #awaitMove(blockFile: BlockFile, move: Promise<boolean>): Promise<boolean> {
     try {
       return await move;
     } catch (err) {

@@ -1,10 +1,10 @@
 /**
- * Room in the tiers: who gets it, and who gives way for it.
+ * Allocates space in the tiers, evicting block files as needed.
  *
  * Invariants
- * 1. Room that is needed at once is made by dropping cached copies: nobody waits for bytes to be moved. To have some ahead
- *    of need, and to keep what is worth it, is the balancer's part.
- * 2. What is pinned gives way only to bytes that nobody else has.
+ * 1. Space that is needed now comes from evicting clean replicas, never from waiting for a move.
+ *    The balancer frees space in advance.
+ * 2. Pinned replicas are evicted only to make space for dirty data.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -14,17 +14,17 @@ import type { BlockFile } from "../storage/block-file.ts";
 import { chooseVictims, type Watermarks } from "./eviction.ts";
 import type { Tier } from "./tiers.ts";
 
-/** Parts of what a tier may hold: above the high one room is made until the low one is reached. */
+/** Fractions of a tier's capacity. Above `high`, space is freed until usage reaches `low`. */
 export interface WatermarkParts {
   readonly high: number;
   readonly low: number;
 }
 
 /**
- * Who looked through so many block files of a tier in vain does not look again for ten times as long as it took: a tier may be
- * full of what has to be kept, and is asked for room with each write.
+ * In a tier with more block files than this, a failed victim search backs off for ten times its
+ * duration. Otherwise every write would rescan a tier full of dirty data.
  */
-const longLook = 1000;
+const longSearchCount = 1000;
 
 export interface CapacityOptions {
   readonly tiers: readonly Tier[];
@@ -35,11 +35,11 @@ export interface CapacityOptions {
 }
 
 export class Capacity {
-  /** Files whose copies are to stay as long as there is another way, and in which medium if one is said. */
+  /** Pinned files, each with its required medium if any. */
   readonly pinned = new Map<InodeId, Medium | undefined>();
   readonly #options: CapacityOptions;
-  /** What could not be had of tiers, and until when it is not looked for again: for what has to be kept, and for the rest. */
-  readonly #barren = {
+  /** Size and backoff deadline of each tier's last failed request, for dirty and clean data. */
+  readonly #backoff = {
     kept: new Map<Tier, { bytes: number; untilMs: number }>(),
     cached: new Map<Tier, { bytes: number; untilMs: number }>(),
   };
@@ -49,7 +49,7 @@ export class Capacity {
     this.#options = options;
   }
 
-  /** Copies that went for others. */
+  /** Number of replicas evicted since startup. */
   get evictions(): number {
     return this.#evictions;
   }
@@ -65,8 +65,8 @@ export class Capacity {
   }
 
   /**
-   * The tier for a new block file: the fastest that has the room already, else the fastest in which it can be made; one of
-   * the medium that its file is pinned in before all others. `undefined` when the tiers are full.
+   * Picks the tier for a new block file: its pinned medium, else the fastest with free space, else
+   * the fastest where eviction succeeds. Returns undefined if all are full.
    */
   find(inode: InodeId, { bytes, kept }: { bytes: number; kept: boolean }): Tier | undefined {
     const { tiers } = this.#options;
@@ -79,31 +79,36 @@ export class Capacity {
     );
   }
 
-  /** Makes room in a tier at once; `kept`: for bytes that nobody else has. False when that is not to be had. */
+  /** Evicts until `bytes` fit, or returns false. `kept` means that the new data is dirty. */
   make(tier: Tier, bytes: number, kept: boolean): boolean {
     const { clock } = this.#options;
     const beganMs = clock.monotonicMs();
-    const barren = this.#barren[kept ? "kept" : "cached"];
-    const known = barren.get(tier);
+    const backoff = this.#backoff[kept ? "kept" : "cached"];
+    const known = backoff.get(tier);
     const isAsMuch = known !== undefined && bytes >= known.bytes;
     const isThere = tier.usedBytes + bytes <= tier.limitBytes;
     if (isAsMuch && !isThere && beganMs < known.untilMs) return false;
     if (this.#make(tier, bytes, tier.blockFiles, kept)) return true;
-    if (tier.blockFiles.size > longLook) {
+    if (tier.blockFiles.size > longSearchCount) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
-      barren.set(tier, { bytes, untilMs });
+      backoff.set(tier, { bytes, untilMs });
     }
     return false;
   }
 
-  /** To be called when a block file of a tier can go that could not before. */
+  /** Clears a tier's backoff. Call when one of its block files becomes evictable. */
   lookAgain(tier: Tier): void {
-    for (const known of Object.values(this.#barren)) known.delete(tier);
+    for (const known of Object.values(this.#backoff)) known.delete(tier);
   }
 
-  /** As `make`, for a block file that is as warm as `evictionScore`: only colder ones go for it, if they are soon found. */
+  /** Like `make`, but evicts only block files below `evictionScore`, in a bounded search. */
   makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
-    return this.#make(tier, bytes, firstOf(colderThan(tier, evictionScore), longLook), false);
+    return this.#make(
+      tier,
+      bytes,
+      firstOf(colderThan(tier, evictionScore), longSearchCount),
+      false,
+    );
   }
 
   evict(blockFile: BlockFile): void {

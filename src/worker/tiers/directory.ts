@@ -1,10 +1,11 @@
 /**
- * One directory of a tier: who may see it, the nonce that proves shared storage, and what it holds by name.
+ * One directory of a tier: its lock, nonce, free space and disk health.
  *
  * Invariants
- * 1. The directory is 0700, the nonce 0600 and new at each start: who can read it shares the storage with this worker.
- * 2. At most one running worker of this machine uses a directory.
- * 3. All calls about files below it go through `call` and `openFile`: none waits for a disk without an end.
+ * 1. The directory has mode 0700. The nonce has mode 0600 and changes at each start, so reading it
+ *    proves that a client shares this storage.
+ * 2. At most one worker on this host uses the directory.
+ * 3. All file I/O goes through `call` or `openFile`, which enforce a timeout on disks.
  */
 import { createHash, randomBytes } from "node:crypto";
 import { chmod, mkdir, open, readFile, rename, stat, statfs, writeFile } from "node:fs/promises";
@@ -18,7 +19,7 @@ import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath } from "../sync-path.ts";
 
-/** Blocks that a disk does not give before it is given up. */
+/** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
 const hanging = "its disk does not answer";
 
@@ -26,13 +27,13 @@ export class TierDirectory {
   readonly path: string;
   readonly medium: Medium;
   readonly nonce: string;
-  /** Another one after each start of the machine: what was not synced before it may be gone. */
+  /** The boot id. Unsynced data from another boot may be lost. */
   readonly machineRun: number;
   readonly #lock: Server | undefined;
   readonly #calls: DiskCalls;
-  /** Bytes that block files have here, reserved ones included. */
+  /** Bytes used or reserved by block files. */
   usedBytes = 0;
-  /** What block files can have here, by what its file system had free when it was last looked at, or was full. */
+  /** Capacity for block files, as of the last statfs or ENOSPC. */
   #spaceBytes = Infinity;
   #device: number | undefined;
   #readErrors = 0;
@@ -51,8 +52,8 @@ export class TierDirectory {
   }
 
   /**
-   * Where the disk fails or hangs, the directory is out of service from the start.
-   * @throws WeirError `Busy` when another worker uses it, and what else the file system says
+   * Opens and locks a directory. On a failed or hung disk it starts out of service.
+   * @throws WeirError `Busy` if another worker uses it; other file system errors propagate
    */
   static async open(
     path: string,
@@ -83,31 +84,31 @@ export class TierDirectory {
     return directory;
   }
 
-  /** Why nothing is put here now: its disk fails, which is so until the next start, or hangs. */
+  /** Why the directory is out of service. A failure lasts until restart; a hang may clear. */
   get failure(): string | undefined {
     return this.#failure ?? (this.hangs ? hanging : undefined);
   }
 
-  /** Whether its disk does not answer: then no call about it begins, and all that lies here may come back. */
+  /** Whether the disk is unresponsive. No new calls start, but its data may still be intact. */
   get hangs(): boolean {
     return this.#calls.hangs || this.#failure === hanging;
   }
 
-  /** Nothing is done here any more until the next start: it is not known what lies here, since the disk did not answer. */
+  /** Disables the directory until restart, because it hung before its contents were known. */
   giveUp(): void {
     this.#failure ??= hanging;
   }
 
   /**
-   * Does something with files below it; with `syncs` it may take longer.
-   * @throws WeirError `Unavailable` when the disk hangs: it may be done yet, before anything else is; what the system says
+   * Runs file I/O under the disk timeout, which is longer with `syncs`.
+   * @throws WeirError `Unavailable` on timeout; the action may still complete, before any later one
    */
   async call<T>(action: () => Promise<T>, options?: { readonly syncs: boolean }): Promise<T> {
     this.#refuseGivenUp();
     return await (this.persistent ? this.#calls.run(action, options) : action());
   }
 
-  /** @throws as `call`, and so does all that is done with the file. */
+  /** Opens a file whose operations all time out and throw like `call`. */
   async openFile(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
     this.#refuseGivenUp();
     return await (this.persistent
@@ -115,7 +116,7 @@ export class TierDirectory {
       : open(path, flags, 0o600));
   }
 
-  /** For who reads or writes a piece at a time: in memory nothing of it waits for another thread. @throws as `openFile` */
+  /** Like `openFile`, for chunked I/O. Memory tiers bypass the thread pool. */
   async openForPieces(path: string, flags: "r" | "r+" | "w+"): Promise<TierFile> {
     if (this.persistent) return await this.openFile(path, flags);
     this.#refuseGivenUp();
@@ -128,22 +129,22 @@ export class TierDirectory {
     throw new WeirError("Unavailable", `Cannot use "${this.path}": ${until}`);
   }
 
-  /** Calls `action` when the disk answers, which may be now; never where the directory was given up. */
+  /** Calls `action` as soon as the disk is responsive, unless the directory is disabled. */
   whenAnswering(action: () => void): void {
     if (this.#failure !== hanging) this.#calls.whenAnswering(action);
   }
 
-  /** Bytes that may come here yet, others on the same disk aside; `Infinity` while that is not known. */
+  /** Free space, ignoring other directories on the same disk; `Infinity` until measured. */
   get freeBytes(): number {
     return Math.max(0, this.#spaceBytes - this.usedBytes);
   }
 
-  /** Which file system it is on, as far as it was looked at. */
+  /** The file system's device number, once measured. */
   get device(): number | undefined {
     return this.#device;
   }
 
-  /** Looks how much its file system has free. A disk that does not say it stays as it was known. */
+  /** Measures free space. On error, the previous value remains. */
   async look(): Promise<void> {
     try {
       const { device, freeBytes } = await this.call(() => this.fileSystem());
@@ -154,15 +155,15 @@ export class TierDirectory {
     }
   }
 
-  /** Counts what turns out to lie here since before the start. */
+  /** Accounts for existing data found by the startup scan. */
   found(bytes: number): void {
     this.usedBytes += bytes;
     this.#spaceBytes += bytes;
   }
 
-  /** Takes note of what an access came to. A disk may lose a few sectors, but it has to write. */
+  /** Records an I/O error. A few read errors are tolerated, but a write error fails the disk. */
   noteError(error: unknown, operation: "read" | "write"): void {
-    // Only what goes makes room, until the next look.
+    // Until the next measurement, only deletions free space.
     if (isFullDisk(error)) this.#spaceBytes = this.usedBytes;
     if (!isDiskError(error)) return;
     if (operation === "read" && ++this.#readErrors < maxReadErrors) return;
@@ -177,7 +178,7 @@ export class TierDirectory {
     return join(this.path, "block-files");
   }
 
-  /** Where files lie that cannot be served, until people remove them. */
+  /** The quarantine directory, which holds unusable files until an operator deletes them. */
   get asidePath(): string {
     return join(this.path, "quarantine");
   }
@@ -186,7 +187,7 @@ export class TierDirectory {
     return join(this.path, "block-files", key);
   }
 
-  /** The small text file `name`; `undefined` when there is none. */
+  /** Reads a small text file. Returns undefined if it does not exist. */
   async readText(name: string): Promise<string | undefined> {
     try {
       return (await this.call(() => readFile(join(this.path, name), "utf8"))).trim();
@@ -204,7 +205,7 @@ export class TierDirectory {
     if (this.persistent) await this.call(() => syncPath(this.path), { syncs: true });
   }
 
-  /** Which file system it is on, how many bytes that has, and how many are free for us. */
+  /** Returns the file system's device number, size and available space. */
   async fileSystem(): Promise<{ device: number; totalBytes: number; freeBytes: number }> {
     const [{ dev }, { blocks, bavail, bsize }] = await Promise.all([
       stat(this.path),
@@ -231,9 +232,7 @@ async function prepare(path: string, nonce: string): Promise<void> {
   await rename(`${file}.new`, file);
 }
 
-/**
- * A socket of Linux's abstract namespace as a lock: it goes with its process, whatever ends that, and leaves no file.
- */
+/** Locks a directory with a Linux abstract socket, which is released when the process dies. */
 async function takeLock(path: string): Promise<Server | undefined> {
   if (process.platform !== "linux") return undefined;
   const { dev, ino } = await stat(path);

@@ -1,10 +1,9 @@
 /**
- * What a use is worth when it is decided which block files go first, as a number that grows with each use: its *warmth*.
+ * Computes eviction scores. Each access raises the score, and the lowest is evicted first.
  *
- * LRU: the last use counts. LRFU (Lee et al., "LRFU: a spectrum of policies that subsumes the least recently used and least
- * frequently used policies", 2001): every use counts, and half as much after each half-life. All weights fall alike, so that
- * the order changes with uses alone; warmth is the logarithm of the weight that a block file had at time 0, which needs no
- * updating.
+ * LRU uses only the last access. LRFU (Lee et al., "LRFU: a spectrum of policies that subsumes the
+ * least recently used and least frequently used policies", 2001) sums all accesses with exponential
+ * decay. The score is log2 of that sum scaled to time 0, so it changes only on access.
  */
 
 /** How block files are ordered; a `halfLifeMs` of 0 is LRU. */
@@ -12,12 +11,12 @@ export interface EvictionOrder {
   readonly halfLifeMs: number;
 }
 
-/** Uses of a block file that follow one another within this time are one: a file is read in many pieces. */
+/** Reads within this interval count as one access, since a file is read in many chunks. */
 export const oneUseMs = 1000;
-/** For LRU: so long a rest makes a block file colder by 1. */
+/** Under LRU, the time that corresponds to a score difference of 1. */
 const lruUnitMs = 60_000;
 
-/** The warmth of something that is used at `nowMs`, from its warmth before that if it was used before. */
+/** Returns the score after an access at `nowMs`, given the previous score if any. */
 export function evictionScoreOfUse(
   { halfLifeMs }: EvictionOrder,
   nowMs: number,
@@ -28,10 +27,7 @@ export function evictionScoreOfUse(
   return now + Math.log2(1 + 2 ** (before - now));
 }
 
-/**
- * Whether one is so much warmer than the other that they should change places: by LRFU its uses weigh at least twice as
- * much. With less of a difference they would do so again and again.
- */
+/** Whether a score is high enough (twice the LRFU weight) to swap tiers without thrashing. */
 export function isClearlyWarmer(evictionScore: number, than: number): boolean {
   return evictionScore >= than + 1;
 }

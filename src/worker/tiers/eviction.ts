@@ -1,22 +1,22 @@
 /**
- * Which block files go when a tier needs room: whole ones only, the coldest first.
+ * Selects whole block files to evict from a tier, coldest first.
  *
  * Invariants
- * 1. A block file that is kept, leased, being written or being loaded is never dropped.
- * 2. One that is pinned is dropped only for bytes that nobody else has, and after all others.
+ * 1. A block file that is dirty, leased, being written or being loaded is never evicted.
+ * 2. Pinned block files are evicted last, and only to make space for dirty data.
  */
 export interface Candidate {
-  /** What dropping it frees. */
+  /** Bytes that eviction would free. */
   readonly bytes: number;
-  /** The duty of this worker: maybe the only copy. */
+  /** The replica is dirty and may be the only one. */
   readonly kept: boolean;
-  /** Leases of clients that read its file. */
+  /** Number of short-circuit leases. */
   readonly leases: number;
-  /** Writers and loads that add to it. */
+  /** Number of active writers and loads. */
   readonly writers: number;
 }
 
-/** Which block files are to stay as long as there is another way, and whether they give way now. */
+/** Identifies pinned block files. `giveWay` allows evicting them as a last resort. */
 export interface Pins<T> {
   isPinned(candidate: T): boolean;
   readonly giveWay: boolean;
@@ -26,15 +26,12 @@ export function isEvictable(candidate: Candidate): boolean {
   return !candidate.kept && isMovable(candidate);
 }
 
-/** Whether room comes of it when the block file lies elsewhere: a file that is leased stays for its readers. */
+/** Whether a move would free space now. A leased file stays in place for its readers. */
 export function isMovable({ leases, writers }: Candidate): boolean {
   return leases === 0 && writers === 0;
 }
 
-/**
- * The block files to drop so that `neededBytes` become free, from `coldestFirst`; `undefined` when that is not to be had,
- * nothing is to be dropped then.
- */
+/** Returns the block files to evict to free `neededBytes`, or undefined if that is impossible. */
 export function chooseVictims<T extends Candidate>(
   coldestFirst: Iterable<T>,
   neededBytes: number,
@@ -63,15 +60,15 @@ export function chooseVictims<T extends Candidate>(
   return undefined;
 }
 
-/** How full a tier may get before room is made ahead of need, and how full it is left then, in bytes. */
+/** Tier usage at which background eviction starts and stops. */
 export interface Watermarks {
   readonly highBytes: number;
   readonly lowBytes: number;
 }
 
 /**
- * The block files that leave a tier which is above its high watermark, from `coldestFirst`, until it is at the low one. None
- * goes by which the tier would fall below that: one that fills a tier nearly alone is not to be there in vain.
+ * Selects block files to demote from a tier above its high watermark. Skips any that would take it
+ * below the low watermark, so that one very large file can stay cached.
  */
 export function chooseLeavers<T extends Candidate>(
   coldestFirst: Iterable<T>,

@@ -1,11 +1,8 @@
-/**
- * How much the disks of the tiers have free, looked at every few seconds: others may use them as well, and a tier may have a larger
- * quota than its disks have room.
- */
+/** Polls the tiers' free disk space. Disks may be shared, or smaller than the tier's quota. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Tier } from "./tiers.ts";
 
-const lookEveryMs = 5000;
+const pollIntervalMs = 5000;
 
 export async function lookAtDisks(tiers: readonly Tier[]): Promise<void> {
   await Promise.all(tiers.flatMap(({ directories }) => directories.map((each) => each.look())));
@@ -18,6 +15,6 @@ export async function watchFreeSpace(
 ): Promise<void> {
   while (!signal.aborted) {
     await lookAtDisks(tiers);
-    await sleepOn(clock, lookEveryMs, signal);
+    await sleepOn(clock, pollIntervalMs, signal);
   }
 }

@@ -1,9 +1,6 @@
 /**
- * Which block files of this worker are pinned: asks the masters page by page, over and over again, and has what is pinned in
- * a medium lie there. What it knows is soft: after a restart it is asked
- * for anew.
- *
- * A page costs a master about a millisecond; where nothing is pinned in the whole cluster no page is asked for.
+ * Polls the masters for the pins on local block files, and moves pinned replicas to their medium.
+ * This is soft state, rebuilt after a restart. Without any pins, a round is a single empty call.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -11,14 +8,14 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
-/** Inodes of one question, and how long it rests between two, and between rounds. */
+/** Inodes per request, and the pauses between requests and between rounds. */
 const pageSize = 500;
 const pagePauseMs = 200;
 const roundPauseMs = 5000;
 
 export interface PinsOptions {
   readonly blockStore: BlockStore;
-  /** Which of the files are pinned, and in which medium; undefined: none is, in the whole cluster. */
+  /** Returns the pinned inodes and their media, or undefined if the cluster has no pins. */
   readonly ask: (
     inodes: readonly InodeId[],
     signal: AbortSignal,
@@ -34,7 +31,7 @@ export class Pins {
     this.#options = options;
   }
 
-  /** What is pinned in a medium and could not be put there. */
+  /** Pinned data that could not be moved to its medium. */
   get misplaced(): readonly MisplacedPins[] {
     return this.#misplaced;
   }
@@ -48,7 +45,7 @@ export class Pins {
         await this.#place(signal);
       } catch (error) {
         if (signal.aborted) return;
-        logger.debug({ error: String(error) }, "pins are not known; they are asked for again");
+        logger.debug({ error: String(error) }, "failed to fetch pins; will retry");
       }
       await sleep(roundPauseMs, signal).catch(() => undefined);
     }
@@ -82,7 +79,7 @@ export class Pins {
     for (const inode of pinned.keys()) if (!asked.has(inode)) pinned.delete(inode);
   }
 
-  /** Moves copies to where they are pinned, one after the other. */
+  /** Moves pinned replicas to their medium, one at a time. */
   async #place(signal: AbortSignal): Promise<void> {
     const { blockStore, logger } = this.#options;
     const left = new Map<Medium, number>();
@@ -94,7 +91,7 @@ export class Pins {
       const medium = blockStore.placement.mediumFor(blockFile);
       if (medium === undefined) continue;
       const isPlaced = await blockStore.placement.place(blockFile, medium).catch((err: unknown) => {
-        logger.warn({ err, blockFile: blockFile.key, medium }, "a pinned copy stays where it is");
+        logger.warn({ err, blockFile: blockFile.key, medium }, "failed to move a pinned replica");
         return false;
       });
       if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + blockFile.bytes);

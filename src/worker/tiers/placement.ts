@@ -1,6 +1,6 @@
 /**
- * In which tier a block file lies, from its beginning on: one that outgrows its tier, that is pinned elsewhere, whose disk
- * fails, that is hardly used or used much, moves as a whole. Readers do not notice: they read on in the former file.
+ * Chooses a new tier for a block file that grows, is pinned, is on a failing disk, or becomes hot
+ * or cold. Files move whole, and open readers continue on the old file.
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
@@ -30,9 +30,8 @@ export class Placement {
   }
 
   /**
-   * Moves a block file that has outgrown its disk or its tier to where there is room for `bytes` more, which are charged then: another
-   * disk of the tier, else a slower tier, else a faster one. The caller is the only one that adds to it. The former file stays as
-   * long as it is leased. False when no tier has the room.
+   * Moves a growing block file and reserves `bytes` more. Tries the tier's other disks, then slower
+   * tiers, then faster ones. The caller must be the only writer. Returns false if all are full.
    */
   async outgrow(blockFile: BlockFile, bytes: number): Promise<boolean> {
     const own = blockFile.tier;
@@ -57,12 +56,12 @@ export class Placement {
     const { space, moves } = this.#options;
     const { kept } = blockFile;
     const all = blockFile.bytes + bytes;
-    // What was never synced was not promised to survive a start of the machine.
-    const mayLieIn = (tier: Tier) =>
+    // Data that was never synced may move to memory, as it need not survive a reboot.
+    const isAllowed = (tier: Tier) =>
       tier.directoryFor(blockFile) !== undefined &&
-      (blockFile.syncedRevision === 0 || canLieIn(blockFile, tier.medium));
+      (blockFile.syncedRevision === 0 || isAllowedMedium(blockFile, tier.medium));
     const hasSpace = (tier: Tier) =>
-      mayLieIn(tier) &&
+      isAllowed(tier) &&
       space.make(tier, all, kept) &&
       (tier.directoryFor(blockFile)?.freeBytes ?? 0) >= all;
     for (const tier of inOrder) {
@@ -71,7 +70,7 @@ export class Placement {
           await this.alone(blockFile, () => moves.move(blockFile, tier, { bytes, salvage: false }));
           return true;
         } catch (error) {
-          // That disk is known to be full now.
+          // A full disk is now marked as such, so the loop tries another.
           if (!isFullDisk(error)) throw error;
         }
       }
@@ -79,25 +78,22 @@ export class Placement {
     return false;
   }
 
-  /**
-   * The medium that a copy is pinned in, if it is to go there: it does not lie there, and may. What has to be kept never goes from a
-   * disk to memory.
-   */
+  /** Returns the medium that a pinned replica should move to, if it needs to and is allowed to. */
   mediumFor(blockFile: BlockFile): Medium | undefined {
     const medium = this.#options.space.pinned.get(blockFile.id.inode);
     const isFine =
       medium === undefined ||
-      // It is to be repaired first.
+      // A corrupt replica must be repaired first.
       blockFile.damaged.size > 0 ||
       medium === blockFile.directory.medium ||
-      !canLieIn(blockFile, medium);
+      !isAllowedMedium(blockFile, medium);
     return isFine ? undefined : medium;
   }
 
   /**
-   * Moves a copy to a tier of the medium, before which cached copies that are not pinned give way. False when none has the
-   * room; one that is being written or loaded stays for now.
-   * @throws WeirError `Corrupt` when it turns out to be damaged: it stays where it is
+   * Moves a replica to `medium`, evicting unpinned cache if needed. Skips one that has writers.
+   * Returns false if there is no space.
+   * @throws WeirError `Corrupt`, leaving the replica in place
    */
   async place(blockFile: BlockFile, medium: Medium): Promise<boolean> {
     // It may have been moved there meanwhile.
@@ -113,10 +109,7 @@ export class Placement {
     return this.#moveTo(tier, blockFile);
   }
 
-  /**
-   * Moves what is kept off a disk that fails, as far as that gives it. False when no tier has the room; one that is being
-   * written stays for now.
-   */
+  /** Salvages a dirty replica from a failing disk. False if it has writers or nothing has space. */
   async rescue(blockFile: BlockFile): Promise<boolean> {
     if (blockFile.writers > 0 || blockFile.dropped) return false;
     const { tiers, space } = this.#options;
@@ -130,8 +123,7 @@ export class Placement {
   }
 
   /**
-   * Moves a block file to a slower tier, where at most colder copies go for it. False when it is colder than all that lies
-   * there, or cannot be moved.
+   * Moves a block file to a slower tier, evicting only colder ones. Returns whether it moved.
    * @throws WeirError as `place`
    */
   async demote(blockFile: BlockFile): Promise<boolean> {
@@ -146,8 +138,8 @@ export class Placement {
   }
 
   /**
-   * Moves a block file to the fastest tier that has room for it, or where it is clearly warmer than others that can change
-   * places with it; `isAsked`: than others that are colder at all. False when it is not worth it.
+   * Moves a block file to the fastest tier that has space or clearly colder files to displace (any
+   * colder files if `isAsked`). Returns whether it moved.
    * @throws WeirError as `place`
    */
   async promote(blockFile: BlockFile, { isAsked } = { isAsked: false }): Promise<boolean> {
@@ -157,18 +149,18 @@ export class Placement {
         tier.place < blockFile.tier.place &&
         blockFile.writers === 0 &&
         !blockFile.dropped &&
-        // Where it is pinned in a medium, others have it lie there.
+        // `Pins` places replicas that are pinned to a medium.
         space.pinned.get(blockFile.id.inode) === undefined &&
         this.#canTake(tier, blockFile);
       if (!isWorthIt()) continue;
       if (!space.isThere(tier, blockFile.bytes)) await this.#clear(tier, blockFile, isAsked);
-      // Somebody may have begun to write to it meanwhile, or have moved it.
+      // Check again: a write or another move may have started meanwhile.
       if (isWorthIt() && space.isThere(tier, blockFile.bytes)) return this.#moveTo(tier, blockFile);
     }
     return false;
   }
 
-  /** Runs what has to be the only one that changes the files of a block file. */
+  /** Runs `action` with exclusive write access to a block file. */
   async alone(blockFile: BlockFile, action: () => Promise<void>): Promise<void> {
     blockFile.writers += 1;
     const acting = action();
@@ -176,20 +168,20 @@ export class Placement {
     try {
       await acting;
     } finally {
-      // Both at once: who waited for the one looks at the other.
+      // Update both together, because waiters on the lock check `writers` next.
       blockFile.writers -= 1;
       blockFile.stillness = undefined;
-      // All of it turned out to be damaged meanwhile, and went.
+      // Every block may have been dropped as corrupt meanwhile.
       if (blockFile.blocks.size === 0 && blockFile.writers === 0) this.#options.drop(blockFile);
     }
   }
 
-  /** Whether copies of the file are to lie where this one lies. */
+  /** Whether the replica is pinned to its current medium. */
   isPinnedHere({ id, tier }: BlockFile): boolean {
     return this.#options.space.pinned.get(id.inode) === tier.medium;
   }
 
-  /** Makes room for a block file in a tier of those that are clearly colder, or `anyColder`, if they are enough. */
+  /** Displaces clearly colder (or `anyColder`) block files, if that frees enough space. */
   async #clear(tier: Tier, blockFile: BlockFile, anyColder: boolean): Promise<void> {
     const { space } = this.#options;
     const evictionScore = blockFile.tier.blockFiles.rankOf(blockFile)!;
@@ -207,10 +199,7 @@ export class Placement {
     for (const other of leaving) await this.leave(other);
   }
 
-  /**
-   * Has a block file give way: to a slower tier, or for good where nothing colder lies there and it need not be kept. False when
-   * it stays.
-   */
+  /** Demotes a block file, or else evicts it if allowed. Returns false if it stays. */
   async leave(blockFile: BlockFile): Promise<boolean> {
     const { space } = this.#options;
     if (await this.demote(blockFile)) return true;
@@ -220,7 +209,7 @@ export class Placement {
   }
 
   #canTake(tier: Tier, blockFile: BlockFile): boolean {
-    return canLieIn(blockFile, tier.medium) && tier.directoryFor(blockFile) !== undefined;
+    return isAllowedMedium(blockFile, tier.medium) && tier.directoryFor(blockFile) !== undefined;
   }
 
   #below({ tier }: BlockFile): readonly Tier[] {
@@ -245,7 +234,7 @@ export class Placement {
   }
 }
 
-/** What nobody else has must survive a start of the machine where it did before. */
-function canLieIn({ kept, directory }: BlockFile, medium: Medium): boolean {
+/** Dirty data on disk must not move to memory, where a reboot would destroy it. */
+function isAllowedMedium({ kept, directory }: BlockFile, medium: Medium): boolean {
   return !kept || medium !== "MEM" || directory.medium === "MEM";
 }

@@ -1,11 +1,9 @@
 /**
- * The tiers of a worker, the fastest first: what they may hold, what they hold, and in which order that would go. Only numbers
- * are moved here; files are the store's.
+ * Capacity accounting and eviction order for a worker's tiers. The block store owns the files.
  *
  * Invariants
- * 1. A tier's used bytes never exceed its quota, but after a start: until it is known what it holds, and where that is more than
- *    it may hold now. Nor do they exceed what its disks have for it, as far as that is known.
- * 2. The quota of a MEM tier is at most half of what its file system has free, with what it holds already.
+ * 1. A tier's usage stays within its quota and known disk space, except for data found at startup.
+ * 2. A MEM tier's quota is at most half the sum of its usage and its file system's free space.
  */
 import type { TierConfig } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -16,12 +14,12 @@ import type { DiskLimits } from "../../lib/os/disk-calls.ts";
 import { TierDirectory } from "./directory.ts";
 
 export class Tier {
-  /** 0 is the fastest. */
+  /** Index of the tier; 0 is the fastest. */
   readonly place: number;
   readonly medium: Medium;
   readonly directories: readonly TierDirectory[];
   quotaBytes: number;
-  /** Those that lie here, by their warmth. */
+  /** The tier's block files, ordered by eviction score. */
   readonly blockFiles = new IndexedHeap<BlockFile>();
 
   constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
@@ -35,7 +33,7 @@ export class Tier {
     return this.directories.reduce((sum, { usedBytes }) => sum + usedBytes, 0);
   }
 
-  /** What it may hold: its quota, or less where its disks have not as much for it. */
+  /** Effective capacity: the quota, limited by the available disk space. */
   get limitBytes(): number {
     const open = this.directories.filter(({ failure }) => failure === undefined);
     const isFirstOnDisk = ({ device }: TierDirectory, i: number) =>
@@ -44,15 +42,12 @@ export class Tier {
     return Math.min(this.quotaBytes, this.usedBytes + freeBytes);
   }
 
-  /** Whether some disk of it works. */
+  /** Whether at least one directory is usable. */
   get isInService(): boolean {
     return this.directories.some(({ failure }) => failure === undefined);
   }
 
-  /**
-   * Where a block file goes that is made or moved here: into the directory in service that is the least full for its size, of those
-   * without a file of it, neither the one that it has now nor a former one that somebody still reads. `undefined` when there is none.
-   */
+  /** Returns the least full usable directory without a current or old file of `blockFile`. */
   directoryFor(blockFile?: BlockFile): TierDirectory | undefined {
     const taken = new Set(blockFile?.formerFiles.map(({ directory }) => directory));
     if (blockFile !== undefined) taken.add(blockFile.directory);
@@ -63,14 +58,14 @@ export class Tier {
   }
 }
 
-/** From 0 to 1: the part that is taken of what a disk has for us. 0 while that is not known. */
+/** Returns the used fraction of a directory's capacity, or 0 if the capacity is unknown. */
 function fullness({ usedBytes, freeBytes }: TierDirectory): number {
   return freeBytes === 0 ? 1 : usedBytes / (usedBytes + freeBytes);
 }
 
 /**
- * Opens the directories of all tiers. `machineRun`: see `TierDirectory`; `limits` are those of each directory.
- * @throws WeirError when one cannot be used; none stays open then
+ * Opens all tier directories. `machineRun` is the boot id; `limits` apply per directory.
+ * @throws WeirError if one cannot be opened, after closing the others
  */
 export async function openTiers(
   configs: readonly TierConfig[],
@@ -96,23 +91,22 @@ export async function openTiers(
   }
 }
 
-/**
- * Cuts the quotas of MEM tiers to half of what their file systems have for them. As long as it is not known what a tier holds
- * already, all of the file system counts.
- */
+/** Enforces invariant 2. Until usage is known, uses the file system's total size instead. */
 export async function limitMemory(
   tiers: readonly Tier[],
   { isUsageKnown, logger }: { readonly isUsageKnown: boolean; readonly logger: Logger },
 ): Promise<void> {
   for (const tier of tiers) {
     if (tier.medium !== "MEM") continue;
-    const rooms = new Map<number, number>();
+    const bytesByDevice = new Map<number, number>();
     for (const directory of tier.directories) {
       const { device, totalBytes, freeBytes } = await directory.fileSystem();
-      rooms.set(device, isUsageKnown ? freeBytes : totalBytes);
+      bytesByDevice.set(device, isUsageKnown ? freeBytes : totalBytes);
     }
     const held = isUsageKnown ? tier.usedBytes : 0;
-    const limit = Math.floor([...rooms.values()].reduce((sum, bytes) => sum + bytes, held) / 2);
+    const limit = Math.floor(
+      [...bytesByDevice.values()].reduce((sum, bytes) => sum + bytes, held) / 2,
+    );
     if (tier.quotaBytes <= limit) continue;
     logger.warn(
       { quotaBytes: tier.quotaBytes, limit },

@@ -1,4 +1,4 @@
-/** Tells Weir's own objects in a UFS from those that were written from outside. */
+/** Distinguishes Weir's own objects in a UFS from those written by other programs. */
 import { buffer } from "node:stream/consumers";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type BaseVersion, substitutePrefix } from "../../rpc/protocol/conflicts.ts";
@@ -18,14 +18,14 @@ const pageLength = 1000;
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
-  readonly #going: Going;
+  readonly #attempt: Going;
 
-  constructor(ufs: UnderFileSystem, going: Going) {
+  constructor(ufs: UnderFileSystem, attempt: Going) {
     this.#ufs = ufs;
-    this.#going = going;
+    this.#attempt = attempt;
   }
 
-  /** Undefined if the path is absent. @throws WeirError `Unavailable` if the whole UFS is */
+  /** Stats a path; undefined if absent. @throws WeirError `Unavailable` if the root is missing */
   async look(path: string): Promise<Seen | undefined> {
     const stat = await this.#ufs.stat(path);
     if (stat !== undefined) return { ...stat, path };
@@ -53,7 +53,9 @@ export class BaseChecks {
   async #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
     const ufs = this.#ufs;
     if (await isStill(ufs, path, { known, now })) return true;
-    return ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#going));
+    return (
+      ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#attempt))
+    );
   }
 
   /** Whether the object has exactly these bytes, so that replacing it destroys nothing. */
@@ -75,14 +77,14 @@ export class BaseChecks {
   }
 
   #read({ path, size: length, fingerprint }: Pick<Seen, "path" | "size" | "fingerprint">) {
-    return this.#ufs.read(path, { offset: 0, length, fingerprint, signal: this.#going.signal });
+    return this.#ufs.read(path, { offset: 0, length, fingerprint, signal: this.#attempt.signal });
   }
 
   /** Whether moving `source` onto `target` would replace anything but copies of its own files. */
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
     if (source.kind !== "directory") return !(await this.isCopy(target, source));
-    const { signal } = this.#going;
+    const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
       const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });
       for (const entry of page.entries) {

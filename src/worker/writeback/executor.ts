@@ -40,21 +40,21 @@ const skipped: Outcome = { skipped: true };
 export class WritebackExecutor {
   readonly #ufs: UnderFileSystem;
   readonly #files: FileSources;
-  readonly #going: Attempt;
+  readonly #attempt: Attempt;
   readonly #checks: BaseChecks;
 
-  constructor(ufs: UnderFileSystem, files: FileSources, going: Attempt) {
+  constructor(ufs: UnderFileSystem, files: FileSources, attempt: Attempt) {
     this.#ufs = ufs;
     this.#files = files;
-    this.#going = going;
-    this.#checks = new BaseChecks(ufs, going);
+    this.#attempt = attempt;
+    this.#checks = new BaseChecks(ufs, attempt);
   }
 
   /** @throws WeirError from the UFS or from reading the file; a conflict is a result */
   async perform(action: UfsAction): Promise<Outcome> {
     for (let round = 1; ; round++) {
-      this.#going.signal.throwIfAborted();
-      this.#going.permit?.();
+      this.#attempt.signal.throwIfAborted();
+      this.#attempt.permit?.();
       try {
         return await this.#perform(action);
       } catch (thrown) {
@@ -85,7 +85,7 @@ export class WritebackExecutor {
   }
 
   async #perform(action: UfsAction): Promise<Outcome> {
-    const [ufs, going] = [this.#ufs, this.#going];
+    const [ufs, attempt] = [this.#ufs, this.#attempt];
     switch (action.kind) {
       case "persist":
         return this.#persist(action);
@@ -100,14 +100,14 @@ export class WritebackExecutor {
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
         const { mode, uid, gid } = action;
-        await ufs.mkdir(action.path, { mode, uid, gid }, going);
+        await ufs.mkdir(action.path, { mode, uid, gid }, attempt);
         return {};
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
         const expected = await this.#replaceable(path, base, (seen) => seen.target === target);
         if (expected === false) return occupied(path);
-        await ufs.symlink(path, target, { ...going, expected, attributes });
+        await ufs.symlink(path, target, { ...attempt, expected, attributes });
         return {};
       }
       case "migrate": {
@@ -118,7 +118,9 @@ export class WritebackExecutor {
             `Cannot move "${path}" in ${ufs.uri}: it has no layers`,
           );
         }
-        return { fingerprint: await ufs.relocate(path, { from, to, keep, fingerprint, ...going }) };
+        return {
+          fingerprint: await ufs.relocate(path, { from, to, keep, fingerprint, ...attempt }),
+        };
       }
       case "setAttributes":
         return this.#setAttributes(action);
@@ -168,7 +170,7 @@ export class WritebackExecutor {
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
     const { readFile, holeBytesOf } = this.#files;
-    const { signal } = this.#going;
+    const { signal } = this.#attempt;
     const { size } = layout.status;
     let readError: unknown;
     async function* bytes(): AsyncIterable<Uint8Array> {
@@ -191,7 +193,7 @@ export class WritebackExecutor {
         attributes: { mode: mode & ~revoked, uid, gid, mtime },
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
-        ...this.#going,
+        ...this.#attempt,
       });
       return { fingerprint, stored: { fingerprint, size, mtime, mode } };
     } catch (thrown) {
@@ -213,7 +215,7 @@ export class WritebackExecutor {
     return known & ~(seen?.mode ?? known) & 0o777;
   }
 
-  /** The fingerprint to delete by; if there is none, whether an outside version is there. */
+  /** Returns the fingerprint for a conditional delete, or the result if nothing can be deleted. */
   async #deletable(
     path: string,
     base: BaseVersion | undefined,
@@ -229,15 +231,15 @@ export class WritebackExecutor {
 
   async #delete({ path, of, base, aside }: Of<"delete">): Promise<Outcome> {
     if (of !== "file") {
-      await this.#ufs.delete(path, { of, ...this.#going });
-      // Outside files keep their directory.
+      await this.#ufs.delete(path, { of, ...this.#attempt });
+      // A directory that contains files written outside Weir is not deleted.
       return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
     }
     const fingerprint = await this.#deletable(path, base);
     const end =
       typeof fingerprint === "object"
         ? fingerprint
-        : await this.#ufs.delete(path, { of, fingerprint, aside, ...this.#going });
+        : await this.#ufs.delete(path, { of, fingerprint, aside, ...this.#attempt });
     return { aside: end.aside, ...(end.isChanged && skipped) };
   }
 
@@ -249,7 +251,7 @@ export class WritebackExecutor {
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
       else wanted.push({ op, path, fingerprint, aside });
     }
-    const done = await this.#ufs.deleteFiles(wanted, this.#going);
+    const done = await this.#ufs.deleteFiles(wanted, this.#attempt);
     for (const [i, { op }] of wanted.entries()) ends.set(op, done[i]!);
     const ops = files.map(({ op }) => op);
     const failed = ops.flatMap((op) => {
@@ -263,7 +265,7 @@ export class WritebackExecutor {
   async #renameFile(action: Of<"rename">): Promise<Outcome> {
     const { from, to, aside, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
-    const how = { of: "file", aside, ...this.#going } as const;
+    const options = { of: "file", aside, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
@@ -271,7 +273,7 @@ export class WritebackExecutor {
         checks.isCopy(seen, source),
       );
       if (expected === false) return occupied(to);
-      const done = await ufs.rename(from, to, { ...how, expected, source: source.fingerprint });
+      const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });
       return { ...done, ...(await this.#afterRename(action, source)) };
     }
     const target = await checks.look(to);
@@ -279,7 +281,7 @@ export class WritebackExecutor {
     // An earlier attempt has moved it, and may have left something to clean up.
     const done =
       source === undefined
-        ? await ufs.rename(from, to, { ...how, source: null })
+        ? await ufs.rename(from, to, { ...options, source: null })
         : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
     return { ...done, ...(await this.#afterRename(action, target)) };
   }
@@ -301,7 +303,7 @@ export class WritebackExecutor {
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
-    await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#going });
+    await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
     return {};
   }
 
@@ -321,11 +323,11 @@ export class WritebackExecutor {
         ? seen.kind === "directory"
         : await this.#checks.isOurs(seen, withTime(base, mtime));
     if (!isOurs) return skipped;
-    const how = { ...this.#going, expected: base && seen.fingerprint };
+    const options = { ...this.#attempt, expected: base && seen.fingerprint };
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
         ? await this.#separate(seen, { mode, uid, gid, mtime })
-        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, how);
+        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, options);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
     const stored = versionOf({ ...seen, ...now });
     // Without a fingerprint the mode may not have been set, as in a read-only layer.
@@ -344,12 +346,12 @@ export class WritebackExecutor {
     const { mode = seen.mode, uid = seen.uid, gid = seen.gid, mtime } = attributes;
     // As with chown(2), a new owner does not inherit setuid and setgid.
     const keepsMode = attributes.mode !== undefined || (uid === seen.uid && gid === seen.gid);
-    const range = { offset: 0, length: size, fingerprint, signal: this.#going.signal };
+    const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
     return this.#ufs.write(path, this.#ufs.read(path, range), {
       size,
       expected: fingerprint,
       attributes: { mode: keepsMode ? mode : mode & 0o1777, uid, gid, mtime },
-      ...this.#going,
+      ...this.#attempt,
     });
   }
 }

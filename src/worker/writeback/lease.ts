@@ -1,9 +1,8 @@
 /**
- * Until when this worker may go on with side effects on stores: a leader that hears nothing of it gives them to another
- * worker after a while, and by then nothing may happen here any more.
+ * The lease that permits write-back. The leader reassigns an unresponsive worker's operations, so
+ * the worker must stop changing the UFS before then.
  *
- * Invariant: the time counts from when the request was sent whose answer extends it. The leader counts from when that
- * request came in, which is later.
+ * Invariant: the lease runs from when a heartbeat was sent, which is before the leader received it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -14,13 +13,13 @@ export class WritebackLease {
   #untilMs = 0;
   #cancelTimer: () => void = () => undefined;
 
-  /** Calls `onEnd` each time that it ran out. */
+  /** Calls `onEnd` each time the lease expires. */
   constructor(clock: Clock, onEnd: (error: WeirError) => void) {
     this.#clock = clock;
     this.#onEnd = onEnd;
   }
 
-  /** `leaseMs` undefined: without an end. */
+  /** Extends the lease to `sentMs + leaseMs`, or indefinitely if `leaseMs` is undefined. */
   extend(sentMs: number, leaseMs: number | undefined): void {
     this.#untilMs = leaseMs === undefined ? Infinity : Math.max(this.#untilMs, sentMs + leaseMs);
     this.#cancelTimer();
@@ -29,14 +28,14 @@ export class WritebackLease {
     this.#cancelTimer = this.#clock.after(leftMs, () => this.#onEnd(ended()));
   }
 
-  /** Another leader's word counts from here on. */
+  /** Invalidates the lease when the leader changes. */
   restart(): void {
     this.#untilMs = 0;
   }
 
   /**
-   * Not left to the timer alone: after the process was stopped for a while, other events may come before it.
-   * @throws WeirError `Cancelled` when it ran out
+   * Checks the clock directly, since other events can precede the timer after a process pause.
+   * @throws WeirError `Cancelled` if the lease has expired
    */
   check(): void {
     if (this.#clock.monotonicMs() >= this.#untilMs) throw ended();

@@ -413,7 +413,7 @@ describe("Masters", function () {
         { deadlineMs: 30_000, idempotent: false },
       );
       // The election must trigger the switch. A timeout alone would take much longer.
-      const left = assert.rejects(asked, /it is silent, and others follow/);
+      const left = assert.rejects(asked, /it is unresponsive, and the other masters follow/);
       await session.create(home, "meanwhile");
       await left;
       // This request waits in the paused master's socket. On resuming, that master briefly believes

@@ -478,11 +478,11 @@ describe("what a job says of itself", () => {
     const { machine } = prepared();
     const refusal = (overrides: Partial<Job>) =>
       machine.refused("InvalidArgument", recorded(machine, overrides));
-    assert.match(refusal({ shell: true, argv: ["sort {in:1} > x"] }), /wanted "\$WEIR_IN_1"/);
+    assert.match(refusal({ shell: true, argv: ["sort {in:1} > x"] }), /expected "\$WEIR_IN_1"/);
     for (const directory of ["/etc", "a/../../b", ""]) {
-      assert.match(refusal({ directory }), /wanted a path below/);
+      assert.match(refusal({ directory }), /expected a relative path/);
     }
-    assert.match(refusal({ attempts: 101 }), /wanted 1 to 100/);
+    assert.match(refusal({ attempts: 101 }), /expected 1 to 100/);
     assert.match(refusal({ labels: { "": "x" } }), /has no name/);
     machine.done(recorded(machine, { shell: true, argv: ["awk '{print}'"], directory: "a/b" }));
   });

@@ -213,7 +213,7 @@ describe("MasterConnection", () => {
       const refused = assert.rejects(other, (error) => {
         assert(hasCode(error, "Unavailable"));
         assert.equal(error.outcome, "unknown");
-        assert.match(error.message, /it is silent, and others follow/);
+        assert.match(error.message, /it is unresponsive, and the other masters follow/);
         return true;
       });
       await eventually("the others to be asked", () => asked >= 2);

@@ -90,17 +90,17 @@ describe("access control lists", () => {
       [[owner, group], /no entry "other"/],
       [[owner, other], /no entry "groupObj"/],
       [[owner, user, group, other], /no "mask"/],
-      [[owner, user, user, group, mask, other], /"user:5" is there twice/],
-      [[owner, owner, group, other], /"userObj:" is there twice/],
-      [[{ ...owner, permissions: 8 }, group, other], /8 are no permissions/],
+      [[owner, user, user, group, mask, other], /"user:5" appears twice/],
+      [[owner, owner, group, other], /"userObj:" appears twice/],
+      [[{ ...owner, permissions: 8 }, group, other], /invalid permissions 8/],
       [[owner, { tag: "user", permissions: 7 }, group, mask, other], /has no id/],
       [[{ ...owner, id: 3 }, group, other], /has an id/],
-      [[owner, { ...user, id: 0xffff_ffff }, group, mask, other], /is no id/],
+      [[owner, { ...user, id: 0xffff_ffff }, group, mask, other], /invalid id/],
     ];
     for (const [list, wanted] of cases) match(aclFault(list) ?? "", wanted);
-    match(faultOf(Uint8Array.of(1, 0, 0, 0)), /version 1, wanted 2/);
-    match(faultOf(new Uint8Array(7)), /no whole number of entries/);
-    match(faultOf(Uint8Array.of(2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0)), /3 is the tag of no entry/);
+    match(faultOf(Uint8Array.of(1, 0, 0, 0)), /version 1, expected 2/);
+    match(faultOf(new Uint8Array(7)), /not a whole number of entries/);
+    match(faultOf(Uint8Array.of(2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0)), /unknown entry tag 3/);
   });
 
   it("have a bounded length", () => {

@@ -65,7 +65,7 @@ describe("changes of permission bits", () => {
     ]) {
       assert.throws(
         () => parseModeChange(text),
-        { code: "InvalidArgument", message: /wanted octal digits/ },
+        { code: "InvalidArgument", message: /expected octal digits/ },
         text,
       );
     }
@@ -100,9 +100,9 @@ describe("changes of permission bits", () => {
         absolute: undefined,
         clauses: [{ who, operation: "add", permissions, copied: undefined }],
       });
-    assert.match(validationError(8, 1) ?? "", /8 of 1/);
-    assert.match(validationError(0, 1) ?? "", /0 of 1/);
-    assert.match(validationError(1, 64) ?? "", /1 of 64/);
+    assert.match(validationError(8, 1) ?? "", /classes 8 and permissions 1/);
+    assert.match(validationError(0, 1) ?? "", /classes 0 and permissions 1/);
+    assert.match(validationError(1, 64) ?? "", /classes 1 and permissions 64/);
     assert.match(validateModeChange({ absolute: 0o10000, clauses: [] }) ?? "", /4096/);
   });
 });

@@ -71,7 +71,7 @@ describe("credentials of stores", () => {
     for (const wrong of [other, undefined]) {
       assert.throws(
         () => openedOptions(store, wrong),
-        /s3:\/\/b: "accessKey" and "secretKey" .* PATH --option accessKey=\S+ --option secretKey=/,
+        /s3:\/\/b: cannot decrypt "accessKey" and "secretKey" .* PATH --option accessKey=\S+ --option secretKey=/,
       );
     }
     const exchanged = { ...sealed.set, accessKey: sealed.set["secretKey"]! };

@@ -468,7 +468,7 @@ describe("RPC server under hostile input", () => {
     const client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const isTooLarge = (thrown: unknown) => {
       assert(hasCode(thrown, "InvalidArgument"));
-      assert.match(thrown.message, /^Cannot send a message of \d+ bytes: wanted at most \d+$/);
+      assert.match(thrown.message, /^Cannot send a message of \d+ bytes: expected at most \d+$/);
       return true;
     };
     const beside = client.call(double, { value: 2 }, { deadlineMs: 5000 });

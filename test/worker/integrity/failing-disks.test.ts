@@ -116,7 +116,7 @@ describe("failing disks", () => {
     const told: string[] = [];
     const logger = { ...silentLogger, error: (_: unknown, text: string) => told.push(text) };
     emptying = emptyFailingDisks({ blockStore, clock: systemClock, logger }, ending.signal);
-    await until(() => told.some((text) => text.includes("has no other place")), "it to be said");
+    await until(() => told.some((text) => text.includes("no local space for the dirty replicas")), "it to be said");
     assert.equal(blockStore.peek(blockFileOf(kept))!.directory, failing);
     assert.ok((await read(kept, 1)).equals(bytes.subarray(MiB)));
     assert.equal(blockStore.report(blockFileOf(kept))!.isEndangered, true, "others are to keep it");

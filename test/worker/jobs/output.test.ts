@@ -17,7 +17,7 @@ describe("a job's output", () => {
       await symlink("file", at("link"));
       await promisify(execFile)("mkfifo", [at("fifo")]);
       await assert.rejects(openOutput(at("link"), undefined), /it is a symbolic link/);
-      await assert.rejects(openOutput(at("fifo"), undefined), /it is no regular file/);
+      await assert.rejects(openOutput(at("fifo"), undefined), /it is not a regular file/);
       const other = { uid: process.getuid!() + 1, gid: 0 };
       await assert.rejects(openOutput(at("file"), other), /belongs to uid/);
     }));

@@ -81,8 +81,8 @@ describe("the startup scan of many block files", () => {
       assert.equal((await stat(file(2))).size, 200_000);
       assert.equal((await readdir(fast!.asidePath)).length, 2);
       assert.deepEqual(troubles.sort(), [
-        "a block file cannot be taken over",
-        "a block file was there twice",
+        "failed to recover a block file",
+        "found a duplicate block file",
         "the end of a block file was never synced",
       ]);
     } finally {

@@ -1,4 +1,4 @@
-/** What calls answer to whom: the masters' handlers on a real state machine, called as users. */
+/** Tests read permissions by calling the master's handlers as different users. */
 import assert from "node:assert/strict";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { type ErrorCode, hasCode } from "../../../src/lib/errors.ts";
@@ -25,7 +25,7 @@ const stale = { consistency: "stale" } as const;
 
 type Handler = (request: unknown, call: unknown) => unknown;
 
-/** The handlers of a leader on `machine`; what goes to workers is answered with nothing. */
+/** A leader's handlers on `machine`. Calls to workers return empty results. */
 class Served {
   readonly machine = Machine.make();
   readonly #handlers = new Map<string, Handler>();
@@ -163,7 +163,7 @@ describe("a read, by a user,", () => {
     await served.call(masterApi.layout, layout(ann, { opened: true }));
     await served.call(masterApi.layout, layout({ ...eve, groups: [10] }));
     await served.call(masterApi.layout, layout(undefined));
-    // How large blocks are is no secret.
+    // Reading the block size needs no permission.
     await served.call(masterApi.layout, layout(bob, { length: 0 }));
   });
 

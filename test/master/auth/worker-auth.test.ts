@@ -1,4 +1,4 @@
-/** Who is taken for a worker: proofs over real connections. */
+/** Tests worker authentication over real connections. */
 import assert from "node:assert/strict";
 import { createSecretKey } from "node:crypto";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
@@ -77,7 +77,7 @@ describe("Proofs of workers", () => {
     await prove(first, proof);
     await denied(prove(first, proof));
     await denied(targets(second));
-    // A nonce goes with a wrong proof.
+    // A wrong proof invalidates the nonce.
     const third = connect();
     const nonce = await challenge(third);
     await denied(prove(third, "wrong"));

@@ -34,7 +34,7 @@ describe("Restoring a backup into a directory", function () {
     const dataDir = join(base, "volume");
     await mkdir(dataDir);
     const { ino } = await stat(dataDir);
-    // What a mount point forbids is what is forbidden here: taking its place, and writing beside it.
+    // As with a mount point, restore must not replace the directory or write next to it.
     await restore(dataDir);
     assert.equal((await stat(dataDir)).ino, ino);
     assert.deepEqual(await partsOf(dataDir), ["journal", "state"]);
@@ -72,7 +72,7 @@ describe("Restoring a backup into a directory", function () {
   it("is no master's directory when it was interrupted, and begins anew when it is run again", async () => {
     const dataDir = join(base, "data");
     await restore(dataDir);
-    // As after each of its steps: the journal not in place yet, then all but the removal of the mark.
+    // Simulate two interruptions: before the journal is in place, and before the marker is removed.
     const restoring = join(dataDir, "restoring");
     await mkdir(restoring);
     for (const isJournalInPlace of [false, true]) {

@@ -14,7 +14,7 @@ import { backupItem } from "../../../src/rpc/protocol/backup-items.ts";
 
 const row = (key: string, bytes: number): KeyValue => [key, new Uint8Array(bytes).fill(7)];
 
-/** As a master sends them, with what `changes` makes it say. */
+/** Yields backup items as a master sends them, modified by `changes`. */
 async function* itemsOf(
   rows: readonly KeyValue[],
   changes: { stateHash?: string; rows?: number; chunks?: number } = {},

@@ -20,7 +20,7 @@ async function save(machine: Machine, dataDir: string): Promise<void> {
   await metastore.close();
 }
 
-/** Behind the back of the store. */
+/** Opens LevelDB directly, bypassing the metastore. */
 async function inLevel<T>(dataDir: string, use: (level: Ldb) => Promise<T>): Promise<T> {
   const level: Ldb = new Level(join(dataDir, "state/state-1"), encodings);
   return use(level).finally(() => level.close());

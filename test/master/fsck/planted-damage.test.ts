@@ -1,4 +1,4 @@
-/** Each kind of damage is planted into a state that has something of everything, and the checker has to name it. */
+/** Injects each kind of corruption into a valid state and checks that fsck reports it. */
 import assert from "node:assert/strict";
 import type {
   DataPolicyId,
@@ -25,7 +25,7 @@ import { Machine } from "../state/machine-fixture.ts";
 
 type Rows = Map<string, Uint8Array>;
 
-/** A state with something of everything. */
+/** A valid state with every kind of record. */
 interface Whole {
   readonly rows: Rows;
   readonly index: number;
@@ -778,7 +778,7 @@ describe("The checker", () => {
 
   it("finds any row that is gone, but for those that nothing else speaks of", () => {
     const whole = makeWhole();
-    /** Answers, times and members stand for themselves; garbage is often of what is in use. */
+    /** Nothing references responses, clocks or members. Garbage rows often refer to live data. */
     const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration)$/;
     for (const key of whole.rows.keys()) {
       if (alone.test(key) || keys.parseGarbageKey(key) !== undefined) continue;

@@ -10,14 +10,14 @@ import { LeaderFixture, ObservedMachine, obey } from "../support/leader-fixture.
 import { turn } from "../../support/manual-clock.ts";
 
 type CompactTask = Extract<Task, { kind: "compact" }>;
-/** More than any file of these tests has to lose before it is looked at. */
+/** Enough dead bytes to trigger garbage collection for any file in these tests. */
 const unnamed = 100_000;
 
 describe("BlockFileCollector", () => {
   let fixture: LeaderFixture;
   let able: WorkerId[];
   let file: OverwrittenFile;
-  /** What workers were asked to copy. */
+  /** Copy tasks sent to workers. */
   let tasks: CompactTask[];
   let answer: (task: CompactTask) => TaskResult;
   const succeed: typeof answer = ({ taskId, chain }) => {

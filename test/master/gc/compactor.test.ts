@@ -19,7 +19,7 @@ describe("Compactor", function () {
   let fixture: LeaderFixture;
   let session: SessionId;
   let able: WorkerId[];
-  /** What workers were asked to put together. */
+  /** Compaction tasks sent to workers. */
   let tasks: CompactTask[];
   let answer: (task: CompactTask) => TaskResult;
 
@@ -59,7 +59,7 @@ describe("Compactor", function () {
     });
   }
 
-  /** A file of extents of one byte with one between them. */
+  /** Creates a file of one-byte extents separated by one-byte holes. */
   function scattered(
     path: string,
     holders: readonly WorkerId[],

@@ -52,7 +52,7 @@ describe("times to live, as the leader looks after them", () => {
     machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy } });
   }
 
-  /** Time passes, for all clocks alike. */
+  /** Advances all clocks by the same amount. */
   async function pass(seconds: number): Promise<void> {
     const { machine, clock } = fixture;
     machine.wallSeconds += seconds;
@@ -74,7 +74,7 @@ describe("times to live, as the leader looks after them", () => {
     await pass(40);
     for (const path of ["/t/x", "/t/a/b/y"]) assert.equal(machine.exists(path), false);
     assert.equal(machine.exists("/other/z"), true);
-    // Each became empty with what was in it, and lives as long from then on.
+    // Each directory's TTL restarted when its last entry was deleted.
     await pass(30);
     assert.equal(machine.exists("/t/a/b"), false);
     assert.equal(machine.exists("/t/a"), true);

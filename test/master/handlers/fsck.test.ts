@@ -46,7 +46,7 @@ describe("A check of a live master", () => {
       writeType: "MUST_CACHE",
     });
 
-  /** Runs a check, while the worker goes on to report. */
+  /** Runs fsck while the worker keeps reporting. */
   const check = async (limit = 100): Promise<Extract<FsckItem, { kind: "end" }>> => {
     const { machine, locations, registry, clock } = fixture;
     const parts = { name: "master-1", metastore: machine.state, locations, registry, clock };

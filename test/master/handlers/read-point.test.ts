@@ -1,4 +1,4 @@
-/** Linearizable reads of a master: none sees a state that is older than the point of the log that the leader named. */
+/** Tests that linearizable reads never see a state older than the leader's read index. */
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
@@ -13,7 +13,7 @@ import { turn } from "../../support/manual-clock.ts";
 describe("linearizable reads on a follower", () => {
   let machine: MachineHost;
   let parts: MasterParts;
-  /** What the leader answers, once it does. */
+  /** Delivers the leader's read index. */
   let confirm: (index: number) => void;
   let deadline: AbortController;
   let call: CallContext;

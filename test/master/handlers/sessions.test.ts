@@ -1,4 +1,4 @@
-/** What a client asked for, as the leader writes it into the log. */
+/** Tests how the leader turns client requests into log entries. */
 import assert from "node:assert/strict";
 import { type Position, rootInodeId } from "../../../src/lib/ids.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
@@ -24,7 +24,7 @@ describe("a mount whose store cannot be read", () => {
   });
   afterEach(() => fixture.end());
 
-  /** What a leader answers to a mount. */
+  /** Returns the leader's response to a mount command. */
   async function tryMount(): Promise<CommandResult> {
     const { machine, dispatcher } = fixture;
     const apply = (request: Request): Answered => {

@@ -14,7 +14,7 @@ import { ManualClock } from "../../support/manual-clock.ts";
 
 type Handler = (request: unknown, call: unknown) => Promise<unknown>;
 
-/** What a leader of term 2 answers to heartbeats. */
+/** Sets up the heartbeat handler of a leader in term 2. */
 function answering(machine: ObservedMachine, locations: Locations) {
   const handlers = new Map<string, Handler>();
   const server = {

@@ -1,4 +1,4 @@
-/** What recorded jobs made, as a leader has it go to its store. */
+/** Tests how the leader checkpoints job outputs to the UFS. */
 import assert from "node:assert/strict";
 import type { Clock } from "../../../src/lib/clock.ts";
 import type { InodeId, LineageId, WorkerId } from "../../../src/lib/ids.ts";
@@ -26,7 +26,7 @@ describe("checkpoints", () => {
   });
   afterEach(() => fixture.end());
 
-  /** How often the state was asked for a row. With `isSlow` each time takes a millisecond. */
+  /** Number of row reads. With `isSlow`, each takes a millisecond. */
   let reads = 0;
   let lostJobs = 0;
 
@@ -76,7 +76,7 @@ describe("checkpoints", () => {
     return machine.done(command).id as LineageId;
   }
 
-  /** No other run makes the same. */
+  /** Records a nondeterministic job. */
   function recordDrawing(path: string): LineageId {
     const { machine } = fixture;
     const outputs = [{ path, parent: machine.at("/").id, name: nameOf(path) }];
@@ -306,7 +306,9 @@ describe("checkpoints", () => {
     assert.equal(layouts.formerLayoutOf(inode, input, 100), undefined);
   });
 
-  /** A file in its store; answers how to change it, and what is queued for that. */
+  /**
+   * Creates a persisted file. The returned function modifies it and returns the queued operation.
+   */
   function stored(path: string): (size: number) => WritebackOp {
     const { machine } = fixture;
     const session = machine.openSession();

@@ -60,7 +60,7 @@ describe("The scheduler of jobs", () => {
     await turn();
     assert.deepEqual(workers(), [one, one, one, two, two]);
     given[3]!.slot!.free();
-    // Given back twice, it is free once.
+    // Releasing a slot twice frees it only once.
     given[3]!.slot!.free();
     take("last", { prefer: [one] });
     await turn();

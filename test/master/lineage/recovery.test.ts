@@ -29,14 +29,14 @@ import type { TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { commitCommand, extentsOver, Machine } from "../state/machine-fixture.ts";
 
-/** What the workers do with an assignment; by default every output gets 10 bytes that depend on its path. */
+/** Simulates a job run. By default each output gets 10 bytes derived from its path. */
 type Behaviour = (
   assignment: JobAssignment,
   signal: AbortSignal,
   cancel: AbortSignal,
 ) => Promise<TaskResult>;
 
-/** Time passes only by waiting: whoever waits, waits one turn of the event loop. */
+/** A clock that advances only through timers. Each fires after one event loop iteration. */
 class SteppingClock implements Clock {
   #now = 0;
   monotonicMs(): number {
@@ -56,7 +56,7 @@ class SteppingClock implements Clock {
   }
 }
 
-/** A real state machine with pretended workers. */
+/** A real state machine with fake workers. */
 class Cluster {
   readonly machine = Machine.make();
   readonly session: SessionId = this.machine.openSession();
@@ -65,18 +65,18 @@ class Cluster {
   readonly freed = new Set<InodeId>();
   /** Where the first page of a layout ends, if it is not the last one. */
   layoutsEnd: number | undefined;
-  /** How often it was asked whether a file is missing. */
+  /** Number of checks for a missing file. */
   looked = 0;
-  /** How many extents of an input were asked for last. */
+  /** Extent limit of the latest layout request for an input. */
   max = 0;
-  /** Whether a job can be given former contents: they are not too large for a page. */
+  /** Whether an input's previous version fits in a layout page and can be passed to a job. */
   givesFormer = true;
   behaviour: Behaviour = (assignment) => Promise.resolve(done(assignment));
   proposing: (commands: readonly Command[]) => void = () => undefined;
   #leaderTerm = new AbortController();
   service = this.lead();
 
-  /** As a new leader would. */
+  /** Starts a recovery service, as a new leader would. */
   lead(): RecoveryService {
     const leaderTerm = new AbortController();
     this.#leaderTerm = leaderTerm;
@@ -118,7 +118,7 @@ class Cluster {
     return this.service;
   }
 
-  /** The leader term ends. */
+  /** Ends the leader term. */
   depose(): void {
     this.#leaderTerm.abort(new WeirError("NotLeader", "Cannot serve this call: another leads"));
   }
@@ -163,7 +163,7 @@ class Cluster {
     return found.map(([key, value]) => decode(model.blockFile, value, key));
   }
 
-  /** A file that under storage has. */
+  /** Creates a persisted file. */
   input(path: string): InodeId {
     const { inode } = this.machine.write(path, 50, {
       holders: [this.workers[0]!],
@@ -204,7 +204,7 @@ class Cluster {
     return this.service.recover(this.machine.at(path).id, signal);
   }
 
-  /** Loses all workers that keep a file. */
+  /** Marks all holders of a file as lost. */
   async loseHolders(path: string): Promise<void> {
     for (const { holders } of await this.#blockFiles(this.machine.at(path).id)) {
       for (const holder of holders) if (this.live().includes(holder)) this.lose(holder);
@@ -272,7 +272,7 @@ describe("the recovery of lost files", () => {
   });
   afterEach(() => cluster.depose());
 
-  /** /in → 1 → /a → 2 → /b → 3 → /c, all made. */
+  /** Records and runs the chain /in → 1 → /a → 2 → /b → 3 → /c. */
   const chain = async () => {
     cluster.input("/in");
     const ids = [
@@ -286,7 +286,6 @@ describe("the recovery of lost files", () => {
     return ids;
   };
 
-  /** Writes a file anew. */
   const overwrite = (path: string) => {
     const { id: inode, version: baseVersion } = cluster.machine.at(path);
     const { session } = cluster;
@@ -380,7 +379,7 @@ describe("the recovery of lost files", () => {
     const jobs = await Promise.all(paths.map((path) => cluster.recover(path)));
     assert.deepEqual(cluster.order(), ids);
     assert.deepEqual(jobs.slice(0, 3), [{ jobs: 3 }, { jobs: 2 }, { jobs: 1 }]);
-    // Each reader looks at his own file before and after; the walk and the three jobs look at the few others.
+    // Each reader checks its file twice. The graph walk and the three jobs add a few checks.
     assert(cluster.looked <= 2 * paths.length + 20, `${cluster.looked} files were looked at`);
   });
 
@@ -458,10 +457,7 @@ describe("the recovery of lost files", () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => exited(assignment, 7, "no such column\n");
-    const failure = rejected(
-      "JobFailed",
-      /"\/a".*failed 3 times.*status 7: no such column$/,
-    );
+    const failure = rejected("JobFailed", /"\/a".*failed 3 times.*status 7: no such column$/);
     await assert.rejects(cluster.recover("/a"), failure);
     assert.equal(cluster.ran.length, 3);
     assert.equal(cluster.lineage(id).state, "failed");
@@ -548,7 +544,7 @@ describe("the recovery of lost files", () => {
     cluster.behaviour = fullDisk;
     const { id: inode } = cluster.machine.at("/a");
     const said = new Set<string | undefined>();
-    // Each time he waits for one turn.
+    // Each call waits for one event loop iteration.
     for (let i = 0; i < 20; i++) {
       said.add(
         await cluster.service.untilReadable(inode, { attemptTimeoutMs: 1000, signal: never }),
@@ -616,7 +612,7 @@ describe("the recovery of lost files", () => {
     const { id: inode } = cluster.machine.at("/a");
     const read = () =>
       cluster.service.untilReadable(inode, { attemptTimeoutMs: 10_000, signal: never });
-    // For longer than a job waits for one by itself.
+    // Outlast the job's own timeout for finding a worker.
     for (let i = 0; i < 100; i++) assert.equal(await read(), "no live worker takes jobs");
     let release = () => undefined as unknown;
     cluster.behaviour = async (assignment) => {
@@ -634,7 +630,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.length, 1);
   });
 
-  /** A job that runs when its leader is deposed; `end` ends it, for whoever leads then. */
+  /** Deposes the leader while a job runs. `end` finishes the job under the current leader. */
   const deposedWhileRunning = async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);

@@ -1,4 +1,4 @@
-/** The store on LevelDB where planted bugs went unseen. */
+/** LevelDB metastore cases that close gaps found by mutation testing. */
 import assert from "node:assert/strict";
 import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -80,7 +80,7 @@ async function watchBatches(
 ): Promise<() => void> {
   const level = new Level(directory);
   await level.open();
-  // What the binding is called by, whichever way a batch is written.
+  // The method through which every batch write reaches the native binding.
   type Writes = { _write: (this: object, options?: BatchOptions) => Promise<void> };
   const writes = Object.getPrototypeOf(level.batch()) as Writes;
   await level.close();

@@ -8,14 +8,14 @@ import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { describeStateStore } from "../../contract/metastore.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 
-/** No flush comes by itself: the tests say when. */
+/** Timers never fire, so the tests control every flush. */
 const stoppedClock: Clock = {
   monotonicMs: () => 0,
   wallMs: () => 0,
   after: () => () => undefined,
 };
 
-/** Files of a database that was just replaced may vanish under the copy, which then begins anew. */
+/** Copies an open database, retrying if files of a replaced database vanish during the copy. */
 async function copyWhileRunning(from: string, to: string): Promise<void> {
   for (let attempt = 0; ; attempt++) {
     try {

@@ -214,7 +214,7 @@ describe("state store on LevelDB", () => {
     const random = seededRandom(11);
     let made = 0;
     for (let index = 1; index <= 120; index++) {
-      // Some of the changes are taken back.
+      // Roll back some of the changes.
       for (let round = 0; round < 3; round++) {
         const steps = Array.from({ length: 40 }, () => [random.below(4), random.below(3000)]);
         const isTakenBack = round === 1;
@@ -310,7 +310,7 @@ describe("state store on LevelDB", () => {
       ended(metastore.snapshot().then((each) => each.close())),
     ];
     const closing = metastore.close();
-    // Comes to be while that is in flight.
+    // Write while the flush is in flight.
     metastore.put("inode/1", bytes("b"));
     metastore.applied(2, 1);
     waiting.push(ended(metastore.flush()), ended(metastore.snapshot()), ended(metastore.close()));
@@ -389,7 +389,7 @@ describe("state store on LevelDB", () => {
     const [inUse, changed, other] = keys as [string, string, string];
     let metastore: Metastore;
 
-    /** What each row says, and whether that came from the heap. */
+    /** Returns each row's value and whether it came from the cache. */
     function look(...wanted: string[]): string[] {
       return wanted.map((key) => {
         const { rowsWaitedFor } = metastore;
@@ -474,7 +474,7 @@ describe("state store on LevelDB", () => {
         turns++;
         next = setImmediate(count);
       });
-      // Too few bytes for a write to the disk between them.
+      // The rows are too small to trigger an intermediate disk write.
       yield Array.from({ length: 5000 }, (_, i) => [`inode/${String(i)}`, bytes("")] as const);
       clearImmediate(next);
     }

@@ -1,4 +1,7 @@
-/** LevelDB 1.20 answers with an older value of a key whose values lie in two tables of one level (google/leveldb 320). */
+/**
+ * LevelDB 1.20 can return a stale value for a key that spans two tables of one level
+ * (google/leveldb 320).
+ */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -21,7 +24,7 @@ describe("rows that are overwritten again and again", function () {
       const filler = randomBytes(256 * 1024);
       const last = new Map<string, number>();
       try {
-        // Each row is written 30 times and then no more, so that its values come to lie in several tables and sink.
+        // Write each row 30 times, so that its values span several tables and move to lower levels.
         for (let index = 1; index <= 1200; index++) {
           const key = `inode/${String((Math.floor(index / 30) * 7) % 41)}`;
           filler.writeUInt32BE(index);
@@ -48,7 +51,7 @@ describe("rows that are overwritten again and again", function () {
       const cursor = database.open(everything, 1);
       await write(1);
       const second = write(2).then(() => ended.push("write"));
-      // As long as many writes take.
+      // Wait long enough for many writes to complete.
       await withTempDir(async (beside) => {
         const other = await Database.open(beside, { ...common, clock: undefined });
         for (let i = 0; i < 20; i++) await other.batch().write(other.place);

@@ -15,7 +15,7 @@ const latin1 = fc.string({
 });
 const row = fc.tuple(latin1, fc.uint8Array({ maxLength: 40 }));
 
-/** A cell of a row as it is on disk. */
+/** Returns a clean cell for a row on disk. */
 function stored(key: string, bytes: Uint8Array | undefined): Cell {
   const cell = new Cell(key);
   if (bytes !== undefined) cell.setStored(bytes);
@@ -200,7 +200,7 @@ describe("sorted keys", () => {
         assert.equal(first.length, 100);
         return looked;
       };
-      // Two at each comparison; all sorted would be 14 comparisons of each key.
+      // Each comparison counts twice. A full sort would take 14 comparisons per key.
       const first = looksFor(keys.range("007000", "1"));
       assert.ok(first < 7 * count, `the first one looked ${String(first)} times`);
       const second = looksFor(keys.range("007050", "1"));
@@ -250,7 +250,7 @@ describe("state hash", () => {
     const lanes = [0, 8].map(
       (at) => new Set([...seen.keys()].map((hash) => hash.slice(at, at + 8))),
     );
-    // 2^32 places for n hashes leave n²/2^33 repetitions: 1 for 26,000 and so far from 20.
+    // n 32-bit hashes have about n²/2^33 collisions, far fewer than 20 here.
     for (const lane of lanes) assert.ok(seen.size - lane.size < 20, `${seen.size - lane.size}`);
   });
 });

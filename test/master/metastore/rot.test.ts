@@ -1,4 +1,4 @@
-/** What the disk gives back is not what was written: found before it is handed on. And what rows take in the heap. */
+/** Tests that bit rot is detected before data is served, and that row memory is accounted for. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { Level } from "level";

@@ -8,7 +8,7 @@ function publish(feed: ChangeFeed, { index, ...lists }: ReturnType<typeof change
   feed.publish(index, { size: 1, ...lists });
 }
 
-/** More than others have room for beside it. */
+/** Large enough to leave no space for other entries. */
 const size = 4096;
 
 /** The next `count` items of a subscription. */

@@ -40,7 +40,9 @@ describe("long lists", () => {
 });
 
 describe("the rows of inodes that were gone through", () => {
-  /** A directory with one name, which says that it has so many; `left` tells the keys that were left behind. */
+  /**
+   * Creates a one-entry directory that claims `childCount` entries. `left` gives the released keys.
+   */
   function directoryOf(childCount: number) {
     const machine = Machine.make();
     machine.mkdir("/d");

@@ -4,7 +4,7 @@ import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 
 describe("PendingMoves", () => {
-  /** A machine whose store has the directories, and a watch of its moves. */
+  /** Creates a machine with the given persisted directories and tracks its pending moves. */
   function watched(...paths: readonly string[]) {
     const machine = ObservedMachine.start();
     for (const path of paths) machine.mkdir(path);
@@ -74,7 +74,7 @@ describe("PendingMoves", () => {
     const { machine, watch } = watched("/a");
     const moves = watch();
     await moves.ready;
-    // As a snapshot brings it: nothing tells of what is in there.
+    // Like a snapshot install, this changes the state without notifications.
     machine.onApplied = () => undefined;
     rename(machine, "a", "b");
     assert.equal(isMoving(moves, "a"), false);

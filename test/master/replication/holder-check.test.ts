@@ -15,7 +15,7 @@ interface Copy {
   readonly writeId: WriteId;
 }
 
-/** What a worker tells, report by report. */
+/** Generates a worker's block reports. */
 class Reports {
   readonly #fixture: LeaderFixture;
   readonly #worker: WorkerId;
@@ -27,7 +27,7 @@ class Reports {
     this.#worker = worker;
   }
 
-  /** The process starts anew. */
+  /** Simulates a worker restart. */
   restart(): void {
     this.#incarnation++;
     this.#sequence = 0;
@@ -67,7 +67,7 @@ describe("HolderCheck", () => {
   let worker: WorkerId;
   let reports: Reports;
   let isRepairable: boolean;
-  /** What it takes to decide on a copy. */
+  /** Simulated time to check one replica. */
   let decisionMs: number;
   let repairs: (Copy & { readonly worker: WorkerId })[];
   let session: ReturnType<LeaderFixture["machine"]["openSession"]>;
@@ -101,7 +101,7 @@ describe("HolderCheck", () => {
     });
   const holders = ({ inode, writeId }: Copy) =>
     blockFileOf(fixture.machine.state, inode, writeId)!.holders;
-  /** Some reports, and steps after each. */
+  /** Sends several reports and runs the check after each. */
   const beats = async (count = 4) => {
     for (let i = 0; i < count; i++) {
       reports.tell();
@@ -155,7 +155,7 @@ describe("HolderCheck", () => {
   it("never decides by a report that may be older than the commit", async () => {
     reports.tell();
     await check.step();
-    // The report that comes next was made before the bytes came to the worker, the one after it too.
+    // The next two reports were built before the worker received the data.
     const late = write("/late");
     fixture.clock.advance(60_000);
     await check.step();
@@ -243,7 +243,7 @@ describe("HolderCheck", () => {
     reports.tell({ changed: [copy(damaged, [1])] });
     await beats();
     assert.deepEqual(repairs, [{ worker, ...damaged }]);
-    // The worker tells of what it keeps over and over.
+    // The worker reports its dirty replicas repeatedly.
     reports.tell({ changed: [copy(damaged, [1])] });
     await beats();
     assert.equal(repairs.length, 2);

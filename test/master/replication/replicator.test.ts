@@ -32,7 +32,7 @@ describe("policies of copies", () => {
     machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, ...policy } });
   }
 
-  /** What workers were asked to copy, and what they answer. */
+  /** Copy tasks sent to workers. */
   let tasks: CopyTask[];
   let answer: (task: CopyTask) => TaskResult;
   let loaded: InodeId[];
@@ -80,7 +80,7 @@ describe("policies of copies", () => {
     return replicas;
   }
 
-  /** The second worker has disks alone. */
+  /** The second worker has only HDDs. */
   const mediaOf = (id: WorkerId): Medium[] => (id === 2 ? ["HDD"] : ["MEM", "SSD"]);
 
   async function pass(rounds = 4): Promise<void> {
@@ -90,7 +90,7 @@ describe("policies of copies", () => {
     }
   }
 
-  /** A file that its store has, with cached copies at these workers. */
+  /** Creates a persisted file with cached replicas on the given workers. */
   function stored(path: string, at: readonly WorkerId[], size = 10) {
     const { machine, locations } = fixture;
     const session = machine.openSession();
@@ -100,7 +100,7 @@ describe("policies of copies", () => {
     return written;
   }
 
-  /** One that no store has. */
+  /** Creates an unpersisted file. */
   function unstored(path: string, holders: readonly WorkerId[], wanted?: number) {
     const { machine, locations } = fixture;
     const session = machine.openSession();
@@ -201,7 +201,7 @@ describe("policies of copies", () => {
     const told = () => {
       for (const holder of holders()) locations.put(holder, file.inode, file.writeId, [0], 10);
     };
-    // Before this leader came.
+    // The worker is lost before this leader's term.
     machine.done({ kind: "workerLost", worker: u });
     start(all);
     await pass();
@@ -310,7 +310,7 @@ describe("policies of copies", () => {
     unstored("/a/before", [u]);
     const file = unstored("/a/only", [u]);
     locations.endangered.note(u, file, true);
-    // 10 bytes take 10 s: the first file has its time, and this one would wait for it.
+    // 10 bytes take 10 s, so the rate limit would delay this file behind the first.
     machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1 });
     start(all);
     await pass();
@@ -405,7 +405,7 @@ describe("policies of copies", () => {
       [large, ...small].filter(({ inode, writeId }) =>
         replicas.isBeingCopied(hung, inode, writeId),
       );
-    // All begin at one time.
+    // All tasks start at the same time.
     for (let i = 0; i < 100 && waitedFor().length < 8; i++) {
       if (waitedFor().length === 0) fixture.clock.advance(100);
       await turn();
@@ -417,7 +417,7 @@ describe("policies of copies", () => {
     fixture.clock.advance(5);
     await turn();
     assert.deepEqual(waitedFor(), []);
-    // The rest after a long round.
+    // Skip the pause that follows a long round.
     fixture.clock.advance(60_000);
     await pass();
     for (const { inode } of [large, ...small]) assert.deepEqual(holdersOf(inode), all.slice(1));

@@ -1,4 +1,6 @@
-/** Commands about many things that nobody looked at for long: their rows are on disk, and the event loop does not wait for them. */
+/**
+ * Tests that bulk commands prefetch uncached rows instead of blocking the event loop on disk reads.
+ */
 import assert from "node:assert/strict";
 import { systemClock } from "../../../src/lib/clock.ts";
 import {
@@ -28,7 +30,7 @@ import {
 import { entryOf } from "../support/log-entries.ts";
 
 const count = 40;
-/** Rows that a command needs whatever it is about: the cluster, the mount, directories above. */
+/** Allowance for rows that every command reads: cluster, mount and ancestors. */
 const few = 20;
 
 /** A directory of written files. */
@@ -51,13 +53,13 @@ class Tree {
     return this.machine.state.entries(prefix).map(([key]) => key);
   }
 
-  /** The same of each file. */
+  /** Builds one command per file. */
   each(command: (inode: InodeId, name: string) => Command): Command[] {
     return this.files.map(({ inode }, i) => command(inode, this.names[i]!));
   }
 }
 
-/** What happens before the rows leave the heap, and the commands then. */
+/** Each case prepares the state and returns the commands to run on a cold cache. */
 const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
   "a removed directory is emptied": ({ machine, directory, names }) => {
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "d" });

@@ -97,7 +97,7 @@ describe("Housekeeping", () => {
 
   afterEach(() => fixture.end());
 
-  /** Lets steps pass until `probe` holds. */
+  /** Runs housekeeping steps until `probe` returns true. */
   const steps = (what: string, probe: () => boolean) =>
     eventually(what, async () => {
       fixture.clock.advance(500);

@@ -1,4 +1,4 @@
-/** Committed entries as consensus hands them over, and what the state machine's host makes of them. */
+/** Tests how the state machine host applies committed Raft entries. */
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";

@@ -17,7 +17,10 @@ describe("Pauses", () => {
 
   afterEach(() => pauses.close());
 
-  /** Holds up the event loop for 200 ms, and again until `isSeen`: what passes before the first look is not. */
+  /**
+   * Blocks the event loop for 200 ms at a time until `isSeen`. Pauses before the first sample are
+   * missed.
+   */
   function busyUntil(what: string, isSeen: () => boolean): Promise<unknown> {
     return eventually(what, () => {
       for (const end = performance.now() + 200; performance.now() < end; );
@@ -55,7 +58,10 @@ describe("Pauses", () => {
 });
 
 describe("Pauses on a virtual machine", () => {
-  /** What is told of a pause of 120 ms, when the host has taken so much of two processors so long after it. */
+  /**
+   * Returns the report for a 120 ms pause, given steal time on two CPUs that appears `lateMs`
+   * later.
+   */
   function toldOf(takenMs: readonly number[], { lateMs }: { lateMs: number }) {
     const clock = new ManualClock();
     let stolenMs = [500, 700];

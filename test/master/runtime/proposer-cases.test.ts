@@ -1,4 +1,4 @@
-/** What the proposer owes to exactly-once and to cluster time, where planted bugs went unseen. */
+/** Exactly-once and cluster time cases that close gaps found by mutation testing. */
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { positionOf, type SessionId } from "../../../src/lib/ids.ts";
@@ -26,7 +26,7 @@ describe("Proposer, cases", () => {
     ({ clock, proposer, log } = stage);
   });
 
-  /** Applies what stands at `place` of the log, as if `term` had written it. */
+  /** Applies the log entry at `place` as if it had been written in `term`. */
   const apply = (place: number, term = log[place]!.term) => {
     const { index, payload } = log[place]!;
     const applied = {

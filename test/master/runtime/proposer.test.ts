@@ -118,7 +118,7 @@ describe("Proposer", () => {
     await turn();
     clock.advance(15);
     await turn();
-    // Consensus knows before this master's services do.
+    // Raft learns of the leader change before the master's services do.
     stage.refusal = new WeirError("NotLeader", "it follows");
     const late = proposer.submit(request(2), never);
     await turn();
@@ -187,7 +187,7 @@ describe("Proposer", () => {
     await turn();
     stage.become("follower", 3);
     clock.advance(2900);
-    // The log was cut there, and this master leads again.
+    // The log was truncated, and this master is leader again.
     stage.lastIndex = 0;
     stage.lead(4);
     const answer = proposer.submit(request(2), never);

@@ -16,7 +16,7 @@ describe("exactly once, cases", () => {
     const answer = ask(after, "second");
     assert.deepEqual(answer.replayed, [false]);
     assert.ok(machine.exists("/first") && machine.exists("/second"));
-    // And what the earlier life still has in flight is answered as its own.
+    // A retry from before the restart still gets its original response.
     assert.deepEqual(ask(before, "first").replayed, [true]);
   });
 });

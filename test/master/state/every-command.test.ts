@@ -1,6 +1,6 @@
 /**
- * Commands of every kind, in histories by chance: several clients, batches, retries, users. What each kind does is said in
- * tests of its own; here is what holds for all. A kind of command that nobody makes here does not compile.
+ * Checks properties common to all commands, using random histories with several clients, users,
+ * batches and retries. A command kind without a generator is a compile error.
  */
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -19,7 +19,7 @@ const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 20);
 const seed = fc.noShrink(fc.nat());
 const seeds = fc.array(seed, { minLength: 1, maxLength: 100, size: "max" });
 
-/** A refusal in the place of another command, and what is done before all histories begin. */
+/** `refuseCommand` never succeeds, and `bootstrap` runs before each history. */
 const neverDone: readonly Command["kind"][] = ["refuseCommand", "bootstrap"];
 
 describe("every command", () => {

@@ -1,4 +1,4 @@
-/** Whatever numbers and texts commands carry: a master that was just started decides as one that never ended. */
+/** Tests that a restart does not change the result of commands with extreme numbers or strings. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -37,7 +37,7 @@ const name = fc.constantFrom("a", "b", "\xff", "x".repeat(40), "x".repeat(256), 
 const strange = ["t", "\u0101", "\x01", "\xe9", "\u{1f600}x", "__proto__", "10", "9"];
 const text = fc.oneof(
   fc.constantFrom(...strange, "\ufeffmark", `\ufeff${"long ".repeat(50)}`),
-  // Halves of pairs: no UTF-8 has them.
+  // Lone surrogates, which UTF-8 cannot encode.
   fc.constantFrom("\ud800", `\udfff${"\ud800 ".repeat(50)}`),
 );
 const texts = fc.dictionary(text, text, { maxKeys: 3, noNullPrototype: true });
@@ -46,7 +46,7 @@ const maybe = <T>(of: fc.Arbitrary<T>) => fc.option(of, { nil: undefined });
 const flag = fc.boolean();
 const id = fc.constantFrom(1, 2, 3);
 
-/** What earlier commands made. */
+/** Ids created by earlier commands. */
 interface Known {
   readonly sessions: number[];
   readonly writes: (readonly [inode: number, writeId: number])[];
@@ -180,7 +180,7 @@ function requestFrom(known: Known): fc.Arbitrary<unknown> {
 function learn(known: Known, { requests }: EntryPayload, { results }: AppliedEntry): void {
   for (const [i, request] of requests.entries()) {
     for (const [k, command] of request.commands.entries()) {
-      // The answer to an earlier request of the sequence may be a shorter one.
+      // A replayed response for the same sequence number may have fewer results.
       const result = results[i]![k];
       if (result?.ok !== true) continue;
       if (command.kind === "openSession") known.sessions.push(result.id!);
@@ -203,7 +203,7 @@ async function apply(
   return applied;
 }
 
-/** All that an entry did, as it leaves the master. */
+/** Returns an entry's externally visible output. */
 function told({ results, positions, replayed, changes }: AppliedEntry) {
   const sent = results.map((each) => encode(list(commandResult), each).toString("base64"));
   return { sent, positions, replayed, inodes: changes.inodes, links: changes.links };

@@ -1,4 +1,4 @@
-/** The store in the heap, with a look at all keys that begin alike, and a count of the rows that are used. */
+/** An in-memory metastore with prefix scans and a row access counter. */
 import type { Schema } from "../../../src/lib/codec/schema.ts";
 import {
   everything,

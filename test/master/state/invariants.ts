@@ -1,4 +1,4 @@
-/** What always holds in the state, whatever was applied: checked over all keys. */
+/** Checks the state's invariants by scanning all keys. */
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
@@ -98,7 +98,7 @@ export function checkInvariants(state: InspectableState): void {
   checkAsFsckDoes(state);
 }
 
-/** What stores are to do, and what waits for it. */
+/** Checks write-back operations and the records that depend on them. */
 function checkWriteback(
   inodes: readonly model.Inode[],
   ops: ReadonlyMap<number, model.WritebackOp>,
@@ -127,14 +127,14 @@ function checkWriteback(
   }
 }
 
-/** What the checker for people would say, of the same state. */
+/** Runs the fsck checks on the state. */
 function checkAsFsckDoes(state: InspectableState): void {
   const found = checkRows(state.all(), { index: state.appliedIndex + 1, buckets: 16 });
   const damage = found.filter(({ check }) => check !== "lost");
   assert.deepEqual(damage, [], "the checker has findings");
 }
 
-/** Names that side effects take out of stores or bring into them are told as long as any of these is pending, and no longer. */
+/** Checks that a name is marked pending exactly while write-back is creating or removing it. */
 function checkPendingNames(state: InspectableState, ops: Iterable<model.WritebackOp>): void {
   const last = new Map<string, number>();
   for (const { id, tombstone, arrival } of ops) {
@@ -195,7 +195,7 @@ function checkNames(state: InspectableState, inodes: readonly model.Inode[]): vo
   for (const [key] of state.entries("parent/")) assert.ok(known.has(key), "links of nobody");
 }
 
-/** No directory lies too deep, and each knows at least how deep those below it lie. */
+/** Checks the depth limit, and that each recorded height is an upper bound. */
 function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): void {
   for (const { id, kind } of inodes) {
     if (kind !== "directory") continue;
@@ -212,7 +212,7 @@ function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): v
   }
 }
 
-/** Totals of directories against a count of all inodes. */
+/** Checks directory totals against a full recount. */
 function checkUsage(state: InspectableState, inodes: readonly model.Inode[]): void {
   const totals = new Map<InodeId, Sum>();
   for (const inode of inodes) {
@@ -229,7 +229,7 @@ function checkUsage(state: InspectableState, inodes: readonly model.Inode[]): vo
   }
 }
 
-/** Policies belong to inodes that know of them, and are counted. */
+/** Checks that policy rows match their inodes and the policy count. */
 function checkPolicies(state: InspectableState, inodes: readonly model.Inode[]): void {
   const tree = state.read(model.tree, treeKey);
   const counts = { ...countsOf(undefined) };
@@ -321,7 +321,7 @@ function checkInode(
   assert.equal(state.get(recallKey(inode.id)) !== undefined, isRecalled, "a recall of no lease");
 }
 
-/** What is to be taken away in steps is known, by the inode and for the leader, and there is nothing else of the kind. */
+/** Checks that the inode and the leader's index record exactly the extents that await clearing. */
 function checkClearing(state: InspectableState, { id, cleared }: model.Inode): void {
   const { generation = 0, pending = 0, tailFrom } = cleared ?? {};
   const waiting = new Map<number, number>();
@@ -345,7 +345,7 @@ function checkClearing(state: InspectableState, { id, cleared }: model.Inode): v
   }
 }
 
-/** Who is to be compacted is found by the leader, and what is being put together is still there. */
+/** Checks that compaction candidates are indexed and that the extents being compacted exist. */
 function checkCompaction(state: InspectableState, inode: model.Inode): void {
   const { isWanted = false, running } = inode.compaction ?? {};
   assert.equal(state.get(compactKey(inode.id)) !== undefined, isWanted, "a row of no compaction");
@@ -355,7 +355,7 @@ function checkCompaction(state: InspectableState, inode: model.Inode): void {
   assert.ok(running.from < running.to && running.to <= end, "what is put together is gone");
 }
 
-/** What is to be reclaimed, whenever that may be. */
+/** Returns all garbage, regardless of grace period. */
 function garbageIn(state: InspectableState): ReadonlySet<string> {
   return new Set(state.entries("garbage/").map(([key]) => withoutTime(key)));
 }
@@ -368,7 +368,7 @@ function withoutTime(garbage: string): string {
   return garbage.slice("garbage/".length + 8);
 }
 
-/** What inodes say of their attributes is what there is, and lists agree with modes. */
+/** Checks that inodes match their xattr rows and that ACLs match modes. */
 function checkXattrs(state: InspectableState, inodes: readonly model.Inode[]): void {
   let rows = 0;
   for (const inode of inodes) {
@@ -399,7 +399,7 @@ function checkXattrs(state: InspectableState, inodes: readonly model.Inode[]): v
   assert.equal(state.entries("xattr/").length, rows, "extended attributes of nobody");
 }
 
-/** Locks do not contradict each other, who waits has a reason to, and sessions know of both. */
+/** Checks that locks do not conflict, that waiters are blocked, and that sessions index both. */
 function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void {
   const [lockers, waits] = [new Set<string>(), [] as string[]];
   for (const [key, value] of state.entries("lock/")) {
@@ -430,7 +430,7 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
   assert.deepEqual(known.sort(), waits.sort());
 }
 
-/** Keys that belong to inodes lead to inodes that know of them. */
+/** Checks that each per-inode key belongs to an inode that records it. */
 function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): void {
   const byId = new Map(inodes.map((inode) => [inode.id, inode]));
   for (const [key] of state.entries("lease/")) {

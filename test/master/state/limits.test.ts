@@ -1,4 +1,4 @@
-/** Values at the ends of what a command may carry: refused where they cannot be kept, and never a row that nobody can read. */
+/** Tests that boundary values are either rejected or stored in rows that remain readable. */
 import assert from "node:assert/strict";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { encode, list } from "../../../src/lib/codec/schema.ts";

@@ -1,4 +1,7 @@
-/** Lineages against a plain model: one attempt at a time, the first result for ever, and when nobody tries any more. */
+/**
+ * Checks lineages against a reference model: one attempt at a time, a fixed first result, and retry
+ * limits.
+ */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, type LineageId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
@@ -39,16 +42,16 @@ const step = fc.oneof(
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
-/** What is recorded in one slot, whose output has the slot as its name. */
+/** The lineage in one slot. Its output is named after the slot. */
 interface Recorded {
   readonly id: LineageId;
   readonly output: InodeId;
   epoch: WriteId | undefined;
-  /** Of the first attempt that was committed. */
+  /** Result of the first committed attempt. */
   made: number | undefined;
   isFailed: boolean;
   failures: number;
-  /** The output is what an attempt made; else somebody has written it. */
+  /** True if an attempt produced the output, false if a client wrote it. */
   isDerived: boolean;
   /** Bytes of the output. */
   size: number;
@@ -66,7 +69,7 @@ class Model {
   readonly worker = this.driver.machine.worker("w");
   readonly session = this.driver.machine.openSession();
   readonly slots = new Map<number, Recorded>();
-  /** Outputs that outlived their lineages have their names still. */
+  /** Slots whose names are still used by outputs of deleted lineages. */
   readonly taken = new Set<number>();
 
   apply(step: Step): void {
@@ -114,7 +117,7 @@ class Model {
         this.#commit(step.size, known, wanted);
         return;
       case "invalidate": {
-        // What was written over it is not to be on its way to the store.
+        // Finish any pending write-back of the overwritten output.
         driver.machine.settle();
         const outputs = known === undefined ? [] : [known.output];
         const answer = driver.answer({ kind: "invalidateLineage", lineage, inputs: [], outputs });
@@ -144,7 +147,7 @@ class Model {
         const code = isNeeded ? "NotEmpty" : "done";
         assert.equal(driver.answer({ kind: "deleteLineage", lineage }), wanted(code));
         if (known === undefined || isNeeded) return;
-        // What was never made would read as a file that nobody wrote.
+        // An output that was never computed is deleted, or it would read as an empty file.
         if (known.made === undefined && known.isDerived) this.taken.delete(step.slot);
         slots.delete(step.slot);
       }

@@ -132,7 +132,7 @@ describe("recording a lineage", () => {
     machine.write("/fragile", 10, { holders: workers, session, writeType: "MUST_CACHE" });
     const said = machine.refused("InvalidArgument", recordCommand(machine, ["/fragile"], ["x"]));
     assert.match(said, /neither persisted nor derived/);
-    // It is on its way to the store, and may be lost before it comes there.
+    // This file awaits write-back and could be lost before it is persisted.
     machine.write("/late", 10, { holders: workers, session, writeType: "ASYNC_THROUGH" });
     machine.refused("InvalidArgument", recordCommand(machine, ["/late"], ["x"]));
     machine.settle();
@@ -445,7 +445,7 @@ describe("a lineage that is invalidated", () => {
     machine.refused("InvalidArgument", { ...invalidate(), outputs: [] });
     machine.done(invalidate());
     assert.ok(isUnmade(machine.state, machine.at("/x")));
-    // The store has what was made before, under the same name.
+    // The UFS still holds the previous output under the same name.
     machine.refused("NotEmpty", { kind: "deleteLineage", lineage });
     assert.equal(lineageOf(machine.state, lineage)!.inputs[0]!.version, machine.at("/in").version);
     machine.refused("Stale", commit(late, "one"));

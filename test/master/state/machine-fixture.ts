@@ -1,4 +1,6 @@
-/** A state machine as tests drive it: entries go through their wire form, and the state's invariants are checked. */
+/**
+ * A state machine fixture that round-trips entries through their encoding and checks invariants.
+ */
 import assert from "node:assert/strict";
 import type { ErrorCode } from "../../../src/lib/errors.ts";
 import {
@@ -41,7 +43,7 @@ type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 export const leader = 0 as SessionId;
 export const blockSizeBytes = 100;
 
-/** A request with what tests rarely say. */
+/** Builds a request with default fields. */
 export function requestOf(commands: readonly Command[], overrides: Partial<Request> = {}): Request {
   return {
     session: leader,
@@ -53,7 +55,9 @@ export function requestOf(commands: readonly Command[], overrides: Partial<Reque
   };
 }
 
-/** Answers as clients get them: whether a field is absent or undefined depends on where a record came from. */
+/**
+ * Normalizes results as clients receive them, so that absent and undefined fields compare equal.
+ */
 export function asSent(results: readonly (readonly CommandResult[])[]): unknown {
   return results.map((each) => each.map((result) => commandResult.toWire(result)));
 }
@@ -61,20 +65,20 @@ export function asSent(results: readonly (readonly CommandResult[])[]): unknown 
 export class Machine {
   readonly state = new InspectableState();
   readonly entries: EntryPayload[] = [];
-  /** What came of each of them. */
+  /** The result of each entry. */
   readonly applied: AppliedEntry[] = [];
-  /** What it learned from the entries so far; undefined: it learns nothing. */
+  /** Tracks names in new directories. Undefined disables tracking. */
   newNames: NewNames | undefined = new NewNames();
   clusterTimeMs = 1000;
   /** Whether invariants are checked after each entry; they take time that grows with the state. */
   isChecked = true;
-  /** Whether clients do not hear their first answer: they ask a second time, get the same, and nothing else comes of it. */
+  /** Whether to send each request twice and check that the retry is idempotent. */
   isAskedTwice = false;
-  /** Seconds of the leader's wall clock; moves on by itself. */
+  /** The leader's wall clock in seconds. Advances automatically. */
   wallSeconds = 1_700_000_000;
   #sequences = new Map<SessionId, number>();
 
-  /** A cluster with the root loaded, as if its store were empty. */
+  /** Creates a cluster whose root is loaded from an empty UFS. */
   static make(): Machine {
     const machine = new Machine();
     machine.done(bootstrapCommand);
@@ -99,7 +103,7 @@ export class Machine {
     const received = decode(entryPayload, encode(entryPayload, entry), "entry");
     this.entries.push(received);
     const ranges = rangesOf(received, this.state);
-    // In the heap all is at hand at once; what was not asked for is refused all the same.
+    // In-memory loads are synchronous, but scans of unloaded ranges still fail.
     void this.state.load(ranges);
     const applied = applyEntry(this.state, this.index, received, this.newNames);
     this.applied.push(applied);
@@ -109,17 +113,17 @@ export class Machine {
     return applied;
   }
 
-  /** One command in an entry of its own. */
+  /** Applies one command in its own entry. */
   run(command: Command, session: SessionId = leader): CommandResult {
     return this.#ask([command], { session })[0]!;
   }
 
-  /** As `run`, asked for by a user. */
+  /** Like `run`, but as the given user. */
   runAs(caller: Caller, command: Command, session: SessionId = leader): CommandResult {
     return this.#ask([command], { session, caller })[0]!;
   }
 
-  /** Commands of one request, all done. */
+  /** Applies the commands as one request and asserts that all succeed. */
   allDone(commands: readonly Command[], session: SessionId = leader): void {
     for (const result of this.#ask(commands, { session })) {
       assert.ok(result.ok, `refused: ${JSON.stringify(result)}`);
@@ -151,7 +155,7 @@ export class Machine {
     assert.ok(!result.ok, `${command.kind} was done`);
     assert.equal(result.code, code, result.detail);
     const after = this.state.entries("inode/");
-    // A lease that is not to be had is recalled.
+    // A lease conflict changes the state by recalling the lease.
     if (code !== "LeaseConflict") assert.deepEqual(after, before, "a refusal changed an inode");
     return result.detail;
   }
@@ -166,7 +170,7 @@ export class Machine {
       .id as WorkerId;
   }
 
-  /** The status of a new file, directory … at an absolute path whose parent exists. */
+  /** Creates an inode at an absolute path whose parent exists, and returns its status. */
   create(
     path: string,
     overrides: Partial<Of<"create">> = {},
@@ -180,7 +184,7 @@ export class Machine {
     return this.create(path, { fileKind: "directory", ...overrides });
   }
 
-  /** A file with `size` bytes in one write, as a client leaves it behind. */
+  /** Creates a file and writes `size` bytes in one commit. */
   write(
     path: string,
     size: number,
@@ -201,7 +205,7 @@ export class Machine {
     return { inode, writeId };
   }
 
-  /** Removes a name with all below it: at once where that is allowed, else name by name. */
+  /** Removes a tree, in one command if allowed and otherwise entry by entry. */
   removeTree(parent: InodeId, name: string): CommandResult {
     const result = this.run({ kind: "deleteTree", parent, name });
     if (result.ok || result.code !== "NotEmpty") return result;
@@ -231,7 +235,7 @@ export class Machine {
     return edgeOf(this.state, parent, name)?.child;
   }
 
-  /** Directories that operations on trees have not finished, and the name up to which each is done. */
+  /** Returns the unfinished directories of tree operations, with their cursors. */
   openTreeDirectories(): { directory: InodeId; after: string | undefined }[] {
     return this.state.entries("treedir/").map(([key, value]) => ({
       directory: inodeAtEnd(key),
@@ -239,7 +243,7 @@ export class Machine {
     }));
   }
 
-  /** Makes a directory one whose names in the store nobody has asked for yet. */
+  /** Marks a directory as not yet loaded from the UFS. */
   unload(id: InodeId): void {
     const before = this.inode(id);
     this.state.write(inode, inodeKey(id), { ...before, loaded: false });
@@ -248,12 +252,12 @@ export class Machine {
     usage.write();
   }
 
-  /** Side effects that wait, in order. */
+  /** Returns the queued write-back operations in order. */
   pending(): WritebackOp[] {
     return this.state.entries("ufsop/").map(([key, value]) => decode(writebackOp, value, key));
   }
 
-  /** Executes all that waits, as if a store did it. */
+  /** Completes all queued write-back operations successfully. */
   settle(fingerprint = "print"): void {
     for (const op of this.pending()) this.ufsDone(op.id, { fingerprint });
   }
@@ -313,7 +317,7 @@ export function commitCommand(
   };
 }
 
-/** Bytes [from, to) of a file, at the same place in the block file. */
+/** Returns extents that map file bytes [from, to) to the same block file offsets. */
 export function extentsOver(writeId: WriteId, from: number, to: number): Extent[] {
   const extents: Extent[] = [];
   for (let at = from; at < to; ) {

@@ -1,4 +1,7 @@
-/** The state machine over the store on disk: what was loaded ahead is enough, and the state is that of the store in the heap. */
+/**
+ * Tests that prefetching suffices on the LevelDB metastore and that its state matches the in-memory
+ * one.
+ */
 import assert from "node:assert/strict";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";

@@ -1,4 +1,4 @@
-/** A file whose block files are overwritten in part, for the tests of evacuation. */
+/** A file with partly overwritten block files, for garbage collection tests. */
 import type { InodeId, SessionId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { extentsOf } from "../../../src/master/reads/listings.ts";
 import { sparseKey } from "../../../src/master/state/core/keys.ts";
@@ -8,7 +8,7 @@ import { blockSizeBytes, commitCommand, type Machine } from "./machine-fixture.t
 
 interface Writing {
   readonly release?: boolean;
-  /** Bytes in front of them in the block file, that were overwritten before the commit. */
+  /** Number of dead bytes that precede the data in the block file. */
   readonly unnamed?: number;
   readonly holders?: readonly WorkerId[];
 }
@@ -42,7 +42,7 @@ export class OverwrittenFile {
     return extentsOf(this.#machine.state, this.inode, { from: 0, to: this.of.size });
   }
 
-  /** Bytes [from, to) in one commit; answers the block file. */
+  /** Writes bytes [from, to) in one commit and returns the write id. */
   write(from: number, to: number, how: Writing = {}): WriteId {
     const { release = true, unnamed = 0, holders = this.#holders } = how;
     const { inode } = this;
@@ -67,7 +67,7 @@ export class OverwrittenFile {
     this.#machine.done({ kind: "truncate", inode: this.inode, size }, this.#session);
   }
 
-  /** Writes the first block again and again, each time a block file, until the file is to be looked at. */
+  /** Overwrites the first block with new block files until garbage collection is requested. */
   churn(): void {
     while (!this.isWanted) this.write(0, blockSizeBytes - 10, { unnamed: 10 * blockSizeBytes });
   }

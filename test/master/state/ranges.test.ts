@@ -1,4 +1,6 @@
-/** What is loaded before an entry is applied: enough, whatever its commands do to each other, and no more than once. */
+/**
+ * Tests that an entry prefetches every range it needs exactly once, even if its commands interact.
+ */
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { contentOf, rangesOf } from "../../../src/master/state/ranges.ts";
@@ -68,7 +70,7 @@ describe("what is loaded for an entry", () => {
     assert.deepEqual(machine.state.entries("blockFile/"), []);
   });
 
-  /** Over all that is there: the block file of the write before is garbage. */
+  /** Overwrites the whole file, which turns the previous block file into garbage. */
   function write(inode: InodeId): void {
     const { writeId, status } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 0, 1);

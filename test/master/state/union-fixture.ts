@@ -14,7 +14,7 @@ export const migrationOf = (overrides: Partial<Migration> = {}): Migration => ({
 
 export const day = 86_400_000;
 
-/** A union of three layers at /u with four files, and when each was last modified, in days before the first command. */
+/** Mounts a three-layer union at /u with four files. Ages are in days before the first command. */
 export function union(machine = Machine.make()): Machine {
   machine.done({
     ...{ kind: "mount", parent: rootInodeId, name: "u", uri: "", readOnly: false, options: {} },

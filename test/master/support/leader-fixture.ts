@@ -1,4 +1,4 @@
-/** A leader's services on a real state machine in the heap, with workers that answer as a test tells them. */
+/** Runs leader services on a real in-memory state machine with scripted workers. */
 import { setMaxListeners } from "node:events";
 import { type InodeId, type MountId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import type { LeaderTerm } from "../../../src/master/runtime/leadership.ts";
@@ -16,11 +16,11 @@ import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { bootstrapCommand, Machine, pageOf, requestOf } from "../state/machine-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
-/** A state machine whose entries are told to the services, as the master does. */
+/** A state machine that notifies the services of applied entries, as the master does. */
 export class ObservedMachine extends Machine {
   onApplied: (applied: AppliedEntry) => void = () => undefined;
 
-  /** A cluster; with `rootLoaded` as if its store were empty. */
+  /** Creates a cluster. With `rootLoaded`, the root is loaded from an empty UFS. */
   static start({ rootLoaded = true } = {}): ObservedMachine {
     const machine = new ObservedMachine();
     machine.done(bootstrapCommand);
@@ -47,9 +47,9 @@ export class LeaderFixture {
     sinceMs: this.clock.monotonicMs(),
   };
   readonly dispatcher: TaskDispatcher;
-  /** What the leader proposed, in order. */
+  /** Proposed commands, in order. */
   readonly proposed: Command[] = [];
-  /** Why nothing of that is applied from now on. */
+  /** If set, proposals fail with this error. */
   refusal: Error | undefined;
 
   constructor(machine = ObservedMachine.start()) {
@@ -69,7 +69,7 @@ export class LeaderFixture {
     return this.machine.apply(requestOf(commands)).results.flat();
   };
 
-  /** A worker that takes up to `slots` tasks at once and answers each with what `answer` says. */
+  /** Starts a fake worker that runs up to `slots` tasks concurrently through the callback. */
   worker(
     uuid: string,
     answer: (task: Task) => TaskResult | Promise<TaskResult>,
@@ -105,7 +105,9 @@ export class LeaderFixture {
     return worker;
   }
 
-  /** A mount that counts so many queued effects as leave `space` for more, and no more these from `catchUp` on. */
+  /**
+   * Creates a mount whose write-back backlog admits only `space` more operations until `catchUp`.
+   */
   mountBehind(name: string, space = 0): { readonly root: InodeId; catchUp(): void } {
     const { machine } = this;
     machine.isChecked = false;
@@ -127,7 +129,7 @@ export class LeaderFixture {
   }
 }
 
-/** What an obedient worker answers. */
+/** Returns a successful result for the task. */
 export function obey(task: Task): TaskResult {
   const { taskId } = task;
   switch (task.kind) {

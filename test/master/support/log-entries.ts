@@ -1,4 +1,4 @@
-/** Entries of the log as consensus hands them to a state machine. */
+/** Builds log entries as Raft passes them to the state machine. */
 import { encode } from "../../../src/lib/codec/schema.ts";
 import type { Entry, EntryKind, Index, Term } from "../../../src/raft/types.ts";
 import { type Command, entryPayload } from "../../../src/rpc/protocol/commands.ts";
@@ -8,7 +8,7 @@ export function entryOf(index: number, kind: EntryKind, payload: Uint8Array): En
   return { index: index as Index, term: 1 as Term, kind, payload };
 }
 
-/** One whose cluster time and wall time are its index. */
+/** Builds an entry whose cluster time and wall time equal its index. */
 export function commandEntry(index: number, ...commands: Command[]): Entry {
   const wallTime = { sec: index, nsec: 0 };
   const requests = [requestOf(commands)];

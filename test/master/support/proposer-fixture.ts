@@ -1,4 +1,4 @@
-/** A proposer on a log that the test keeps: consensus says nothing of its own, and applies what the test says. */
+/** A proposer on a fake Raft log. The test decides which entries are applied. */
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { Leadership } from "../../../src/master/runtime/leadership.ts";
@@ -8,18 +8,18 @@ import { ManualClock } from "../../support/manual-clock.ts";
 
 export class ProposerFixture {
   readonly clock = new ManualClock();
-  /** What was proposed, in order. */
+  /** Proposed entries, in order. */
   readonly log: { index: number; term: number; payload: EntryPayload }[] = [];
-  /** What consensus says to the next proposals, if it does not take them. */
+  /** If set, Raft rejects proposals with this error. */
   refusal: Error | undefined;
   isMetastoreFull = false;
   isHandingOver = false;
-  /** Of the log, as consensus has it. */
+  /** Last index of the Raft log. */
   lastIndex = 0;
   readonly leadership: Leadership;
   readonly proposer: Proposer;
 
-  /** It leads, in term 2, whose first entry is applied. */
+  /** Starts as leader of term 2, with the term's first entry applied. */
   constructor() {
     this.leadership = new Leadership({
       clock: this.clock,
@@ -47,7 +47,7 @@ export class ProposerFixture {
     this.lead(2);
   }
 
-  /** It leads, and the first entry of its term is applied. */
+  /** Becomes leader and applies the term's first entry. */
   lead(term: number): void {
     this.become("leader", term);
     this.leadership.applied(term);

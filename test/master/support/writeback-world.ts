@@ -1,4 +1,7 @@
-/** A cluster in the heap for side effects: the state machine, leaders one after another, workers, and one store. */
+/**
+ * An in-memory cluster for write-back tests: a state machine, successive leaders, workers and a
+ * UFS.
+ */
 import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
 import { buffer, text } from "node:stream/consumers";
@@ -36,15 +39,15 @@ import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 export const workerTimeoutMs = 10_000;
 const beatMs = 1000;
-/** Of a file that is written as a whole. */
+/** Size in bytes of a whole-file write. */
 const size = 24;
-/** Longest that a call is in flight: less than the rest of the time after which another worker may be asked. */
+/** Maximum duration of a UFS call. It ends before the task can be reassigned. */
 const longestFlightMs = 3000;
 
-/** Of a union. */
+/** Layers of the union mount. */
 export const layerNames = ["hot", "cold"] as const;
 
-/** What is on its way, and goes on in an order by chance. */
+/** Pending asynchronous steps, resumed in random order. */
 export class Steps {
   readonly #waiting: (() => void)[] = [];
 
@@ -170,7 +173,7 @@ class WorkerProcess {
       const tasks = isNews ? [] : await leader.registry.poll(beat, connection, signal);
       const cancelled = leader.dispatcher.cancelledOf(this.worker);
       await world.steps.next();
-      // An answer that is lost, with its connection or since nobody waited for it any more: its tasks are handed over again.
+      // The response is lost to a disconnect or timeout, so its tasks are dispatched again.
       if (this.isDead || this.isCutOff || world.loses()) {
         if (world.loses()) connection++;
         continue;
@@ -187,7 +190,7 @@ class WorkerProcess {
       await world.steps.next();
       if (this.isDead) return;
       if (this.isCutOff) continue;
-      // One that was stopped for a while may not have read yet that another one leads.
+      // A paused former leader may not know yet that it was replaced.
       const { dispatcher } = world.loses() ? world.formerLeader : world.leader;
       try {
         dispatcher.results(this.worker, results);
@@ -195,13 +198,13 @@ class WorkerProcess {
         if (hasCode(thrown, "NotLeader")) continue;
         throw thrown;
       }
-      // The answer to it may be lost as well.
+      // The acknowledgement may be lost too.
       if (!world.loses()) this.tasks.delivered(results);
     }
   }
 }
 
-/** What no worker keeps is in the store alone: copies are evicted as soon as they may be. */
+/** Reads data without a holder from the UFS, as if clean replicas were evicted immediately. */
 async function* bytesOf(
   world: World,
   layout: FileLayout,
@@ -232,28 +235,28 @@ export class World {
   readonly machine = ObservedMachine.start();
   readonly clock = new ManualClock();
   readonly steps = new Steps();
-  /** Where what is written goes. */
+  /** The UFS that receives writes. */
   readonly ufs = new MemoryUfs();
-  /** What is mounted: that store, or a union of it and another one. */
+  /** The mounted file system: `ufs`, or a union that contains it. */
   readonly mounted: UnderFileSystem = this.ufs;
   readonly layers: readonly MemoryUfs[] = [this.ufs];
-  /** Its root. */
+  /** Root inode of the mount. */
   readonly top: InodeId = rootInodeId;
-  /** Calls that a store will execute, whatever becomes of who sent them. */
+  /** In-flight UFS calls, which execute even if their sender dies. */
   #calls: { readonly sinceMs: number; readonly land: () => void }[] = [];
   readonly moves = new PendingMoves(this.machine.state);
   readonly session = this.machine.openSession(2 ** 40);
   readonly workers: WorkerProcess[] = [];
   leader: Leader;
   formerLeader: Leader;
-  /** Whether things go wrong by themselves. */
+  /** Disables random faults. */
   isCalm = false;
   /** Runs a worker's task. A test may repeat it, or change its result. */
   execute = (_task: Task, run: () => Promise<TaskResult>): Promise<TaskResult> => run();
   /** Awaited before simulated time goes on, for work on a real UFS. */
   realWork: Promise<unknown> = Promise.resolve();
   readonly #random: Random;
-  /** By version and inode. */
+  /** File content by version and inode. */
   readonly #contents = new Map<string, string>();
   #incarnations = 0;
 
@@ -304,7 +307,7 @@ export class World {
     return top;
   }
 
-  /** Reads many rows as of the moment of the call, while the state changes. */
+  /** Returns a reader whose slow scans see the state as of the call. */
   slowly(state: StateReader): StateReader {
     return {
       get: (key) => state.get(key),
@@ -319,14 +322,14 @@ export class World {
     };
   }
 
-  /** Lets calls arrive that are in flight since then. */
+  /** Delivers the calls that have been in flight since `sinceMs` or earlier. */
   land(sinceMs = Infinity): void {
     const landing = this.#calls.filter((call) => call.sinceMs <= sinceMs);
     this.#calls = this.#calls.filter((call) => call.sinceMs > sinceMs);
     for (const { land } of landing) land();
   }
 
-  /** One call arrives, and others that were sent before may come later. */
+  /** Delivers one call, possibly out of order. */
   landOne(): void {
     if (this.#calls.length === 0) return;
     this.#calls.splice(this.#random.below(this.#calls.length), 1)[0]?.land();
@@ -345,7 +348,7 @@ export class World {
     return results;
   }
 
-  /** The worker reports to the leader: one that was lost is live again. */
+  /** Registers the worker with the leader, which revives it if it was lost. */
   registered(worker: WorkerId): void {
     const workerRow = workerOf(this.machine.state, worker)!;
     if (workerRow.state === "lost") this.machine.worker(workerRow.uuid);
@@ -360,7 +363,7 @@ export class World {
   /** Kills the process of a worker; another one takes its place. */
   restart(place: number): void {
     const process = this.workers[place]!;
-    // A call that outlives its process is done before the next one begins.
+    // Calls from the old process complete before the new process starts.
     this.land();
     process.isDead = true;
     process.tasks.stop(new WeirError("Cancelled", "The process is dead"));
@@ -372,7 +375,7 @@ export class World {
     this.workers[place]!.isCutOff = isCutOff;
   }
 
-  /** Time goes on; who was silent for too long is lost. */
+  /** Advances time and marks timed-out workers as lost. */
   pass(ms: number): void {
     this.land(this.clock.monotonicMs() + ms - longestFlightMs);
     this.clock.advance(ms);
@@ -385,7 +388,7 @@ export class World {
     }
   }
 
-  /** A client writes a whole file; what cannot be done is refused, and that is fine. */
+  /** Writes a whole file, ignoring rejections. */
   write(parent: InodeId, name: string): void {
     const { machine, session } = this;
     if (!this.#hasWorker()) return;
@@ -394,7 +397,7 @@ export class World {
     if (made.ok) this.writeEnd(made.status!.inode, { from: 0, to: size, release: true });
   }
 
-  /** A client keeps a file up to `from`, and writes on to its new end: bytes that tell file and version. */
+  /** Rewrites a file starting at `from`, with bytes that identify the file and version. */
   writeEnd(
     inode: InodeId,
     { from, to, release }: { from: number; to: number; release: boolean },
@@ -421,19 +424,19 @@ export class World {
     this.#contents.set([version, inode].join(), content);
   }
 
-  /** Ends the write of a file, if one goes on. */
+  /** Ends the file's open write, if any. */
   close(inode: InodeId): void {
     const writeId = inodeOf(this.machine.state, inode)?.lease?.writeId;
     if (writeId === undefined) return;
     this.machine.done({ kind: "releaseLease", inode, writeId }, this.session);
   }
 
-  /** What clients wrote. */
+  /** Returns the content that clients wrote. */
   contentOf(inode: InodeId, version = this.machine.inode(inode).version): string {
     return this.#contents.get([version, inode].join()) ?? "";
   }
 
-  /** What a reader gets by the layout of now. */
+  /** Reads the file through its current layout. */
   async read(inode: InodeId): Promise<string> {
     return text(bytesOf(this, await this.leader.layouts.layoutOf(inode)));
   }
@@ -444,7 +447,7 @@ export class World {
     );
   }
 
-  /** All goes on, and nothing goes wrong, until `isOver`. */
+  /** Runs without faults until `isOver`. */
   async runUntil(isOver: () => boolean): Promise<void> {
     this.isCalm = true;
     for (const place of this.workers.keys()) this.cutOff(place, false);
@@ -479,7 +482,7 @@ export class World {
     }
   }
 
-  /** All heals; what is queued is done. */
+  /** Heals all faults and drains the queue. */
   settle(): Promise<void> {
     return this.runUntil(() => this.machine.pending().length === 0);
   }
@@ -499,7 +502,7 @@ export class World {
   async #storeStep(why: string): Promise<void> {
     await this.steps.next();
     if (!this.loses()) return;
-    // The one says something of the store, the other of one call alone.
+    // `Unavailable` applies to the whole UFS, `Busy` to a single call.
     const code = this.#random.below(2) === 0 ? "Unavailable" : "Busy";
     throw new WeirError(code, `Cannot use the store: ${why}`);
   }

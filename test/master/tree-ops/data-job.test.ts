@@ -44,7 +44,7 @@ describe("jobs on the bytes of files", () => {
   });
   afterEach(() => fixture.end());
 
-  /** A leader of before had the clock, the state and the workers, but not what it did here. */
+  /** Starts a leader term that shares only the clock, state and workers with the previous one. */
   function leaderTerm(): void {
     const { machine, propose, locations, dispatcher, clock } = fixture;
     const common = { reader: machine.state, locations, propose, clock, logger: silentLogger };
@@ -82,7 +82,7 @@ describe("jobs on the bytes of files", () => {
     machine.onApplied = ({ events }) => service.applied(events);
   }
 
-  /** Files that their store has, and that no worker has, but those that are to be `at` some. */
+  /** Creates persisted files, cached only on the workers in `at`. */
   function stored(paths: readonly string[], at: readonly WorkerId[] = [], size = 10): void {
     const { machine, locations } = fixture;
     const session = machine.openSession();

@@ -1,4 +1,4 @@
-/** Trees that users remove, beside what `rm -r` leaves of them by the rules of POSIX. */
+/** Compares recursive removal with `rm -r` under POSIX permissions. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId, type TreeOpId } from "../../../src/lib/ids.ts";
@@ -12,7 +12,7 @@ import { turn } from "../../support/manual-clock.ts";
 const ann: Caller = { uid: 1, gid: 10, groups: [] };
 const bob = { uid: 2, gid: 20 };
 
-/** A file, or a directory with what is in it. */
+/** A file, or a directory with its children. */
 interface Node {
   readonly isAnns: boolean;
   readonly mode: number;
@@ -27,7 +27,7 @@ const { directory } = fc.letrec<{ directory: Node; node: Node }>((tie) => ({
   node: fc.oneof({ maxDepth: 4 }, fc.record({ isAnns, mode }), tie("directory")),
 }));
 
-/** What rm(1) leaves of a name in `parent`; undefined: nothing. */
+/** Returns the part of the node that rm(1) leaves, or undefined if it removes everything. */
 function left(parent: Node, node: Node): Node | undefined {
   let below = node.below;
   if (below !== undefined && (bitsOf(node) & 5) === 5) {
@@ -40,7 +40,7 @@ function left(parent: Node, node: Node): Node | undefined {
   return below === undefined ? node : { ...node, below };
 }
 
-/** Without the missing prototypes of what fast-check makes. */
+/** Converts fast-check's null-prototype objects to plain objects. */
 function plain(inode: Node | undefined): unknown {
   return inode === undefined ? undefined : JSON.parse(JSON.stringify(inode));
 }
@@ -76,7 +76,7 @@ describe("a tree that a user removes", () => {
     for (const [each, child] of Object.entries(below ?? {})) make(`${path}/${each}`, child);
   }
 
-  /** What there is at a path, as it was made. */
+  /** Reads the actual subtree as a model node. */
   function shown(parent: InodeId, at: string): Node | undefined {
     const { state } = fixture.machine;
     const edge = edgeOf(state, parent, at);
@@ -143,7 +143,7 @@ describe("a tree that a user removes", () => {
       below: { a: { ...open, below: { b: { ...open, below: files } } }, kept },
     });
     const id = remove("d")!;
-    // The leader of before came to what stays, and to no more.
+    // The previous leader got only as far as the entry that cannot be removed.
     const step = { kind: "stepTreeOp", treeOp: id, after: undefined, upTo: undefined } as const;
     const directory = machine.at("/d").id;
     machine.done({ ...step, directory, names: ["kept"], scanned: 1, last: true, error: undefined });

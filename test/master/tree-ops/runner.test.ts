@@ -90,7 +90,7 @@ describe("operations on trees", () => {
     for (let i = 0; i < 300; i++) machine.create(`/t/${i}`);
     machine.isChecked = true;
     const id = start("/t");
-    // The leader of before made one step.
+    // The previous leader completed one step.
     const [{ directory, after } = assert.fail()] = machine.openTreeDirectories();
     machine.done({
       kind: "stepTreeOp",

@@ -83,7 +83,7 @@ describe("DirectoryLoader", () => {
     const asked = lister(({ taskId }) => {
       if (!disturbed) {
         disturbed = true;
-        // A removal in the same directory reaches the store while the listing is on its way.
+        // A delete in the same directory reaches the UFS while the listing is in flight.
         machine.done({
           kind: "loadPage",
           directory: rootInodeId,
@@ -182,7 +182,7 @@ describe("DirectoryLoader", () => {
     await patient;
   });
 
-  /** A store with `count` names in its root, and what is asked of it. */
+  /** Simulates a UFS with `count` root entries and records the requests to it. */
   function large(count: number): { pages: number; alone: string[] } {
     const asked = { pages: 0, alone: [] as string[] };
     const nameAt = (place: number) => `n${String(place).padStart(7, "0")}`;

@@ -1,4 +1,4 @@
-/** Listings of a store whose directories are moved and removed from here meanwhile. */
+/** Tests UFS listings that race with directory renames and removals through Weir. */
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
@@ -13,9 +13,9 @@ describe("a listing among moves of directories", () => {
   let fixture: LeaderFixture;
   let machine: ObservedMachine;
   let loader: DirectoryLoader;
-  /** The names of each directory of the store; those of directories end with a slash. */
+  /** Entries of each UFS directory. Subdirectory names end with a slash. */
   let store: Record<string, readonly string[]>;
-  /** Paths that the store was asked for. */
+  /** Paths requested from the UFS. */
   let asked: string[];
   const never = new AbortController().signal;
 

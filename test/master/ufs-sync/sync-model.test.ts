@@ -1,7 +1,7 @@
 /**
- * The namespace against a store that is changed from outside and from here, with side effects and listings in flight for
- * any time: names that were made here and not touched outside never vanish, what was deleted here never comes back, and
- * once all is quiet the namespace is the store, with what is not in it yet.
+ * Tests a UFS that changes both externally and through Weir, with arbitrarily delayed write-back
+ * and listings. Files created through Weir never vanish unless changed externally, and deleted
+ * files never reappear. Once idle, the namespace equals the UFS plus unpersisted files.
  */
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -22,7 +22,7 @@ import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 type ListTask = Extract<Task, { kind: "listDirectory" }>;
 
 const paths = ["/a", "/b", "/c", "/s/a", "/s/b", "/s/c"];
-/** Fewer than the names of a directory: listings have several pages. */
+/** Small enough that listings span several pages. */
 const pageLength = 2;
 
 type Step =
@@ -42,7 +42,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   fc.record({ kind: fc.constantFrom("look", "tell") }),
 );
 
-/** Lets all go on that needs no time. */
+/** Runs all work that is not waiting for a timer. */
 async function turn(): Promise<void> {
   for (let i = 0; i < 6; i++) await new Promise((resolve) => setImmediate(resolve));
 }
@@ -50,19 +50,19 @@ async function turn(): Promise<void> {
 class World {
   readonly fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
   readonly loader: DirectoryLoader;
-  /** Files of the store by their path, each with what tells it apart. */
+  /** Fingerprints of UFS files by path. */
   readonly store = new Map<string, string>();
-  /** Made or moved here, and untouched from outside since. */
+  /** Paths created or renamed through Weir and not changed externally since. */
   readonly mine = new Set<string>();
-  /** Put into the store from outside, as it is there. */
+  /** Paths written externally to the UFS. */
   readonly foreign = new Set<string>();
-  /** Removed here, and made by nobody since. */
+  /** Paths removed through Weir and not recreated. */
   readonly removed = new Set<string>();
   readonly #asked: { task: ListTask; answer: (result: TaskResult) => void; result?: TaskResult }[] =
     [];
   #executed: { op: WritebackOp; fingerprint: string | undefined } | undefined;
   #prints = 0;
-  /** Workers answer at once. */
+  /** Whether workers respond immediately. */
   isQuiet = false;
 
   constructor() {
@@ -205,7 +205,7 @@ class World {
 
   #move(from: string, to: string): void {
     const { machine } = this.fixture;
-    // Two names of one file: a rename does nothing.
+    // A rename between hard links to one file is a no-op.
     const isSame = machine.exists(from) && machine.exists(to);
     if (from === to || (isSame && machine.at(from).id === machine.at(to).id)) return;
     const [source, target] = [this.#place(from), this.#place(to)];
@@ -220,7 +220,7 @@ class World {
     if (!done) return;
     if (this.mine.has(from)) this.#isMine(to);
     else {
-      // The store may have lost it, and then cannot have it there either.
+      // The source may be gone from the UFS, in which case the target will be too.
       this.mine.delete(to);
       this.removed.delete(to);
     }
@@ -238,12 +238,12 @@ class World {
     else this.removed.delete(to);
   }
 
-  /** What somebody else has there was hidden by what was here, and is shown in its place. */
+  /** Records a removal, which may reveal an external file at the same path. */
   #isRemoved(of: string): void {
     if (!this.foreign.has(of)) this.removed.add(of);
   }
 
-  /** Somebody else has changed it in the store, and what is on its way from here may carry that along. */
+  /** Records an external change, which pending write-back may carry to other paths. */
   #touched(of: string): void {
     const touched = [of];
     for (const { action } of this.fixture.machine.pending()) {
@@ -257,7 +257,7 @@ class World {
     }
   }
 
-  /** The next side effect reaches the store; nobody is told yet. */
+  /** Applies the next write-back operation to the UFS without reporting it yet. */
   #execute(): void {
     if (this.#executed !== undefined) return;
     const { machine } = this.fixture;
@@ -288,7 +288,7 @@ class World {
     this.#executed = undefined;
   }
 
-  /** All that is in flight ends, and what is in the store is looked at once more. */
+  /** Finishes all in-flight work and syncs with the UFS again. */
   async settle(): Promise<void> {
     const { machine } = this.fixture;
     this.isQuiet = true;
@@ -310,7 +310,7 @@ class World {
       }
       return done;
     };
-    // A file that has lost its first name in one round is known by what its next one has in the round after.
+    // A file that loses its primary link in one round is synced through its next link in the next.
     for (let rounds = 0; ; rounds++) {
       const counts = await syncAll();
       this.check();

@@ -48,7 +48,7 @@ describe("Locations", () => {
         fc.integer({ min: 0, max: 35 }),
         (steps, more) => {
           const locations = new Locations();
-          // So that this inode comes to have too many for one list, sooner or later.
+          // Extra replicas make this inode eventually outgrow a single list.
           let replicas: Copy[] = Array.from({ length: more }, (_, i) => {
             locations.put(3 as WorkerId, 1 as InodeId, (10 + i) as WriteId, [0]);
             return { worker: 3, inode: 1, writeId: 10 + i, blocks: [0], length: undefined };
@@ -150,7 +150,7 @@ describe("Locations", () => {
     for (const of of [0, 1, 65_535, 65_536, 1_234_567, blockFiles - 1])
       assert.deepEqual(has(of), [1]);
     assert.notEqual(registry.standingOf(1 as WorkerId), undefined);
-    // A new life begins with its first page: what the one before told is over, and its room is used again.
+    // The first page after a restart discards the earlier report and reuses its memory.
     report("second", 0, 0, 1);
     assert.deepEqual([has(0), has(1), has(blockFiles - 1)], [[1], [], []]);
     const walk = [...locations.inodes()];

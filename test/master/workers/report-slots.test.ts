@@ -1,4 +1,4 @@
-/** A12: many workers that have very much to tell at once, as after all masters were wiped. */
+/** A12: many workers send large block reports at once, as after all masters were wiped. */
 import assert from "node:assert/strict";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
@@ -8,7 +8,7 @@ import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 const blockFiles = 2100;
-/** That has to be kept. */
+/** No dirty replicas. */
 const none = function* (): Generator<never, undefined> {};
 
 describe("full reports", () => {
@@ -22,7 +22,10 @@ describe("full reports", () => {
     registry = new WorkerRegistry({ clock, locations });
   });
 
-  /** A worker with `count` block files. Its heartbeat answers whether it made a page of a long report. */
+  /**
+   * Creates a worker with `count` block files. Its heartbeat returns whether it sent a page of a
+   * long report.
+   */
   function worker(id: number, count = blockFiles) {
     const changes = new ChangeLog();
     for (let inode = 1; inode <= count; inode++) {

@@ -274,13 +274,13 @@ describe("TaskDispatcher", () => {
     const result = affect();
     const [task] = await poll(one);
     const { taskId } = task!;
-    // It has stood still, and given up the call whose answer then came, on a connection that is as good as before.
+    // The worker stalled and abandoned the call before the response came. The connection is intact.
     assert.deepEqual(await poll(one, { taskIds: [] }), [task]);
     const next = poll(one, { taskIds: [taskId], connection: 2 });
     await turn();
     registry.releasePolls();
     assert.deepEqual(await next, [], "it says that it has the task");
-    // Somebody else took its answer.
+    // Another master received the result.
     assert.deepEqual(await poll(one, { taskIds: [], connection: 2 }), [task]);
     dispatcher.results(one, [
       { kind: "ufsDone", taskId, op: 5 as WritebackOpId, fingerprint: undefined },
@@ -289,7 +289,7 @@ describe("TaskDispatcher", () => {
   });
 
   it("refuses what a worker did for a later leader, which waits for it", async () => {
-    // The ids of each term begin anew, at 2^32 times its number.
+    // Each term's task ids start at term * 2^32.
     const dropped = (term: number) => [{ kind: "dropped" as const, taskId: term * 2 ** 32 + 1 }];
     const [former, later] = [dropped(2), dropped(4)];
     dispatcher.results(one, former);
@@ -399,7 +399,7 @@ describe("TaskDispatcher", () => {
     let isOver = false;
     affecting.finally(() => (isOver = true)).catch(() => undefined);
     const [task] = await poll(one);
-    // Its connection broke, and it has no room to be asked again.
+    // The worker's connection broke, and it has no free slot for a resend.
     void poll(one, { connection: 2, slots: 0 });
     cancel.abort();
     await turn();

@@ -33,7 +33,7 @@ import { layerNames, World } from "../support/writeback-world.ts";
 
 let directory: string;
 
-/** Of the latest union. */
+/** Lower layer of the most recently created union. */
 let lowerLayer: UnderFileSystem;
 
 async function local(): Promise<UnderFileSystem> {

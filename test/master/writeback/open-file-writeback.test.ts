@@ -1,4 +1,4 @@
-/** Files that are written for days, as a leader has them persisted meanwhile. */
+/** Tests periodic write-back of files that stay open for writing. */
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { SessionId, WorkerId } from "../../../src/lib/ids.ts";
@@ -18,13 +18,13 @@ describe("files that are written for long", () => {
   let fixture: LeaderFixture;
   let session: SessionId;
   let worker: WorkerId;
-  /** Versions that a store got. */
+  /** Versions written to the UFS. */
   let stored: number[];
   /** Called when a worker is asked to persist something. */
   let onPersist: () => void;
-  /** Whether the file moves on between the command that asks for it and the worker that does it. */
+  /** Whether the file changes between the persist command and its execution. */
   let movesOn: boolean;
-  /** Persists that find another object in the store than they know of. */
+  /** Number of persists that find an unexpected object in the UFS. */
   let strangers: number;
 
   beforeEach(() => {

@@ -9,7 +9,7 @@ const paths = fc.array(path, { minLength: 1, maxLength: 3 });
 
 const step = fc.oneof(
   { weight: 4, arbitrary: fc.record({ kind: fc.constant("queue" as const), paths }) },
-  // `place`: among those that it can be about.
+  // `place` is an index into the eligible operations.
   { weight: 4, arbitrary: fc.record({ kind: fc.constant("end" as const), place: fc.nat(20) }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("takeOut" as const), place: fc.nat(20) }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("giveUp" as const), place: fc.nat(20) }) },
@@ -27,7 +27,7 @@ const step = fc.oneof(
 const isAboveOrEqual = (a: string, b: string) => a === "" || a === b || b.startsWith(`${a}/`);
 const isNear = (a: string, b: string) => isAboveOrEqual(a, b) || isAboveOrEqual(b, a);
 
-/** The rule, word for word. */
+/** Reference implementation of the ordering rule. */
 function free(held: ReadonlyMap<number, readonly string[]>): number[] {
   const ids = [...held.keys()].sort((a, b) => a - b);
   return ids.filter((id) =>
@@ -66,7 +66,7 @@ describe("PathOrder", () => {
             const id = one(free(held), each.place);
             if (id !== undefined) remove(id);
           } else if (each.kind === "takeOut") {
-            // Whether it waits or not.
+            // Pick any operation, blocked or not.
             const id = one(held.keys(), each.place);
             if (id !== undefined) remove(id);
           } else if (each.kind === "giveUp") {

@@ -1,4 +1,4 @@
-/** For how long, and for how many files at once, new content waits before it goes to its store. */
+/** Tests the limits on delaying the write-back of new content. */
 import assert from "node:assert/strict";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { PersistHolds } from "../../../src/master/writeback/persist-holds.ts";

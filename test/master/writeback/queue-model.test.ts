@@ -1,7 +1,7 @@
 /**
- * Side effects from the state to the store and back, with all that can come in between: leaders that follow each other,
- * workers that die, are cut off and come back, answers that are lost, stores that fail before or after the deed. Whatever
- * the order, in the end the store has what the namespace shows, and nothing else. A failure says its seed.
+ * Simulates write-back under leader changes, worker crashes, partitions, lost responses, and UFS
+ * errors before or after a call takes effect. The UFS must converge to exactly the namespace. A
+ * failure prints its seed.
  */
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
@@ -24,20 +24,20 @@ import { layerNames, World } from "../support/writeback-world.ts";
 import { turn } from "../../support/manual-clock.ts";
 
 const names = ["a", "b"];
-/** What some stores do not take. */
+/** A name that the UFS rejects in some runs. */
 const badName = "bad";
 
-/** Directories of the namespace, and names in them. */
+/** Makes random changes to the namespace. */
 class Client {
   readonly #world: World;
   readonly #random: Random;
-  /** Whether files get further names. */
+  /** Whether to create hard links. */
   readonly #links: boolean;
   readonly #names: readonly string[];
   #symlinks = 0;
-  /** Files whose write may go on. */
+  /** Files that may still be open for writing. */
   readonly #written = new Set<InodeId>();
-  /** Files that were open when their last name went by itself, and that were in the store as a whole by then. */
+  /** Fully persisted files that were open when their last link was unlinked. */
   readonly read = new Set<InodeId>();
 
   constructor(world: World, random: Random, links: boolean) {
@@ -63,7 +63,7 @@ class Client {
     this.#world.write(this.#directory(), this.#name());
   }
 
-  /** One change of the namespace; what cannot be done is refused, and that is fine. */
+  /** Attempts one namespace change, ignoring rejections. */
   act(): void {
     const { machine, session } = this.#world;
     const [parent, name] = [this.#directory(), this.#name()];
@@ -112,7 +112,7 @@ class Client {
     }
   }
 
-  /** All files of a tree go at once, as where a user removes it; some are open, or have names elsewhere. */
+  /** Removes all files of a tree at once. Some are open or have hard links elsewhere. */
   removeFiles(at = this.#directory()): void {
     const { machine } = this.#world;
     for (const name of this.#names) {
@@ -131,7 +131,7 @@ class Client {
     if (form === "source" && nlink === 0) this.read.add(id);
   }
 
-  /** Appends to a file, shortens it, or writes its end anew; it may stay open. */
+  /** Appends to a file, truncates it or rewrites its tail. The file may stay open. */
   #edit(inode: InodeId): void {
     const { kind, size } = this.#world.machine.inode(inode);
     if (kind !== "file") return;
@@ -146,7 +146,7 @@ class Client {
     this.#written.clear();
   }
 
-  /** A file in each directory of the root; those that are not there are made. */
+  /** Writes a file in each top-level directory, creating missing directories. */
   writeBelow(): void {
     const { machine, session, top } = this.#world;
     for (const name of names) {
@@ -155,7 +155,7 @@ class Client {
     }
   }
 
-  /** A file gets a name outside its tree, which is removed; the file may change before and after, and lose that name too. */
+  /** Links a file outside its tree and removes the tree. May also edit the file or unlink it. */
   outliveTree(): void {
     const { machine, session, top } = this.#world;
     const [tree, name] = [this.#name(), this.#name()];
@@ -171,7 +171,7 @@ class Client {
     if (this.#random.below(4) === 0) this.#unlink(parent, name, true);
   }
 
-  /** All files that are in a layer are to go to the other one; now and then that is taken back at once. */
+  /** Migrates all files of one layer to the other, and sometimes cancels immediately. */
   migrate(): void {
     const { machine } = this.#world;
     const name = ["down", "up", "copy"][this.#random.below(3)]!;
@@ -191,7 +191,7 @@ class Client {
     if (this.#random.below(10) === 0) machine.run({ kind: "cancelTreeOp", treeOp });
   }
 
-  /** A further name for a file, if both are found soon. */
+  /** Creates a hard link if a few tries find a file and a name. */
   #link(): void {
     const { machine, session } = this.#world;
     for (let tries = 0; tries < 10; tries++) {
@@ -212,7 +212,7 @@ class Client {
     return this.#names[this.#random.below(this.#names.length)]!;
   }
 
-  /** By a short walk from the root. */
+  /** Picks a directory by a short random walk from the root. */
   #directory(): InodeId {
     let at = this.#world.top;
     for (let depth = this.#random.below(3); depth > 0; depth--) {
@@ -225,7 +225,7 @@ class Client {
   }
 }
 
-/** Directories that a run has come to, until there are no more. */
+/** Yields a run's open directories until none remain. */
 function* openDirectories(machine: World["machine"]) {
   for (;;) {
     const [first] = machine.openTreeDirectories();
@@ -234,7 +234,7 @@ function* openDirectories(machine: World["machine"]) {
   }
 }
 
-/** What the namespace shows, as the store should have it. */
+/** Returns the expected UFS content according to the namespace. */
 async function shownTree(world: World): Promise<Map<string, string>> {
   const { machine, top } = world;
   const tree = new Map<string, string>();
@@ -258,7 +258,7 @@ async function shownTree(world: World): Promise<Map<string, string>> {
   return tree;
 }
 
-/** What a union shows, where a worker reads each file by what the state knows of it. */
+/** Returns the union's content, reading each file by its recorded metadata. */
 async function unionTree({ machine, mounted, top }: World): Promise<Map<string, string>> {
   const tree = new Map<string, string>();
   const walk = async (directory: InodeId | undefined, path: string) => {
@@ -302,7 +302,7 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
     const chance = random.below(1000);
     const place = random.below(world.workers.length);
     if (chance < 3 && world.ufs.refused === undefined) {
-      // What is in the store goes together, and is written anew before that is over.
+      // Persisted files are removed in a batch and rewritten before the removal finishes.
       for (let files = 0; files < 6; files++) client.write();
       client.closeAll();
       await world.settle();
@@ -310,7 +310,7 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
       client.removeFiles();
       client.write();
     } else if (chance < 20) {
-      // What is changed at once waits together, and what is removed may be reaped before the store hears of any of it.
+      // A burst of changes queues up, and removed files may be reaped before any write-back.
       for (let left = random.below(8); left >= 0; left--) client.act();
       if (random.below(2) === 0) reapGarbage(world);
     } else if (chance < 52) world.newLeader();
@@ -323,7 +323,7 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
   }
 }
 
-/** Only what rests in a store is moved to another one: files come there first, and change while they are on their way. */
+/** Persists files so that they can migrate, then changes them during migration. */
 async function liveInLayers(world: World, random: Random, client: Client): Promise<void> {
   for (let run = 0; run < 6; run++) {
     for (let files = 0; files < 4; files++) client.write();
@@ -335,7 +335,7 @@ async function liveInLayers(world: World, random: Random, client: Client): Promi
   }
 }
 
-/** Files that are in the store alone lose their first names with trees. */
+/** Removes trees that hold the primary links of files stored only in the UFS. */
 async function outliveTrees(world: World, random: Random, client: Client): Promise<void> {
   for (let run = 0; run < 6; run++) {
     client.writeBelow();
@@ -349,7 +349,7 @@ async function outliveTrees(world: World, random: Random, client: Client): Promi
   }
 }
 
-/** What has a bad name gets another one, and all is decided on. */
+/** Renames rejected names and resolves all failed operations. */
 async function settleRefused(world: World): Promise<void> {
   const { machine, session } = world;
   const rename = async (directory: InodeId): Promise<void> => {
@@ -389,7 +389,7 @@ async function check(
     const inOrder = (tree: Map<string, string>) => [...tree].sort(([a], [b]) => (a < b ? -1 : 1));
     assert.deepEqual(inOrder(stored), inOrder(shown));
     if (!isUnion && refused === undefined) needReadable(world, client.read);
-    // What lies aside is of files that somebody may still read, until they are reaped.
+    // Objects that were moved aside belong to files that stay readable until reaped.
     const session = world.session;
     world.machine.done({ kind: "closeSession", session });
     reapGarbage(world);
@@ -460,7 +460,7 @@ async function checkWithOutsider(seed: number): Promise<number> {
   }
 }
 
-/** Who has a file open that has no name any more finds its bytes, where no worker has to keep them. */
+/** Asserts that open, unlinked files are readable even without holders. */
 function needReadable(world: World, read: ReadonlySet<InodeId>): void {
   const { machine, ufs, session } = world;
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
@@ -472,11 +472,11 @@ function needReadable(world: World, read: ReadonlySet<InodeId>): void {
 }
 
 interface Conditions {
-  /** Files get further names. */
+  /** Whether to create hard links. */
   readonly links: boolean;
-  /** A name that the store does not take. */
+  /** A name that the UFS rejects. */
   readonly refused: string;
-  /** Data policies move files between two stores. */
+  /** Whether data policies migrate files between two layers. */
   readonly isUnion: boolean;
 }
 

@@ -63,7 +63,6 @@ describe("WritebackQueue", () => {
     return queue;
   }
 
-  /** A queue that is at work. */
   function startQueue() {
     const queue = makeQueue();
     fixture.clock.advance(restMs);
@@ -78,7 +77,7 @@ describe("WritebackQueue", () => {
     return `delete ${action.files.map(({ path }) => path).join(", ")}`;
   };
 
-  /** A worker that keeps what it got, in order. */
+  /** Starts a worker that records its tasks in order. */
   function recorder(answer: (task: UfsTask) => TaskResult | Promise<TaskResult> = obey) {
     const seen: string[] = [];
     const worker = fixture.worker("recorder", (task) => {
@@ -221,7 +220,7 @@ describe("WritebackQueue", () => {
     machine.mkdir("/s3/d");
     machine.done({ kind: "rmdir", parent: root, name: "d" });
     await drained();
-    // It may have been moved there with a directory above it.
+    // Renaming an ancestor may have moved the file to that depth.
     machine.mkdir("/d");
     machine.done({ kind: "rmdir", parent, name: "d" });
     await eventually("the removal to be given up", async () => {
@@ -339,7 +338,7 @@ describe("WritebackQueue", () => {
     }
     machine.worker("recorder");
     await attempts(7);
-    // It has told nobody what it has yet.
+    // The worker has not reported its replicas yet.
     isAway = false;
     clock.advance(1000);
     await drained();

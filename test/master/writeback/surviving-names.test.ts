@@ -1,4 +1,7 @@
-/** A file whose bytes are in its store alone loses its first name with a tree, and lives on under another one. */
+/**
+ * Tests files stored only in the UFS that survive through a hard link when the primary link's tree
+ * is removed.
+ */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";

@@ -1,4 +1,4 @@
-/** The hash table of the rows in the heap. */
+/** Tests the hash table of cached rows. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { Cell } from "../../../../src/master/metastore/cache/cell.ts";

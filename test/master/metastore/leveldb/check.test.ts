@@ -1,4 +1,4 @@
-/** Flipped, lost and torn bytes of LevelDB's files: refused when the store is opened, or nothing but an earlier state. */
+/** Tests that corrupt LevelDB files are either rejected on open or yield a valid earlier state. */
 import assert from "node:assert/strict";
 import { cp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -20,13 +20,13 @@ const headerBytes = 7;
 const open = (directory: string): Promise<Metastore> =>
   openMetastore({ clock: systemClock, logger: silentLogger, directory });
 
-/** What row `i` is as of an entry: each later one changes a fifth of them. */
+/** Returns the value of row `i` after an entry. Each later entry changes a fifth of the rows. */
 function valueAt(entry: number, i: number): string {
   const changedBy = i % 5 > 1 && i % 5 <= entry ? i % 5 : 1;
   return `${"x".repeat(i % 40)} row ${String(i)} of ${String(changedBy)}`;
 }
 
-/** Writes a state; all of it is in LevelDB's log then, or, opened once more, in a table. */
+/** Writes a state to LevelDB's log. For "table", reopens the database to move it to a table. */
 async function write(directory: string, wanted: "log" | "table"): Promise<void> {
   const metastore = await open(directory);
   for (let entry = 1; entry <= entries; entry++) {
@@ -42,7 +42,7 @@ async function write(directory: string, wanted: "log" | "table"): Promise<void> 
   if (wanted === "table") await (await open(directory)).close();
 }
 
-/** All rows, by key and in order: those of the entry that the store says. */
+/** Checks that lookups and scans return the rows of the metastore's applied index. */
 async function readAll(metastore: Metastore): Promise<void> {
   for (let i = 0; i < rows; i++) {
     const value = metastore.get(`inode/${String(i)}`);
@@ -58,7 +58,7 @@ async function readAll(metastore: Metastore): Promise<void> {
   }
 }
 
-/** The index of a state that opens and is right from its first row to its last; "refused" when it does not open. */
+/** Opens and verifies a state. Returns its index, or "refused" if it does not open. */
 async function verdict(directory: string): Promise<number | "refused"> {
   let metastore: Metastore;
   try {
@@ -75,7 +75,7 @@ async function verdict(directory: string): Promise<number | "refused"> {
   }
 }
 
-/** Calls `check` with copies of a state in which `change` has changed the one file of a kind. */
+/** Calls `check` on copies of a state in which `change` modified the file of the given kind. */
 async function withChanged(
   root: string,
   kind: RegExp,
@@ -106,7 +106,7 @@ function every(step: number): (size: number) => Iterable<number> {
   };
 }
 
-/** A log of LevelDB's with these appends. */
+/** Builds a LevelDB log from the given records. */
 function logOf(appends: readonly Buffer[]): Buffer {
   const pieces: Buffer[] = [];
   let at = 0;
@@ -135,7 +135,7 @@ function logOf(appends: readonly Buffer[]): Buffer {
   return Buffer.concat(pieces);
 }
 
-/** A copy of a state whose log is replaced by these. The first has its name, the others later ones. */
+/** Copies a state and replaces its log with the given logs, numbered upward from the original. */
 async function withLogs(
   root: string,
   logs: (appends: readonly Buffer[]) => readonly Buffer[],

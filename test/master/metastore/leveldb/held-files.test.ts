@@ -35,7 +35,7 @@ describe("files of LevelDB that are held", () => {
     });
   }
 
-  /** What this process has open of the directory; a file that was removed is told as such. */
+  /** Lists this process's open files in the directory, marking deleted ones. */
   function opened(): string[] {
     return readdirSync("/proc/self/fd")
       .flatMap((fd) => {

@@ -1,4 +1,6 @@
-/** Tables that were read once are not read again at the next start, and damage in them is found while the store is open. */
+/**
+ * Tests that startup skips verified tables and that background scrubbing finds corruption in them.
+ */
 import assert from "node:assert/strict";
 import { readdir, readFile, stat, utimes, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -13,7 +15,7 @@ import { ManualClock } from "../../../support/manual-clock.ts";
 
 const common = { logger: silentLogger, scrubs: true };
 
-/** Writes rows, all of which are in tables then; the path of one of these. */
+/** Writes rows to tables and returns the path of one table. */
 async function makeTable(directory: string): Promise<string> {
   for (const entry of [1, 2]) {
     const metastore = await openMetastore({ ...common, clock: systemClock, directory });
@@ -27,7 +29,7 @@ async function makeTable(directory: string): Promise<string> {
   return join(files, table);
 }
 
-/** Flips a bit; with `isHidden` nothing but the bytes tells of it. */
+/** Flips a bit. With `isHidden`, the file's metadata does not reveal the change. */
 async function flip(path: string, isHidden: boolean): Promise<void> {
   const { atime, mtime } = await stat(path);
   const bytes = await readFile(path);
@@ -36,7 +38,7 @@ async function flip(path: string, isHidden: boolean): Promise<void> {
   if (isHidden) await utimes(path, atime, mtime);
 }
 
-/** What the directory remembers, with the file's own times in place of the ones that it had. */
+/** Records the table as verified, using its current timestamps. */
 async function remember(path: string, boot: string): Promise<void> {
   const directory = join(path, "..");
   const tables = await VerifiedTables.load(directory, boot);
@@ -121,7 +123,7 @@ describe("tables that were verified", () => {
         const files = join(table, "..");
         const tables = async () => (await readdir(files)).filter((name) => name.endsWith(".ldb"));
         const before = (await tables()).length;
-        // The second batch finds LevelDB's buffer full, and has it written.
+        // The second batch finds LevelDB's write buffer full and triggers a flush.
         for (const entry of [3, 4]) {
           for (let i = 0; i < 80_000; i++) metastore.put(`edge/${String(i)}`, Buffer.alloc(250, i));
           metastore.applied(entry, 1);

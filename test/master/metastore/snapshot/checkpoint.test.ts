@@ -1,4 +1,4 @@
-/** A state as the files in which it lies: read without LevelDB, and installed elsewhere. */
+/** Tests file-level checkpoints: reading them without LevelDB and installing them elsewhere. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { promises, readdirSync, readlinkSync } from "node:fs";
@@ -39,7 +39,7 @@ function nameOf(chunk: Uint8Array): string {
   return Buffer.from(chunk.subarray(1, 1 + chunk[0]!)).toString();
 }
 
-/** The files in a directory, or that were in it, which this process has open. */
+/** Lists this process's open files in a directory, including deleted ones. */
 function openIn(directory: string): string[] {
   return readdirSync("/proc/self/fd").flatMap((fd) => {
     try {
@@ -57,7 +57,7 @@ describe("the entries of a checkpoint", function () {
   const key = fc
     .array(fc.constantFrom("\x01", "a", "b", "\x80", "\xfe", "x".repeat(700)), { maxLength: 4 })
     .map((parts) => `k${parts.join("")}`);
-  /** Snappy makes one part smaller and leaves the other as it is. */
+  /** A mix of compressible and incompressible data. */
   const value = fc
     .tuple(fc.constantFrom(0, 3, 70, 300, 70_000), fc.constantFrom(0, 9, 5000))
     .map(([random, same]) => Buffer.concat([randomBytes(random), Buffer.alloc(same, "weir")]));
@@ -138,7 +138,7 @@ describe("the entries of a checkpoint", function () {
 describe("a state that is shipped as files", function () {
   this.timeout(120_000);
 
-  /** With rows in a table, and others in a log. */
+  /** Opens a metastore with rows in both a table and the log. */
   async function filled(directory: string): Promise<Metastore> {
     let metastore = await openMetastore({ ...common, directory });
     for (let i = 0; i < 3000; i++) metastore.put(`inode/${String(i)}`, randomBytes(200));
@@ -154,7 +154,7 @@ describe("a state that is shipped as files", function () {
   interface Pair {
     readonly sender: Metastore;
     readonly snapshot: MetastoreSnapshot;
-    /** It has one row, of index 3. */
+    /** Holds one row, at index 3. */
     readonly receiver: Metastore;
     readonly directory: string;
   }
@@ -273,10 +273,7 @@ describe("a state that is shipped as files", function () {
     withPair(async ({ sender, snapshot, directory }) => {
       const path = join(directory, "sender/state-1");
       await truncate(join(path, (await readdir(path)).find((name) => name.endsWith(".ldb"))!), 9);
-      await assert.rejects(
-        all(snapshot.files!()),
-        /"\d+\.ldb" is damaged at byte 9\. To recover/,
-      );
+      await assert.rejects(all(snapshot.files!()), /"\d+\.ldb" is damaged at byte 9\. To recover/);
       await assert.rejects(sender.flush(), (thrown) => hasCode(thrown, "Corrupt"));
     }));
 

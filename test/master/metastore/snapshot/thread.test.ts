@@ -1,4 +1,4 @@
-/** Snapshots of a store whose reading a thread of its own does, as a master's is. */
+/** Tests snapshots that are read on a dedicated thread, as in a master. */
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { join } from "node:path";
@@ -29,7 +29,7 @@ function texts(rows: readonly KeyValue[]): Set<string> {
   return new Set(rows.map(([, value]) => Buffer.from(value).toString()));
 }
 
-/** Runs a program that has a `store` with some rows, and may open 256 files. */
+/** Runs a program with a populated metastore and a limit of 256 open files. */
 async function runWithStore(directory: string, program: string) {
   const metastore = await openMetastore({ ...common, directory });
   write(metastore, 1, "row");
@@ -67,7 +67,7 @@ describe("a snapshot that a thread reads", function () {
       assert.deepEqual([whole.length, part.length, none.length], [2000, 100, 0]);
       assert.deepEqual(texts(whole), new Set(["old"]));
       assert.equal(part[0]?.[0], "inode/1500");
-      // What is given up in its middle is let go of.
+      // An abandoned iteration releases its resources.
       for await (const chunk of snapshot.chunks()) {
         assert.equal(decodeChunk(chunk)[0]?.[0], "inode/1000");
         break;

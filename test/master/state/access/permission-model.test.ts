@@ -1,4 +1,4 @@
-/** Commands of several users on random trees, against rules that are written down once more, as plainly as they can be. */
+/** Checks commands from several users on random trees against a reference model of permissions. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
@@ -9,7 +9,7 @@ import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
-/** A node of the model; names of one file share it. */
+/** A model inode, shared by all hard links to a file. */
 interface Node {
   inode: InodeId;
   mode: number;
@@ -29,7 +29,7 @@ const callers: readonly By[] = [
 const by = fc.constantFrom(...callers);
 const name = fc.constantFrom("a", "b", "c");
 const place = fc.array(name, { maxLength: 2 });
-/** Modes that let in and keep out, with and without the special bits. */
+/** Permissive and restrictive modes, with and without the special bits. */
 const mode = fc
   .tuple(
     fc.constantFrom(0, 0, 0, 0o1000, 0o2000, 0o4000, 0o6000, 0o3000),
@@ -88,13 +88,12 @@ function can(who: By, inode: Node, rights: string): boolean {
 const owns = (who: By, inode: Node) => who === undefined || who.uid === inode.uid;
 const belongs = (who: Caller, gid: number) => groupsOf(who).includes(gid);
 
-/** The first refusal among several, each with whether it applies. */
+/** Returns the first error code whose condition is true. */
 function firstOf(...refusals: readonly (readonly [boolean, ErrorCode])[]): ErrorCode | undefined {
   return refusals.find(([applies]) => applies)?.[1];
 }
 
-/** A name goes or is replaced: what its directory says. */
-/** Whether a directory may go with the names in it, by one command. */
+/** Returns whether the user may remove a directory and its entries in one command. */
 function mayTakeAll(who: By, inode: Node): boolean {
   if (who === undefined) return true;
   const isFlat = [...inode.children!.values()].every(({ children }) => children === undefined);
@@ -106,7 +105,7 @@ function removal(who: By, directory: Node, child: Node): ErrorCode | undefined {
   return firstOf([!can(who, directory, "w"), "PermissionDenied"], [isSticky, "NotPermitted"]);
 }
 
-/** Nobody runs with the rights of one user what another one made of it. */
+/** Clears setuid and setgid, so that one user's changes never run with another's privileges. */
 function loseSetId(inode: Node): void {
   if (inode.children !== undefined) return;
   if (has(inode, 0o2010)) inode.mode &= ~0o2000;
@@ -115,14 +114,14 @@ function loseSetId(inode: Node): void {
 
 class Tree {
   readonly root: Node = { inode: rootInodeId, mode: 0o777, uid: 0, gid: 0, children: new Map() };
-  /** Whether a store may have more in a directory than is known here, which only the superuser removes at once. */
+  /** Whether the UFS may hold unknown entries in a directory, which restricts recursive removal. */
   readonly #isStored: (directory: InodeId) => boolean;
 
   constructor(isStored: (directory: InodeId) => boolean) {
     this.#isStored = isStored;
   }
 
-  /** Where a walk ends: at the last directory of it, or with `isLast` at whatever has the last name. */
+  /** Resolves a path to its last directory, or with `isLast` to its final entry of any kind. */
   at(path: readonly string[], isLast = false): Node {
     let at = this.root;
     for (const [i, part] of path.entries()) {
@@ -146,7 +145,7 @@ class Tree {
     return [from, ...below.flatMap((child) => this.nodes(child))];
   }
 
-  /** What the step is answered; undefined: it is done, in the model too. */
+  /** Returns the expected error code, or applies the step to the model and returns undefined. */
   expect(step: Step, made: () => InodeId): ErrorCode | undefined {
     switch (step.kind) {
       case "file":

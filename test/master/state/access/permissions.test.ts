@@ -1,4 +1,4 @@
-/** What each command demands of its caller, and what it leaves behind. */
+/** Tests the permissions that each command requires and the attributes that it sets. */
 import assert from "node:assert/strict";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -50,7 +50,7 @@ class Users {
     assert.deepEqual(this.machine.state.entries("inode/"), before, "it left a trace");
   }
 
-  /** A file or directory of somebody's, made by the superuser. */
+  /** Creates a file or directory for the given owner, as the superuser. */
   make(path: string, of: Caller, mode: number, fields: Partial<Of<"create">> = {}): InodeId {
     return this.machine.create(path, { mode, uid: of.uid, gid: of.gid, ...fields }).inode;
   }
@@ -277,7 +277,7 @@ describe("names, by a user", () => {
     users.refused(ann, "NotEmpty", { kind: "deleteTree", ...at(users, "/d/sticky") });
     users.make("/d/sub/f", bob, 0o644);
     users.done(ann, { kind: "deleteTree", ...at(users, "/d/f") });
-    // The store is to have it, and others may have put names there that are not known here.
+    // The directory is written back, so the UFS may hold entries that Weir has not seen.
     users.refused(ann, "NotEmpty", { kind: "deleteTree", ...at(users, "/d/sub") });
     users.dir("/d/empty", ann, 0o755);
     users.done(ann, { kind: "deleteTree", ...at(users, "/d/empty") });
@@ -330,7 +330,7 @@ describe("attributes, by a user", () => {
     assert.deepEqual([atime.sec, mtime.sec], [machine.wallSeconds, machine.wallSeconds]);
     users.refused(eve, "PermissionDenied", touch);
     users.refused({ ...eve, groups: [ann.gid] }, "NotPermitted", { ...touch, mode: 0o666 });
-    // What is given besides means nothing.
+    // The explicit timestamp is ignored.
     users.done(ann, { ...touch, mtime: { sec: 1, nsec: 0 } });
     assert.equal(machine.at("/f").mtime.sec, machine.wallSeconds);
   });
@@ -348,7 +348,7 @@ describe("attributes, by a user", () => {
     assert.equal(users.machine.at("/f").gid, 50);
     users.done(ann, chown({ gid: 50 }));
     users.machine.done(chown({ uid: bob.uid, gid: 77 }));
-    // Its group may stay what it is, though its owner does not belong to it.
+    // The owner may keep the current group without being a member.
     users.done(bob, chown({ gid: 77 }));
   });
 

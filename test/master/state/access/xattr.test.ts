@@ -1,4 +1,4 @@
-/** Extended attributes and access control lists: setxattr(2), removexattr(2), acl(5), by case. */
+/** Tests extended attributes and ACLs against setxattr(2), removexattr(2) and acl(5). */
 import assert from "node:assert/strict";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -47,7 +47,7 @@ function valueOf(machine: Machine, inode: InodeId, name: string): string | undef
   return value === undefined ? undefined : Buffer.from(value).toString();
 }
 
-/** A list that grants user 3000 to read and write. */
+/** Returns an ACL that grants user 3000 read and write access. */
 function listFor(machine: Machine, inode: InodeId, mask = 7): Acl {
   const [userObj, groupObj, other] = aclOfMode(machine.inode(inode).mode);
   return [
@@ -241,7 +241,7 @@ describe("extended attributes", () => {
   });
 });
 
-/** Takes away what is in the trash and in the garbage. */
+/** Reaps all trash and garbage. */
 function reap(machine: Machine): void {
   const directory = 2 as InodeId;
   const names = machine.state

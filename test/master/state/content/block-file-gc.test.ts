@@ -1,4 +1,4 @@
-/** What is left in block files that are mostly overwritten is moved: beside any writer, and never over what he wrote. */
+/** Tests that garbage collection relocates live extents without overwriting concurrent writes. */
 import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
 import { moveLimit } from "../../../../src/master/state/content/block-file-gc.ts";
@@ -25,7 +25,7 @@ describe("evacuation of block files", () => {
   const end = (deadBytes: number) =>
     machine.done({ kind: "endBlockFileGc", inode: file.inode, deadBytes });
 
-  /** Bytes 90 to 100 and 160 to 200 are left of a block file of 200. */
+  /** Leaves only bytes [90, 100) and [160, 200) of a 200-byte block file live. */
   async function leftovers() {
     const sparse = file.write(0, 200);
     file.write(100, 160);

@@ -1,4 +1,4 @@
-/** Very many small extents that are put together: by one leader after the other, and never over what was written meanwhile. */
+/** Tests compaction of small extents across leader changes and concurrent writes. */
 import assert from "node:assert/strict";
 import {
   type InodeId,
@@ -23,7 +23,7 @@ class Scattered {
   readonly worker: WorkerId;
   readonly inode: InodeId;
 
-  /** A file of so many extents of one byte, at every other offset. */
+  /** Creates a file with one-byte extents at every other offset. */
   constructor(extentCount = count) {
     this.machine = Machine.make();
     this.session = this.machine.openSession();
@@ -41,7 +41,7 @@ class Scattered {
     return this.machine.inode(this.inode);
   }
 
-  /** Bytes at these offsets, in one commit. */
+  /** Writes at the given offsets in one commit. */
   write(offsets: readonly number[], length = 1): void {
     const { machine, inode, session, worker } = this;
     const { writeId, status } = machine.done({ kind: "lease", inode }, session);

@@ -1,4 +1,4 @@
-/** What commands on content cost: rows of the state that they look at and change, however many a file has. */
+/** Tests that content commands access a bounded number of rows, regardless of file size. */
 import assert from "node:assert/strict";
 import {
   type InodeId,
@@ -20,16 +20,16 @@ import {
   pageOf,
 } from "../machine-fixture.ts";
 
-/** Rows that a command on one extent may look at and change. */
+/** Row budget for a command on one extent. */
 const few = 60;
-/** The same for a command that takes as much away as one command may. */
+/** Row budget for a command that removes the maximum number of extents. */
 const step = 4000;
 
 class Costs {
   readonly machine = Machine.make();
   readonly session: SessionId = this.machine.openSession();
   readonly worker: WorkerId = this.machine.worker("w");
-  /** Of the dearest command since it was set to 0. */
+  /** Highest row count of any command since the last reset. */
   max = 0;
 
   constructor() {
@@ -48,7 +48,7 @@ class Costs {
     return this.done(createCommand(rootInodeId, name)).status!.inode;
   }
 
-  /** Writes one extent under the lease that there is, or a new one. */
+  /** Writes one extent, acquiring a lease if needed. */
   write(inode: InodeId, fileOffset: number, of: { length: number; at: number; release: boolean }) {
     const { writeId, status } = this.done({ kind: "lease", inode }, this.session);
     const offset = of.at % blockSizeBytes;
@@ -64,7 +64,7 @@ class Costs {
     this.done({ ...command, baseVersion: status!.version }, this.session);
   }
 
-  /** Appends of one byte, each under a lease of its own: nothing joins them. */
+  /** Appends single bytes under separate leases, so that the extents cannot merge. */
   scattered(count: number, name?: string): InodeId {
     const inode = this.file(name);
     for (let i = 0; i < count; i++) this.write(inode, i, { length: 1, at: 0, release: true });
@@ -129,7 +129,7 @@ describe("what content costs", function () {
     costs.done({ kind: "truncate", inode, size: 100 }, session);
     costs.done({ kind: "truncate", inode, size: 5000 }, session);
     assert.ok(costs.max <= step, `${String(costs.max)} rows`);
-    // What was cut off does not come back, and is not in the way of what lies before.
+    // Truncated data neither reappears nor blocks writes at lower offsets.
     costs.write(inode, 50, { length: 1, at: 0, release: true });
     machine.isChecked = true;
     costs.clearAll();
@@ -143,7 +143,7 @@ describe("what content costs", function () {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(1200);
-    // A tail is being taken away as well, and is nearly gone.
+    // A truncated tail is also being cleared and is nearly gone.
     costs.done({ kind: "truncate", inode, size: 500 }, session);
     const [tail] = machine.state.entries("clearing/");
     costs.done({ kind: "clearExtents", ...clearingOfKey(tail![0]) });

@@ -1,4 +1,4 @@
-/** A file's bytes against a plain array, whatever is written, cut, persisted and overwritten meanwhile. */
+/** Checks file content against a byte array under random writes, truncates and persists. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type {
@@ -19,7 +19,7 @@ import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { blockSizeBytes, commitCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 
-/** A byte is known by where it was written; 0 is what holes read as. */
+/** Identifies a byte by where it was written. Holes read as 0. */
 type Byte = string | 0;
 
 const range = fc.record({ at: fc.nat(400), length: fc.integer({ min: 1, max: 150 }) });
@@ -28,10 +28,10 @@ const step = fc.oneof(
     kind: fc.constant("write"),
     ranges: fc.array(range, { maxLength: 3 }),
     release: fc.boolean(),
-    /** In the same entry, before it. */
+    /** An earlier truncate in the same log entry. */
     cutTo: fc.option(fc.nat(500), { nil: undefined }),
   }),
-  /** Many extents that nothing joins: more than one command takes away. */
+  /** More unmergeable extents than one command can remove. */
   fc.record({ kind: fc.constant("scatter"), at: fc.nat(300), count: fc.constantFrom(501, 700) }),
   fc.record({ kind: fc.constant("cutTail"), at: fc.nat(300), keeps: fc.nat(300) }),
   /** More extents than one command replaces, and a write over all of them. */
@@ -43,7 +43,7 @@ const step = fc.oneof(
   }),
   fc.record({ kind: fc.constant("compacted"), how: fc.constantFrom("done", "twice", "given up") }),
   fc.record({ kind: fc.constant("compactedAll") }),
-  /** Of one in so many extents. */
+  /** Relocates every nth extent. */
   fc.record({ kind: fc.constant("evacuate"), every: fc.integer({ min: 1, max: 20 }) }),
   fc.record({ kind: fc.constant("evacuated") }),
   fc.record({ kind: fc.constant("endBlockFileGc"), deadBytes: fc.constantFrom(0, 1, 2 ** 40) }),
@@ -60,19 +60,19 @@ const step = fc.oneof(
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
-/** A store's object in which a hole was made, and more extents around that than are taken away at once. */
+/** Punches a hole in a UFS object, amid more extents than one command can remove. */
 const manyAroundHole: Step[] = [
   { kind: "punch", from: 0, bytes: 1 },
   { kind: "scatter", at: 0, count: 501 },
 ];
 
-/** All that was written behind a store's object is taken out again. */
+/** Removes all data that was appended to a UFS object. */
 const holeBehindObject: Step[] = [
   { kind: "write", ranges: [{ at: 250, length: 40 }], release: false, cutTo: undefined },
   { kind: "punch", from: 250, bytes: 40 },
 ];
 
-/** Chance seldom comes to the end of a compaction: this one is beside a write, and is told twice. */
+/** Random runs rarely finish a compaction. This one races with a write and is reported twice. */
 const compactedBesideWrite: Step[] = [
   { kind: "scatter", at: 0, count: 501 },
   { kind: "scatter", at: 1002, count: 501 },
@@ -81,7 +81,7 @@ const compactedBesideWrite: Step[] = [
   { kind: "compacted", how: "twice" },
 ];
 
-/** A file is made longer and cut again over a tail that is still being taken away. */
+/** Extends and truncates a file while its old tail is still being cleared. */
 const cutOverTail: Step[] = [
   { kind: "cover", over: 1 },
   { kind: "scatter", at: 3, count: 501 },
@@ -89,7 +89,7 @@ const cutOverTail: Step[] = [
   { kind: "truncateTwice", sizes: [2, 1] },
 ];
 
-/** Extents are copied, and some of them overwritten, cut off and persisted before they are moved. */
+/** Overwrites, truncates and persists extents between their copy and their relocation. */
 const evacuatedBesideWrite: Step[] = [
   { kind: "write", ranges: [{ at: 20, length: 60 }], release: true, cutTo: undefined },
   { kind: "write", ranges: [{ at: 260, length: 30 }], release: true, cutTo: undefined },
@@ -104,25 +104,25 @@ const evacuatedBesideWrite: Step[] = [
   { kind: "endBlockFileGc", deadBytes: 1 },
 ];
 
-/** One file, one writer that appends to its block file, and the store's object. */
+/** One file, its UFS object, and one writer that appends to its block file. */
 class World {
   readonly machine: Machine;
   readonly session: SessionId;
   readonly worker: WorkerId;
   readonly inode: InodeId;
   bytes: Byte[];
-  /** Fingerprint → the object's bytes; the store has the latest. */
+  /** Object content by fingerprint. The UFS holds the latest. */
   readonly objects = new Map<string, readonly Byte[]>();
   /** Bytes of block files by write id. */
   readonly blockFiles = new Map<WriteId, Byte[]>();
-  /** A session that reads: the version that it holds, and where the bytes of it lie in block files. */
+  /** A reader's session, which holds one version of the file. */
   readonly reader: SessionId;
   held: { version: number; extents: readonly Extent[] } | undefined;
-  /** What a worker has read to put it together, and the write id of that. */
+  /** The write id and data of the running compaction. */
   compacting: { writeId: WriteId; bytes: readonly Byte[] } | undefined;
-  /** What a worker has read to move it. */
+  /** The write id and extents of the running garbage collection. */
   evacuating: { writeId: WriteId; extents: readonly Extent[] } | undefined;
-  /** A persist that a worker executes: it read the content when it started. */
+  /** The running persist, with the content that it read at its start. */
   inFlight: { op: WritebackOpId; bytes: readonly Byte[]; version: number } | undefined;
 
   constructor(size: number) {
@@ -183,7 +183,7 @@ class World {
     const { version, source } = machine.inode(inode);
     if (this.held !== undefined) return;
     machine.done({ kind: "retain", inode, version }, this.reader);
-    // Bytes that the store has are its own matter, and what was read of a block file before it was persisted is there now.
+    // Skip persisted extents, which are read from the UFS.
     const extents = this.#stored().filter(({ writeId }) => writeId !== source?.writeId);
     this.held = { version, extents };
   }
@@ -197,7 +197,7 @@ class World {
     this.held = undefined;
   }
 
-  /** What is held can be read: its block files are kept, or the store has what is in them. */
+  /** Checks that the held version is readable from block files or the UFS. */
   checkHeld(): void {
     const { machine, inode, held } = this;
     if (held === undefined) return;
@@ -210,7 +210,7 @@ class World {
     }
   }
 
-  /** The rows of the extents that count. */
+  /** Returns the live extent rows. */
   #stored(): Extent[] {
     const file = this.machine.inode(this.inode);
     const prefix = extentRange(file).from.slice(0, -8);
@@ -221,7 +221,7 @@ class World {
       .filter(({ fileOffset }) => fileOffset < end);
   }
 
-  /** One step of what is taken away in steps; answers whether there is more. */
+  /** Runs one clearing step and returns whether more remain. */
   clear(): boolean {
     const [first, ...others] = this.machine.state.entries("clearing/");
     if (first === undefined) return false;
@@ -284,7 +284,7 @@ class World {
     machine.allDone([...cut, commit], this.session);
   }
 
-  /** In parts, each of which is a version: what it changes, it changes from the start on. */
+  /** Overwrites a range from front to back in parts, each of which creates a version. */
   cover(over: number): void {
     const { machine, inode } = this;
     this.scatter(0, 700);
@@ -326,7 +326,7 @@ class World {
   punch(from: number, to: number): void {
     const { machine, inode } = this;
     const { size, cleared } = machine.inode(inode);
-    // Where something is still being taken away, what is new is refused; here it is merely a hole already.
+    // A range that is being cleared rejects new data, but is already a hole.
     const end = Math.min(to, size);
     const before = machine.inode(inode).version;
     for (let parts = 0; ; parts++) {
@@ -344,7 +344,7 @@ class World {
     for (let at = from; at < end; at++) this.bytes[at] = 0;
   }
 
-  /** A worker is asked to put a range together, and reads it. */
+  /** Starts compacting a range and reads it as a worker would. */
   compact(from: number, length: number): void {
     const { machine, inode } = this;
     const node = machine.inode(inode);
@@ -399,10 +399,10 @@ class World {
     else machine.done(command);
   }
 
-  /** A worker is asked to copy extents, whichever they are, and reads them. */
+  /** Starts garbage collection of arbitrary extents and reads them as a worker would. */
   evacuate(every: number): void {
     const { machine, inode } = this;
-    // Files of this size lose too little for it to be wanted.
+    // Files this small have too few dead bytes to trigger garbage collection.
     if (machine.inode(inode).blockFileGc?.isWanted !== true) this.#waste();
     if (machine.inode(inode).blockFileGc?.isWanted !== true) return;
     const extents: Extent[] = [];
@@ -427,7 +427,7 @@ class World {
     assert.deepEqual([after.version, after.extentCount], [version, extentCount]);
   }
 
-  /** What a worker has copied by then is nobody's, and is not moved when it is told late. */
+  /** Ends garbage collection. Data copied so far is orphaned, and a late report is ignored. */
   endBlockFileGc(deadBytes: number): void {
     const { machine, inode, evacuating, worker } = this;
     this.evacuating = undefined;
@@ -437,7 +437,7 @@ class World {
     assert.equal(blockFileUse(machine.state, { inode, writeId: evacuating.writeId }), "unknown");
   }
 
-  /** Writes the first byte behind very many that were overwritten before their commit. */
+  /** Writes the file's first byte after many dead bytes in the block file. */
   #waste(): void {
     const { writeId } = this.machine.done({ kind: "lease", inode: this.inode }, this.session);
     const blockFile = this.blockFiles.get(writeId!) ?? [];
@@ -446,7 +446,7 @@ class World {
     this.write([{ at: 0, length: 1 }], true);
   }
 
-  /** Where something waits to be taken away nothing is added: a client tries again. */
+  /** Writes to a range that awaits clearing are rejected, and the client retries. */
   #refusedAtTail(): void {
     const { machine, inode, session } = this;
     const { writeId, status } = machine.done({ kind: "lease", inode }, session);
@@ -458,7 +458,7 @@ class World {
     machine.refused("Busy", { ...command, baseVersion: status!.version }, session);
   }
 
-  /** To each of the sizes, in one entry. */
+  /** Truncates to each size in one log entry. */
   truncate(...sizes: readonly number[]): void {
     const { inode, machine } = this;
     machine.allDone(
@@ -473,7 +473,7 @@ class World {
     this.bytes.length = size;
   }
 
-  /** A worker takes the first persist that is worth it and reads the file; superseded ones end at once. */
+  /** Starts the first persist that is not superseded. Superseded ones finish immediately. */
   start(): void {
     if (this.inFlight !== undefined) return;
     for (const op of this.machine.pending()) {
@@ -496,7 +496,7 @@ class World {
       return;
     }
     const fingerprint = `of ${String(op)}`;
-    // The store has one object: the one before is gone.
+    // The new UFS object replaces the previous one.
     this.objects.clear();
     this.objects.set(fingerprint, bytes);
     const isLater = queued.kind === "persist" && queued.version !== version;
@@ -504,7 +504,7 @@ class World {
     this.machine.run({ kind: "ufsDone", op, fingerprint, error: undefined, ...written });
   }
 
-  /** The file as a reader finds it, through extents, block files and the store. */
+  /** Reads the file as a client would, through extents, block files and the UFS. */
   async read(): Promise<Byte[]> {
     const { size } = this.machine.inode(this.inode);
     return this.#readBy(await extentsOf(this.machine.state, this.inode, { from: 0, to: size }));
@@ -573,7 +573,7 @@ describe("content", () => {
         const world = new World(size);
         for (const each of steps) world.do(each);
         world.write([], true);
-        // What a store refused stays unpersisted until somebody asks again.
+        // A file that the UFS rejected stays unpersisted until a persist is requested again.
         world.machine.done({ kind: "persist", inode: world.inode });
         for (let i = 0; i < 100 && world.machine.pending().length > 0; i++) {
           world.start();

@@ -471,7 +471,7 @@ describe("unlinked files", () => {
 });
 
 describe("versions that are read", () => {
-  /** A version of one byte after the other, each under a lease of its own. */
+  /** Writes successive one-byte versions, each under its own lease. */
   function writer() {
     const { machine, session, worker, inode, writeId } = opened();
     machine.done({ kind: "releaseLease", inode, writeId }, session);
@@ -508,7 +508,7 @@ describe("versions that are read", () => {
     for (let i = 0; i < 20; i++) write();
     const last = write();
     reap();
-    // The version after the one that is read is kept beside it: who commits does not know who reads.
+    // The version after the held one is also retained, because a commit does not know the readers.
     const kept = await blockFiles();
     assert.ok(kept.includes(read) && kept.includes(last) && kept.length <= 3, String(kept));
     reap();

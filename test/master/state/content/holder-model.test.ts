@@ -1,4 +1,4 @@
-/** Workers and what they keep against a plain model: who is to have a file's bytes, and which files are lost. */
+/** Checks holders and lost files against a reference model. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
@@ -61,7 +61,7 @@ describe("workers and what they keep", () => {
       const live = new Set<WorkerId>();
       const ids = new Map<number, WorkerId>();
       const drained = new Set<WorkerId>();
-      /** What has the name of one that was forgotten is another worker. */
+      /** A worker that reuses a forgotten worker's name is a new worker. */
       const forgotten = new Set<WorkerId>();
       const files: File[] = [];
       const idOf = (place: number) => ids.get(place) ?? (99 as WorkerId);
@@ -124,7 +124,7 @@ describe("workers and what they keep", () => {
               holders: step.holders.map(idOf),
             });
             const areKnown = step.holders.every((each) => ids.has(each));
-            // Nothing is acknowledged that no live worker has.
+            // A commit is acknowledged only if a live worker has the data.
             const named = step.holders.map(idOf);
             const areWilling = areKnown && !named.some((each) => drained.has(each));
             const isKept = areWilling && named.some((each) => live.has(each));
@@ -174,7 +174,7 @@ describe("workers and what they keep", () => {
             assert.equal(result.ok && result.id, kept.length);
             for (const file of kept) {
               if (file.holders.includes(id)) continue;
-              // In the place of one that is lost, or else drained, if there is any.
+              // Replace a lost holder if there is one, otherwise a draining one.
               const leaving =
                 file.holders.find((each) => !live.has(each)) ??
                 file.holders.find((each) => drained.has(each));
@@ -187,7 +187,7 @@ describe("workers and what they keep", () => {
             const blockFiles = lacking.map(({ inode, writeId }) => ({ inode, writeId }));
             const gone = { kind: "holderGone", worker: idOf(step.worker), blockFiles } as const;
             assert.equal(driver.answer(gone), ids.has(step.worker) ? "done" : "NotFound");
-            // What is being written may be there again.
+            // A block file that is still being written may have reappeared.
             for (const file of lacking) {
               if (!file.isOpen) file.holders = file.holders.filter((each) => each !== gone.worker);
             }

@@ -1,4 +1,4 @@
-/** Who keeps bytes that are in no store, while workers come, go and lose them, and others take their place. */
+/** Tests the holders of unpersisted data as workers join, leave and lose replicas. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId, WorkerId, WriteId } from "../../../../src/lib/ids.ts";
@@ -158,15 +158,15 @@ describe("workers that become holders", () => {
   });
 });
 
-/** Four workers, one of which may have lost what it had, and what the leader asks of them. */
+/** Simulates a leader and four workers, one of which may lose its data. */
 class World {
   readonly machine = Machine.make();
   readonly workers: readonly WorkerId[];
   readonly inode: InodeId;
   readonly writeId: WriteId;
-  /** Who has the bytes, reachable or not. */
+  /** Workers that have the data, reachable or not. */
   readonly holders: Set<WorkerId>;
-  /** Who made a copy that the state does not know of yet. */
+  /** Workers with a new replica that the state does not record yet. */
   readonly copied = new Set<WorkerId>();
 
   constructor() {
@@ -197,7 +197,7 @@ class World {
     this.machine.worker("abcd"[of]!);
   }
 
-  /** It loses its copy, which the leader notices before anything is dropped for its sake; never the last one. */
+  /** Destroys a replica, but never the last. The leader notices before it drops another. */
   wipe(of: number): void {
     const worker = this.workers[of]!;
     if (!this.#isLive(worker) || !this.holders.has(worker) || this.holders.size === 1) return;
@@ -207,7 +207,7 @@ class World {
     this.machine.done({ kind: "holderGone", worker, blockFiles });
   }
 
-  /** It gets the bytes from one that has them. */
+  /** Copies the data to the worker from another replica. */
   copy(of: number): void {
     const worker = this.workers[of]!;
     const isThere = [...this.holders].some((holder) => this.#isLive(holder));
@@ -216,7 +216,7 @@ class World {
     this.copied.add(worker);
   }
 
-  /** The leader has the state say so. */
+  /** Records the worker as a holder. */
   keep(of: number): void {
     const worker = this.workers[of]!;
     if (!this.copied.delete(worker)) return;
@@ -226,7 +226,7 @@ class World {
     assert.ok(liveHoldersOf(this.machine.state, this.#blockFile).length >= before);
   }
 
-  /** It drops what it is told that it need not keep. */
+  /** Reports the worker's replica and drops it if the leader releases it. */
   report(of: number): void {
     const worker = this.workers[of]!;
     const { holders } = this.#blockFile;

@@ -1,4 +1,4 @@
-/** Holes that are made in files, and how many bytes they are; that all else reads as before is in content-model.test.ts. */
+/** Tests hole punching and hole accounting. content-model.test.ts covers the surrounding data. */
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
@@ -74,7 +74,7 @@ describe("Holes in files", () => {
     const mounted = machine.done({ ...mount, uri: "file:///m", options: {} });
     machine.done(pageOf(mounted.status!.inode, entries));
     const { id: inode } = machine.at("/m/x");
-    // It shows beside what is written over it.
+    // The UFS object stays visible around the overwritten range.
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extents = extentsOver(writeId!, 0, 10);
     const holders = [machine.worker("one")];

@@ -1,4 +1,4 @@
-/** Sessions, write leases and holds against a plain model: who may write, who is asked to let go, and when a file is gone. */
+/** Checks sessions, write leases, recalls and holds against a reference model. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
@@ -46,7 +46,7 @@ class Model {
     }));
   }
 
-  /** What the step should answer. */
+  /** Applies the step to the model and returns the expected result. */
   apply({ kind, client: by, file: place }: Step): string {
     const of = this.files[place]!;
     if (kind === "reap") {
@@ -139,7 +139,7 @@ class Clients {
     }
   }
 
-  /** What the state says of a file, in the model's terms. */
+  /** Returns a file's actual state in the model's format. */
   shown(place: number) {
     const inode = inodeOf(this.driver.machine.state, this.inodes[place]!);
     if (inode === undefined) return undefined;

@@ -1,4 +1,4 @@
-/** Another master with the same log, that crashes, comes back, and begins with snapshots. */
+/** Replays a log on a second master that crashes, restarts and installs snapshots. */
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
@@ -8,13 +8,13 @@ import type { Metastore } from "../../../../src/master/metastore/types.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { asSent, type Machine } from "../machine-fixture.ts";
 
-/** A store, and how it comes back after the death of its process or from the snapshot of another one. */
+/** A metastore that can restart after a crash or from a snapshot. */
 export interface Restartable<Store extends Metastore> {
   readonly open: () => Promise<Store>;
   readonly crash: (store: Store) => Promise<Store>;
 }
 
-/** As `follow`, with a store in the heap. */
+/** Runs `follow` with an in-memory metastore. */
 export function followInMemory(machine: Machine, seed = machine.index): Promise<void> {
   const memory: Restartable<MemoryMetastore> = {
     open: async () => new MemoryMetastore(),
@@ -23,7 +23,7 @@ export function followInMemory(machine: Machine, seed = machine.index): Promise<
   return follow(machine, memory, seededRandom(seed));
 }
 
-/** Applies the log of a master: whatever happens meanwhile, answers and state are those of the first master. */
+/** Replays a master's log with faults and checks that responses and state match. */
 export async function follow<Store extends Metastore>(
   machine: Machine,
   { open, crash }: Restartable<Store>,

@@ -1,4 +1,4 @@
-/** Commands of clients, about what there is. */
+/** Generates random client commands for the current state. */
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf, nameOfXattr } from "../../../../src/master/state/core/keys.ts";
 import { locksOf } from "../../../../src/master/state/sessions/locks.ts";
@@ -41,7 +41,7 @@ function layerOf(present: Present, name: string): MountLayer {
   return { name, uri, readOnly: false, options: {} };
 }
 
-/** Bytes of a write: one stretch, or very many small ones. */
+/** Generates a write of either one range or many small ones. */
 function written(present: Present, writeId: WriteId, before: number) {
   if (present.once(5)) {
     const extents = Array.from({ length: 1001 }, (_, i): Extent => {
@@ -52,7 +52,7 @@ function written(present: Present, writeId: WriteId, before: number) {
   }
   const from = present.below(250);
   const to = from + 1 + present.below(250);
-  // Far into the block file: all before it was overwritten.
+  // Sometimes start deep in the block file, as if the earlier bytes were overwritten.
   const skipped = present.once(6) ? 1000 : 0;
   const extents = extentsOver(writeId, from, to).map((each) => ({
     ...each,

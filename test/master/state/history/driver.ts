@@ -1,4 +1,4 @@
-/** Drives a state machine beside a plain model of one domain: by retries of what is asked for, and a master that crashes in the end. */
+/** Drives a state machine for model tests, with client retries and a final replay with crashes. */
 import type { SessionId } from "../../../../src/lib/ids.ts";
 import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
@@ -19,13 +19,13 @@ export class Driver {
     return this.machine.run(command, session);
   }
 
-  /** The code of a refusal, or "done". */
+  /** Runs a command and returns its error code or "done". */
   answer(command: Command, session: SessionId = leader): string {
     const result = this.run(command, session);
     return result.ok ? "done" : result.code;
   }
 
-  /** The state is whole, and a master that crashes on its way through the log gives the same answers and comes to it. */
+  /** Checks the invariants, and that a replay with crashes gives the same responses and state. */
   async end(): Promise<void> {
     checkInvariants(this.machine.state);
     await followInMemory(this.machine);

@@ -1,4 +1,4 @@
-/** A history of entries with commands of every kind, several clients, batches and retries, and what has to hold after each. */
+/** Generates random histories with several clients, batches and retries, and checks each entry. */
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import type { InodeId, SessionId } from "../../../../src/lib/ids.ts";
@@ -17,13 +17,13 @@ import { type Makers, Present } from "./present.ts";
 
 const makers: Makers<Command["kind"]> = { ...clientMakers, ...leaderMakers };
 export const allKinds = Object.keys(makers) as readonly Command["kind"][];
-/** What is made must live for a while, or nothing can be done with it. */
+/** Destructive commands are rare, so that objects live long enough to be used. */
 const rare: ReadonlySet<Command["kind"]> = new Set([
   ...(["deleteTree", "unmount", "rmdir", "closeSession", "workerLost", "deleteLineage"] as const),
   ...(["forgetWorker", "drainWorker"] as const),
   ...(["deleteDataPolicy", "bootstrap", "refuseCommand", "touchSessions"] as const),
 ]);
-/** Without these there is little that others could be about. */
+/** These commands create the objects that other commands need. */
 const frequent: ReadonlySet<Command["kind"]> = new Set([
   ...(["create", "commit", "lease", "ufsDone", "loadPage", "startAttempt"] as const),
   ...(["rename", "ufsFailed", "discardWriteback"] as const),
@@ -31,7 +31,7 @@ const frequent: ReadonlySet<Command["kind"]> = new Set([
 const clientKinds = byWeight(Object.keys(clientMakers));
 const leaderKinds = byWeight(Object.keys(leaderMakers));
 
-/** Each kind as often as it is to come. */
+/** Repeats each kind according to its weight. */
 function byWeight(kinds: readonly string[]): readonly Command["kind"][] {
   return (kinds as readonly Command["kind"][]).flatMap((kind) => {
     const weight = frequent.has(kind) ? 16 : rare.has(kind) ? 1 : 4;
@@ -42,16 +42,16 @@ function byWeight(kinds: readonly string[]): readonly Command["kind"][] {
 /** Requests that a client may send again. */
 const rememberedRequests = 20;
 
-/** The whole state is looked at after so many entries: that costs more than all else. */
+/** Entries between full invariant checks, which dominate the run time. */
 const entriesPerCheck = 3;
 
 export class History {
   readonly machine: Machine;
-  /** The same history without what was refused, and without what came again. */
+  /** State of the same history without rejected commands and retries. */
   readonly #clean = new MemoryMetastore();
   readonly #sequences = new Map<SessionId, number>();
   readonly #sent: Request[] = [];
-  /** Entries before the first one by chance. */
+  /** Number of setup entries before the first random one. */
   readonly #first: number;
 
   constructor() {
@@ -65,7 +65,7 @@ export class History {
     this.#first = this.machine.index;
   }
 
-  /** An entry by chance, of which the seed decides; `isChecked`: and what has to hold then. */
+  /** Applies a random entry derived from the seed. With `isChecked`, also checks invariants. */
   go(seed: number, isChecked = true): void {
     const random = seededRandom(seed);
     const { machine } = this;
@@ -85,7 +85,7 @@ export class History {
     assert.equal(this.#clean.hash(), machine.state.hash(), "a refusal or a retry left a trace");
   }
 
-  /** The kinds that were done by `go`. */
+  /** Yields the command kinds that succeeded in `go`. */
   *done(): Iterable<Command["kind"]> {
     for (const [i, { results }] of this.machine.applied.entries()) {
       if (i < this.#first) continue;
@@ -122,7 +122,7 @@ function edgesOf({ state }: Machine): ReadonlyMap<string, InodeId> {
   return new Map(state.entries("edge/").map(([key, row]) => [key, decode(edge, row, key).child]));
 }
 
-/** Of each name that came, went or leads elsewhere the change feed tells the directory and the inodes. */
+/** Checks that the change feed reports the parent and inodes of every changed directory entry. */
 function checkLinks(
   before: ReadonlyMap<string, InodeId>,
   after: ReadonlyMap<string, InodeId>,
@@ -139,7 +139,7 @@ function checkLinks(
   }
 }
 
-/** Applies an entry to a state in the heap. */
+/** Applies an entry to an in-memory state. */
 function applyTo(state: MemoryMetastore, index: number, entry: EntryPayload): void {
   const ranges = rangesOf(entry, state);
   void state.load(ranges);
@@ -148,10 +148,10 @@ function applyTo(state: MemoryMetastore, index: number, entry: EntryPayload): vo
   state.applied(index, 1);
 }
 
-/** Does nothing, and is done. */
+/** A no-op that always succeeds. */
 const nothing: Command = { kind: "release", inode: 0 as never };
 
-/** The entry with a mere refusal in the place of what was refused, and without the requests at its end that came again. */
+/** Replaces an entry's rejected commands with plain rejections and drops trailing retries. */
 function withoutRefused(entry: EntryPayload, { results, replayed }: AppliedEntry): EntryPayload {
   const requests = entry.requests.map((request, i) => withoutRefusals(request, results[i]!));
   while (replayed[requests.length - 1] === true) requests.pop();
@@ -170,11 +170,11 @@ function withoutRefusals(request: Request, results: readonly CommandResult[]): R
   return { ...request, commands };
 }
 
-/** A refusal that changes something by its contract. */
+/** Returns whether this rejection changes the state by design. */
 function leavesTrace({ kind }: Command, code: string): boolean {
-  // Who holds the lease is told to let it go, and who wanted another lock has lost his.
+  // A conflict recalls the lease, and a failed lock conversion releases the old lock.
   if (code === "LeaseConflict" || code === "Locked") return true;
-  // The first part of a change that is too large for one command; an attempt that is over, and failed.
+  // An oversized change applies its first part, and a failed attempt is recorded.
   return (
     ((kind === "commit" || kind === "punch") && code === "Busy") ||
     (kind === "commitAttempt" && code === "Corrupt")

@@ -1,4 +1,4 @@
-/** Commands that the leader proposes, about what there is. */
+/** Generates random leader commands for the current state. */
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
@@ -21,7 +21,7 @@ import { type Makers, names, type Present } from "./present.ts";
 import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
 
-/** What a store shows under a name: at times what is known of it, at times something else. */
+/** Generates a UFS entry that may or may not match the known inode. */
 function listed(present: Present, name: string): UfsEntry {
   const kind = present.one(["file", "file", "directory", "symlink"] as const);
   const target = kind === "symlink" ? "target" : undefined;
@@ -29,7 +29,7 @@ function listed(present: Present, name: string): UfsEntry {
   return entryOf(name, { kind, target, fingerprint, size: present.below(400) });
 }
 
-/** What a job may have come to with files. */
+/** Generates a data job's progress report. */
 function filesDone(present: Present, aheadBytes = 0): FilesDone {
   const failed = present.below(2);
   const inode = present.id(present.inodes());
@@ -45,7 +45,7 @@ function namesIn(present: Present, directory: InodeId): string[] {
   return known.map(({ name }) => name).sort();
 }
 
-/** A range of a file that waits to be put together, and who does it. */
+/** Picks a file range that awaits compaction. */
 function compacted(present: Present) {
   const wanted = present.marked("compact/");
   const running = wanted.filter(
@@ -56,7 +56,7 @@ function compacted(present: Present) {
   return { inode, of: node, writeId: node?.compaction?.running?.writeId ?? (1 as WriteId) };
 }
 
-/** A file of which block files wait to be evacuated, and to which one. */
+/** Picks a file that awaits garbage collection, and the target block file. */
 function evacuated(present: Present) {
   const inode = present.id(present.marked("sparse/"));
   const node = inodeOf(present.machine.state, inode);
@@ -130,7 +130,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const op = present.writebackEntry(false);
     const action = present.machine.pending().find(({ id }) => id === op)?.action;
     const file = action?.kind === "persist" ? present.machine.inode(action.inode) : undefined;
-    // A worker found the file as it is now.
+    // The worker saw the file's current version.
     const written = file && { version: file.version, size: file.size };
     return {
       kind: "ufsDone",
@@ -232,7 +232,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   startBlockFileGc: (present) => ({ kind: "startBlockFileGc", inode: evacuated(present).inode }),
   moveExtents: (present) => {
     const { inode, of, writeId } = evacuated(present);
-    // Without the offset.
+    // Strip the offset from the key.
     const rows = of ? present.machine.state.entries(extentRange(of).from.slice(0, -8)) : [];
     const extents = present.some(rows, 3).map(decodeExtent);
     return { kind: "moveExtents", inode, writeId, holders: present.holders(), extents };
@@ -284,7 +284,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   bootstrap: () => bootstrapCommand,
 };
 
-/** A block file that a table names, with the path of its staging object or a new one. */
+/** Picks a block file from a table, with its existing staging path or a new one. */
 function stagingAmong(present: Present, table: "kept/" | "staging/") {
   const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
     .some(present.keys(table), 5)

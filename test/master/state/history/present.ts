@@ -1,4 +1,4 @@
-/** What there is in a state, for commands that are to be about something: drawn by chance, now and then what is not there. */
+/** Picks random command arguments from the current state, and occasionally nonexistent ones. */
 import type { Random } from "../../../../src/lib/clock.ts";
 import {
   type InodeId,
@@ -22,17 +22,17 @@ import type { Machine } from "../machine-fixture.ts";
 
 export type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-/** Makes a command of each kind: a kind without one does not compile. */
+/** One generator per command kind. A missing kind is a compile error. */
 export type Makers<K extends Command["kind"]> = {
   readonly [Kind in K]: (present: Present) => Of<Kind>;
 };
 
-/** An inode, a session …: of an id that nothing has. */
+/** An id that no inode, session or other object has. */
 const nobody = 999_999;
 
 export const names = ["a", "b", "c", "d"] as const;
 
-/** A name that exists. */
+/** An existing directory entry. */
 export interface Named {
   readonly parent: InodeId;
   readonly name: string;
@@ -42,7 +42,7 @@ export interface Named {
 export class Present {
   readonly machine: Machine;
   readonly #random: Random;
-  /** Who asks; 0: the leader. */
+  /** The requesting session, or 0 for the leader. */
   readonly session: SessionId;
   readonly #rows = new Map<string, readonly unknown[]>();
 
@@ -56,37 +56,37 @@ export class Present {
     return this.#random.below(limit);
   }
 
-  /** True once in `times`. */
+  /** Returns true with probability 1 / `times`. */
   once(times: number): boolean {
     return this.#random.below(times) === 0;
   }
 
-  /** One of them. */
+  /** Picks a random element. */
   one<T>(of: readonly [T, ...T[]] | readonly T[]): T {
     return of[this.#random.below(of.length)]!;
   }
 
-  /** The value, or nothing at all. */
+  /** Randomly returns the value or undefined. */
   perhaps<T>(value: T): T | undefined {
     return this.once(2) ? value : undefined;
   }
 
-  /** One of those that are there; what nothing has where there is none, and now and then. */
+  /** Picks one of the ids. Returns an unused id occasionally, or if the list is empty. */
   id<T extends number>(of: readonly T[]): T {
     return of.length === 0 || this.once(40) ? (nobody as T) : this.one(of);
   }
 
-  /** Some of them, in order. */
+  /** Picks a random subset, preserving order. */
   some<T>(of: readonly T[], max: number): T[] {
     return of.filter(() => !this.once(3)).slice(0, max);
   }
 
-  /** All records whose keys begin with a word. */
+  /** Returns all records of a table. */
   records<T>(word: string, schema: Schema<T>): readonly T[] {
     return this.#all(word, (key, value) => decode(schema, value, key));
   }
 
-  /** All keys that begin alike. */
+  /** Returns all keys with the prefix. */
   keys(prefix: string): readonly string[] {
     return this.#all(`${prefix} keys`, (key) => key, prefix);
   }
@@ -115,7 +115,7 @@ export class Present {
     return inodeOf(this.machine.state, inode)?.version ?? 1;
   }
 
-  /** Mostly one in which names can be made. */
+  /** Picks a directory, usually one that accepts new entries. */
   directory(): InodeId {
     if (this.once(3)) return rootInodeId;
     const reachable = this.inodes(
@@ -128,7 +128,7 @@ export class Present {
     return this.once(60) ? this.one(["", "..", "x".repeat(256)]) : this.one(names);
   }
 
-  /** A name that exists and leads to what fits; any other one where there is none. */
+  /** Picks a directory entry whose inode matches, or any entry if none does. */
   edge(fits: (inode: model.Inode) => boolean = () => true): Named {
     const edges = this.edges();
     const byId = new Map(this.records("inode/", model.inode).map((inode) => [inode.id, inode]));
@@ -150,7 +150,7 @@ export class Present {
     return this.keys("session/").map((key) => firstIdOf(key) as SessionId);
   }
 
-  /** Who asks next: mostly one that has something open, now and then the leader in the place of a client. */
+  /** Picks the next session: usually one with an open file, occasionally the leader. */
   client(): SessionId {
     const holders = this.keys("lease/").map((key) => firstIdOf(key) as SessionId);
     const all = holders.length > 0 && !this.once(3) ? holders : this.sessions();
@@ -161,12 +161,12 @@ export class Present {
     return this.records("worker/", model.worker).map(({ id }) => id);
   }
 
-  /** At least one, if there is any. */
+  /** Picks at least one worker, if any exist. */
   holders(): WorkerId[] {
     return [...new Set([this.id(this.workers()), this.id(this.workers())])];
   }
 
-  /** A file whose write lease the asking session has. */
+  /** Picks a file leased by the requesting session. */
   leased(): model.Inode | undefined {
     const held = this.records("inode/", model.inode).filter(
       ({ lease }) => lease?.session === this.session,
@@ -180,22 +180,21 @@ export class Present {
     return locked.length > 0 && !this.once(4) ? this.one(locked) : this.file();
   }
 
-  /** Inodes that have a key which begins with this word and ends in their id. */
+  /** Returns the inode ids that end the keys of a table. */
   marked(word: string): readonly InodeId[] {
     return this.keys(word).map(inodeAtEnd);
   }
 
-  /** A side effect that is queued: mostly one that was given up, or mostly one that was not. */
+  /** Picks a queued write-back operation, usually one that matches `isFailed`. */
   writebackEntry(isFailed: boolean): WritebackOpId {
     const queued = this.records("ufsop/", model.writebackOp);
-    // Those of a state of level 1 end in their order: it knows only the last one of each name.
     const [oldest] = queued;
     if (oldest !== undefined && oldest.queuedMs === undefined) return oldest.id;
     const fitting = queued.filter(({ failed }) => (failed !== undefined) === isFailed);
     return this.id((fitting.length > 0 && !this.once(8) ? fitting : queued).map(({ id }) => id));
   }
 
-  /** A lineage that fits, if there is one. */
+  /** Picks a matching lineage, if there is one. */
   lineage(fits: (lineage: model.Lineage) => boolean = () => true): {
     readonly id: LineageId;
     readonly of: model.Lineage | undefined;

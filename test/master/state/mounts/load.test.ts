@@ -1,4 +1,4 @@
-/** What a listing changes in the state, and what it must not. */
+/** Tests how UFS listings update the state. */
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
@@ -6,7 +6,9 @@ import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 
-/** A page of one that was loaded before: what the store has no more, and when the listing began. */
+/**
+ * Builds a refresh page for a loaded directory, with the vanished names and the listing's start.
+ */
 function refreshOf(
   machine: Machine,
   directory: InodeId,

@@ -1,4 +1,4 @@
-/** Changes of mounts against a plain model: options, who may write and who may enter, and stores that overlap. */
+/** Checks mount options, access and UFS overlap against a reference model. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, type MountId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -7,7 +7,7 @@ import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { createCommand, pageOf } from "../machine-fixture.ts";
 
-/** The second lies in the first, if both are at one endpoint. */
+/** The second URI is inside the first if both use the same endpoint. */
 const uris = ["s3://bucket/a", "s3://bucket/a/b", "s3://other"];
 const mount = fc.nat(uris.length);
 const endpoint = fc.constantFrom("http://one", "http://two");
@@ -38,7 +38,7 @@ interface Mounted {
   options: Record<string, string>;
   readOnly: boolean;
   mode: number;
-  /** The mode that it gets back when it is shared again. */
+  /** The mode to restore when the mount is shared again. */
   sharedMode: number | undefined;
   pending: number;
 }
@@ -56,7 +56,7 @@ class Model {
       return;
     }
     if (step.kind === "refused") {
-      // What the leader puts in the place of a mount whose store it cannot read.
+      // The leader proposes this instead of a mount whose UFS is unreadable.
       const refusal = { kind: "refuseCommand", code: "NotFound", detail: "no bucket" } as const;
       assert.equal(driver.answer(refusal), "NotFound");
       return;
@@ -102,7 +102,7 @@ class Model {
     };
   }
 
-  /** Unmounts, and mounts the store as it was in the beginning. */
+  /** Unmounts, then mounts the UFS with its initial options. */
   #remount(place: number, isForced: boolean): void {
     const { driver, mounts } = this;
     const known = mounts[place];

@@ -49,7 +49,7 @@ describe("the mount table", () => {
   let machine: Machine;
   const mount = (name: string, uri: string, overrides: Partial<Of<"mount">> = {}) =>
     machine.done(mountCommand(name, uri, overrides)).id as MountId;
-  /** A directory below a mount that its store has to get. */
+  /** Queues a write-back operation by creating a directory in a mount. */
   const queueOne = (path: string) => {
     machine.done(pageOf(machine.at(path).id, []));
     machine.mkdir(`${path}/d`);
@@ -291,7 +291,10 @@ describe("the mount table", () => {
       const refusedWith = (wanted: ReturnType<typeof change>[]) =>
         machine.refused("InvalidArgument", update(id, { layers: wanted }));
       assert.match(refusedWith([change("cold"), change("archive")]), /no layer "hot" to write to/);
-      assert.match(refusedWith([change("hot"), change("new")]), /layer "new": it is not a UFS address/);
+      assert.match(
+        refusedWith([change("hot"), change("new")]),
+        /layer "new": it is not a UFS address/,
+      );
       mount("m", "file:///taken");
       const taken = change("taken", { uri: "file:///taken" });
       machine.refused("Busy", update(id, { layers: [change("hot"), change("cold"), taken] }));
@@ -376,7 +379,7 @@ describe("the mount table", () => {
         .pending()
         .filter(({ mountId }) => mountId === id)
         .map((op) => op.id);
-    /** A file that no store gets by itself. */
+    /** Creates a file that is not written back automatically. */
     const cacheOnly = (path: string, session = machine.openSession()) => {
       const holders = [machine.worker("w")];
       machine.write(path, 7, { holders, session, writeType: "MUST_CACHE" });

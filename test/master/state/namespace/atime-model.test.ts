@@ -1,4 +1,7 @@
-/** Access times against a plain model of `-o relatime`: reads that are told of late, several at once, or of files that are gone. */
+/**
+ * Checks access times against a model of `-o relatime`, with late and batched reports and deleted
+ * files.
+ */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -62,7 +65,7 @@ class Model {
         const { inode } = known;
         const { size } = machine.inode(inode);
         const longer = { kind: "truncate", inode, size: size + 1 } as const;
-        // Asked a second time, it is answered later and done no more.
+        // A retry gets a later response but is not executed again.
         const doneMs = this.#now + 1000;
         assert.equal(driver.answer(longer, this.session), "done");
         known.mtime = known.ctime = doneMs;
@@ -96,7 +99,7 @@ class Model {
     return this.driver.machine.wallSeconds * 1000;
   }
 
-  /** A read moves the time forward, if it was not after the last change or a day has passed. */
+  /** A read advances atime if atime is not after the last change or is a day old. */
   #isMoved(options: { readonly file: number; readonly agoMs: number }): boolean {
     const known = this.files[options.file];
     if (known === undefined) return false;

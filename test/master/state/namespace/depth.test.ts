@@ -1,4 +1,4 @@
-/** How deep trees may be, and what depth costs: rows of the state that commands look at and change. */
+/** Tests the tree depth limit and the row accesses that depth costs. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -24,7 +24,7 @@ type Rename = Extract<Command, { kind: "rename" }>;
 
 const long = "n".repeat(255);
 const other = "m".repeat(255);
-/** Directories with the longest names that lie in one another. */
+/** Maximum nesting of directories with the longest names. */
 const longLevels = maxDepth / depthOfName(long);
 
 function directory(parent: InodeId, name: string): Extract<Command, { kind: "create" }> {
@@ -35,7 +35,7 @@ function directory(parent: InodeId, name: string): Extract<Command, { kind: "cre
   });
 }
 
-/** Makes so many directories in one another, by one request; returns them, the lowest one last. */
+/** Creates nested directories in one request and returns them, deepest last. */
 function chain(machine: Machine, top: InodeId, levels: number, name: string): InodeId[] {
   const first = nextId(machine.state, "Inode");
   const made = Array.from({ length: levels }, (_, i) => (first + i) as InodeId);
@@ -98,7 +98,7 @@ describe("the depth of a tree", function () {
       machine.refused("NameTooLong", down),
       /including subdirectories, .* 16640 bytes, expected at most 16384/,
     );
-    // What goes no deeper goes.
+    // A move that adds no depth is allowed.
     machine.done(move([rootInodeId, other], [rootInodeId, `${other.slice(1)}o`]));
     machine.done(move([lowest, long], [rootInodeId, other]));
     assert.equal(machine.inode(top!).link?.parent, rootInodeId);
@@ -163,7 +163,7 @@ describe("the depth of a tree", function () {
     ).results[0]!;
     assert.ok(first!.ok && second!.ok && removed!.ok);
     assert.equal(third!.ok || third!.code, "NotFound");
-    // Nor what a request did that was taken back.
+    // Changes of a rolled-back request do not count.
     const [, , kept] = chain(machine, rootInodeId, 3, "k");
     const gone: Command = { kind: "deleteTree", parent: rootInodeId, name: "k" };
     const { results } = machine.apply(
@@ -238,7 +238,7 @@ describe("the depth of a tree", function () {
 describe("what depth costs", function () {
   this.timeout(60_000);
 
-  /** Rows that an entry with these commands looks at and changes. */
+  /** Returns the number of rows that an entry with these commands accesses. */
   function rowsOf(machine: Machine, commands: readonly Command[]): number {
     const before = machine.state.rowsUsed;
     for (const result of machine.apply(requestOf(commands)).results[0]!) {

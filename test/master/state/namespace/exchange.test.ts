@@ -1,4 +1,4 @@
-/** rename(2) with RENAME_EXCHANGE, by case, and what a store makes of it. */
+/** Tests rename(2) with RENAME_EXCHANGE and its write-back. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { isExchangePath } from "../../../../src/lib/reserved-names.ts";
@@ -145,7 +145,7 @@ describe("an exchange of names", () => {
 
 const stores = { uri: "file:///m", readOnly: false, options: {} };
 
-/** A store that does what is queued: which inode's object lies at a path; what is below a directory goes along. */
+/** A fake UFS that executes queued operations and tracks which inode's object is at each path. */
 class PlainStore {
   readonly objects = new Map<string, string>();
 
@@ -170,7 +170,7 @@ describe("an exchange in a store", () => {
     to: fc.constantFrom(...names, "d", "e"),
   });
 
-  /** Objects under all names, as a listing has found them. */
+  /** Creates a machine whose files were all loaded from the UFS. */
   function populated(): { machine: Machine; store: PlainStore; root: string } {
     const machine = Machine.make();
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...stores });
@@ -208,7 +208,7 @@ describe("an exchange in a store", () => {
               if (op!.action.kind === "rename") store.rename(op!.action.from, op!.action.to);
             }
             assert.deepEqual([...store.objects.values()].sort(), objects, "an object was lost");
-            // What the namespace shows is found in the store at every moment.
+            // Every file in the namespace can be found in the UFS at every step.
             for (const [at, object] of shownIn(machine)) {
               assert.equal(store.objects.get(pathInUfs(at, later)), object, at);
             }
@@ -274,7 +274,7 @@ describe("an exchange in a store", () => {
   });
 });
 
-/** Files below /m: where they are, and whose object they are. */
+/** Returns the path and object of each file under /m. */
 function shownIn(machine: Machine): [string, string][] {
   const all = machine.state.entries("inode/").map(([key, value]) => decode(inode, value, key).id);
   return all.flatMap((id): [string, string][] => {

@@ -1,4 +1,7 @@
-/** Extended attributes, access control lists, device nodes and exchanges against a plain model, with refusals and replays. */
+/**
+ * Checks xattrs, ACLs, device nodes and exchanges against a reference model, with errors and
+ * retries.
+ */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
@@ -16,7 +19,7 @@ import type { FileKind } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
-/** What the model knows of an inode; lists are by permissions: owner, user 7, group, mask, other. */
+/** A model inode. ACLs list the permissions of owner, user 7, group, mask and other. */
 interface Node {
   readonly inode: InodeId;
   readonly kind: FileKind;
@@ -71,7 +74,7 @@ const step = fc.oneof(
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
-/** The list as a value; `isPlain` says no more than a mode. */
+/** Builds an ACL value. With `isPlain`, the ACL is equivalent to a mode. */
 function listOf([userObj, user, groupObj, mask, other]: readonly number[], isPlain: boolean): Acl {
   const base = aclOfMode((userObj! << 6) | (groupObj! << 3) | other!);
   if (isPlain) return base;
@@ -85,7 +88,7 @@ function listOf([userObj, user, groupObj, mask, other]: readonly number[], isPla
 }
 
 class Model {
-  /** All is in one directory, which has a default list at times. */
+  /** The parent of all nodes. It may have a default ACL. */
   readonly directory: Node;
   readonly names = new Map<string, Node>();
 
@@ -99,7 +102,7 @@ class Model {
     return of === "." ? this.directory : this.names.get(of);
   }
 
-  /** What the step should answer: a code, or undefined and the model is changed. `made`: the inode of a create. */
+  /** Returns the expected error code, or updates the model. `made` is the inode of a create. */
   apply(step: Step, made: InodeId | undefined): ErrorCode | undefined {
     if (step.kind === "create") return this.#create(step, made);
     const node = this.at(step.name);
@@ -180,7 +183,7 @@ function isUserOfSpecial(node: Node, xattr: string): boolean {
   return xattr.startsWith("user.") && node.kind !== "file" && node.kind !== "directory";
 }
 
-/** Of five permissions the second, of a user, is -1 where the list says no more than a mode. */
+/** Returns whether the ACL has a named user. The second permission is -1 if it has none. */
 function isNamed(permissions: readonly number[]): boolean {
   return permissions[1] !== -1;
 }
@@ -312,7 +315,7 @@ describe("metadata of inodes", () => {
   });
 });
 
-/** Takes away what is in the trash and in the garbage. */
+/** Reaps all trash and garbage. */
 function reap(machine: Machine): void {
   const directory = 2 as InodeId;
   const prefix = "edge/\0\0\0\0\0\0\0\x02/";

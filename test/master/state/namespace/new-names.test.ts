@@ -1,4 +1,4 @@
-/** What is known of directories that were made lately: right whenever it says something, and never more than a short cut. */
+/** Tests that the name filter for new directories is never wrong and never affects the state. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId } from "../../../../src/lib/ids.ts";
@@ -25,7 +25,7 @@ describe("names that are new", () => {
         const given = new Map<InodeId, Set<string>>();
         for (const { of, name, begins } of steps) {
           const known = given.get(of);
-          // A directory is made once: one of the same id only where the first was taken back.
+          // A directory id is reused only after a rollback.
           if (begins && known === undefined) {
             names.begin(of);
             given.set(of, new Set());
@@ -86,7 +86,7 @@ describe("names that are new", () => {
         for (const { atomic, commands } of requests) {
           const parents = remembering.state.entries("inode/").length;
           const asked = commands.map(({ directory: place, name, other, kind }): Command => {
-            // Ids of some that are there, of some that this request makes, and of some that never will be.
+            // Mix existing ids, ids that this request creates, and ids that never exist.
             const parent = (place === 0 ? 1 : 1 + ((place * 7) % (parents + 3))) as InodeId;
             if (kind === "file" || kind === "directory") {
               return createCommand(parent, name, { fileKind: kind, writeType: "MUST_CACHE" });

@@ -1,4 +1,4 @@
-/** Which times each command changes, as POSIX has it, and the rule of relatime. */
+/** Tests POSIX timestamp updates and the relatime rule. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -41,7 +41,7 @@ function renameOf(from: InodeId, to: InodeId, overrides: Partial<Of<"rename">> =
 /** The times that changed, by path: a, m, c. */
 type Touched = Readonly<Record<string, string>>;
 
-/** Each with what it does to /, /d, /d/file, /d/other, /d/empty and /e, all of which it finds. */
+/** Each command with its effect on the times of /, /d, /d/file, /d/other, /d/empty and /e. */
 const table: [string, (at: (path: string) => Inode, machine: Machine) => Command, Touched][] = [
   ["create", (at) => createCommand(at("/d").id, "new"), { "/d": "mc" }],
   [

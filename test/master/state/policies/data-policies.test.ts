@@ -22,7 +22,7 @@ function run(machine: Machine, isTrial = false): TreeOpId {
   return machine.done({ kind: "runDataPolicy", name: "cool", isTrial }).id as TreeOpId;
 }
 
-/** Steps to the end, as a leader makes them that finds every name fit. */
+/** Runs the operation to completion, as if every name matched. */
 function walk(machine: Machine, treeOp: TreeOpId): void {
   for (;;) {
     const [first] = machine.openTreeDirectories();
@@ -62,7 +62,7 @@ describe("data policies", () => {
       { state, scanned, matched, matchedBytes, done, failed },
       { state: "done", scanned: 6, matched: 3, matchedBytes: 1200, done: 3, failed: 0 },
     );
-    // What has gone is not looked for there again.
+    // Migrated files are not looked up in the source layer again.
     walk(machine, run(machine));
     assert.deepEqual(going(machine), []);
   });
@@ -91,7 +91,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), ["old", "older", "sub/deep"]);
     const ops = machine.pending().filter(({ action }) => action.kind === "migrate");
     machine.done({ kind: "truncate", inode: machine.at("/u/old").id, size: 5 });
-    // The object of the version before is where it is all the same: what is left of it is read there.
+    // The previous version's object has still moved, and its remaining bytes are read there.
     machine.ufsDone(ops[0]!.id, { fingerprint: "cold:old" });
     assert.equal(machine.at("/u/old").source?.fingerprint, "cold:old");
     machine.done({ kind: "truncate", inode: machine.at("/u/older").id, size: 5 });

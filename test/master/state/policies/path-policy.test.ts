@@ -1,4 +1,4 @@
-/** Policies on paths: who may set what, what is inherited, and what becomes of new files. */
+/** Tests path policies: permissions, inheritance and their effect on new files. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";

@@ -1,4 +1,6 @@
-/** Times to live against a plain model: what is over, what is used, what was said last, and clocks that jump. */
+/**
+ * Checks TTL expiry against a reference model, with files in use, policy changes and clock jumps.
+ */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId } from "../../../../src/lib/ids.ts";
@@ -8,7 +10,7 @@ import { Driver } from "../history/driver.ts";
 import { createCommand } from "../machine-fixture.ts";
 
 const day = 86_400;
-/** "sub" is a directory without names. */
+/** "sub" is an empty directory. */
 const names = ["a", "b", "sub"] as const;
 const name = fc.constantFrom(...names);
 const seconds = fc.constantFrom(20, 3600, day);
@@ -45,7 +47,7 @@ class Model {
   readonly session = this.driver.machine.openSession(2 ** 40);
   readonly nodes = new Map<string, Node>();
   ttl: Ttl;
-  /** By how many seconds wall time went ahead since somebody trusted the clock; undefined: nobody did. */
+  /** Wall clock drift in seconds since the clock was last trusted, or undefined if it never was. */
   ahead: number | undefined;
 
   apply(step: Step): void {

@@ -1,4 +1,4 @@
-/** Times to live in the state: what goes, what stays, and what a clock that is set wrong may do. */
+/** Tests TTL expiry in the state machine, including protection against a wrong clock. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -16,7 +16,7 @@ function set(machine: Machine, path: string, ttl: PathPolicy["ttl"]): void {
   machine.done({ kind: "setPathPolicy", inode, policy: { ...noPolicy, ttl } });
 }
 
-/** Both times move on alike. */
+/** Advances wall time and cluster time equally. */
 function pass(machine: Machine, seconds: number): void {
   machine.wallSeconds += seconds;
   machine.clusterTimeMs += seconds * 1000;

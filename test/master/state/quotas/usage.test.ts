@@ -1,4 +1,4 @@
-/** Totals of directories, and quotas. That totals are right everywhere after every entry, the invariants check. */
+/** Tests directory totals and quotas. The invariant checks verify all totals after every entry. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
@@ -161,7 +161,7 @@ const step = fc.oneof(
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
-/** Where paths lead is looked up before the batch: within it the inodes may be elsewhere, or gone. */
+/** Resolves paths before the batch runs, so inodes may move or vanish within it. */
 function commandOf(machine: Machine, step: Step): Command | undefined {
   const find = (path: string) => {
     const found = resolvePath(machine.state, path);

@@ -1,4 +1,4 @@
-/** Locks on a file against a plain model: what each owner has of each byte, and who waits in which order. */
+/** Checks byte-range locks and waiter order against a reference model. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { Position } from "../../../../src/lib/ids.ts";
@@ -6,7 +6,7 @@ import { locksOf } from "../../../../src/master/state/sessions/locks.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 
-/** Each is the one owner of its session. */
+/** Each lock owner has its own session. */
 const owners = [0, 1, 2];
 const bytes = [0, 1, 2, 3];
 const owner = fc.constantFrom(...owners);
@@ -43,7 +43,7 @@ class Model {
       held[of.owner]!.fill(undefined, of.from, of.from + of.length);
     } else if (of.kind === "giveUp") {
       const own = this.waiting.find((each) => each.owner === of.owner);
-      // Else that of another one, which is not his to end.
+      // Without a wait of its own, the owner tries to cancel another's, which must have no effect.
       const wait = (own ?? this.waiting[0])?.position ?? (1 as Position);
       const result = driver.run({ kind: "endLockWait", inode, wait }, session);
       assert.equal(result.ok && result.id, own === undefined ? 1 : 0);
@@ -54,7 +54,7 @@ class Model {
       held[of.owner]!.fill(undefined);
       this.waiting = this.waiting.filter((each) => each.owner !== of.owner);
     }
-    // Who gets a shared lock in the place of an exclusive one may make room for others before him.
+    // A downgrade from exclusive to shared may unblock earlier waiters.
     for (let count = Infinity; this.waiting.length < count; ) {
       count = this.waiting.length;
       this.waiting = this.waiting.filter((each) => !this.#takes(each));

@@ -1,4 +1,6 @@
-/** Locks of programs in the replicated state. That they never contradict each other is checked after each entry (test/master/state/invariants.ts). */
+/**
+ * Tests advisory file locks. test/master/state/invariants.ts checks for conflicts after each entry.
+ */
 import assert from "node:assert/strict";
 import type { InodeId, Position, SessionId } from "../../../../src/lib/ids.ts";
 import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
@@ -33,10 +35,10 @@ describe("Locks on files", () => {
   const unlock = ({ inode, family, owner, from, to }: Lock): Command => {
     return { kind: "unlock", inode, family, owner, from, to };
   };
-  /** Takes one, and answers its wait, if it has to. */
+  /** Requests a lock and returns the wait if the request blocks. */
   const wait = (session: SessionId, overrides: Partial<Lock> = {}) =>
     machine.done(lock({ ...overrides, waits: true }), session).id as Position | undefined;
-  /** Waits that a command ends. */
+  /** Returns the waits that a command ends. */
   const endedBy = (command: Command, session: SessionId = leader) => {
     const sequence = 1000 + machine.index;
     const request = { session, sequence, acknowledgedBelow: 0, atomic: false, commands: [command] };
@@ -73,7 +75,7 @@ describe("Locks on files", () => {
     wait(ann, { owner: "a", inode: other });
     wait(bob, { owner: "b", inode: third });
     machine.refused("Deadlock", lock({ owner: "c", waits: true }), bob);
-    // Another owner who waits for the first one closes none.
+    // A different owner can wait for the first lock without a deadlock.
     assert.ok(wait(bob, { owner: "d" }));
   });
 
@@ -117,7 +119,7 @@ describe("Locks on files", () => {
     machine.done(lock({ ...shared, owner: "y" }), bob);
     machine.refused("Locked", lock({ ...exclusive, owner: "x" }), ann);
     assert.deepEqual(holders(), [bob], "who wanted more has lost what he had");
-    // Those of fcntl(2) are other ones.
+    // fcntl(2) locks are independent of flock(2) locks.
     machine.done(lock({ owner: "p" }), bob);
   });
 

@@ -1,4 +1,4 @@
-/** Sessions against a plain model: until when each of them lives, in the cluster's own time. */
+/** Checks session expiry in cluster time against a reference model. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { SessionId } from "../../../../src/lib/ids.ts";

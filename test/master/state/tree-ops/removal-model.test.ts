@@ -1,4 +1,4 @@
-/** Removals of files from a store against a plain set, when their ends are told together, twice, or of what is none. */
+/** Checks UFS deletes against a reference set, with batched, duplicate and invalid completions. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { rootInodeId, type WritebackOpId } from "../../../../src/lib/ids.ts";
@@ -10,7 +10,7 @@ const names = ["a", "b", "c", "d", "e", "f"];
 const step = fc.oneof(
   fc.record({ kind: fc.constant("unlink" as const), name: fc.constantFrom(...names) }),
   fc.record({ kind: fc.constant("mkdir" as const) }),
-  /** Places among all side effects that there ever were. */
+  /** Indexes into all write-back operations ever queued. */
   fc.record({ kind: fc.constant("tell" as const), places: fc.array(fc.nat(), { maxLength: 4 }) }),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
@@ -21,7 +21,7 @@ class Model {
   readonly #directory = this.#mount();
   readonly #named = new Set(names);
   readonly #ever: WritebackOpId[] = [];
-  /** What the store has yet to do. */
+  /** Pending write-back operations. */
   readonly #queued = new Map<WritebackOpId, "removal" | "other">();
 
   #mount() {
@@ -73,7 +73,7 @@ class Model {
       [...this.#queued.keys()],
     );
     const removals = [...this.#queued.values()].filter((what) => what === "removal");
-    // Each keeps a listing from bringing its name back.
+    // Each delete has a tombstone that stops listings from restoring the name.
     assert.equal(machine.state.entries("tombstone/").length, removals.length);
   }
 }

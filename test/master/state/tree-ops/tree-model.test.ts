@@ -1,4 +1,4 @@
-/** The namespace against a plain tree in the heap, and masters against each other. */
+/** Checks the namespace against an in-memory tree, and masters against each other. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
@@ -8,7 +8,7 @@ import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { followInMemory } from "../history/another-master.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
-/** A node of the model; names of one file share it. */
+/** A model inode, shared by all hard links to a file. */
 interface Node {
   readonly inode: InodeId;
   readonly children: Map<string, Node> | undefined;
@@ -16,7 +16,7 @@ interface Node {
 
 const names = ["a", "b", "c"];
 const name = fc.constantFrom(...names);
-/** A directory by a walk of names from the root, as far as there are directories. */
+/** A path from the root, resolved to its deepest existing directory. */
 const place = fc.array(name, { maxLength: 3 });
 
 const step = fc.oneof(
@@ -56,7 +56,7 @@ class Tree {
   }
 }
 
-/** What the step should answer: a code, or undefined and the tree is changed. */
+/** Returns the expected error code, or updates the tree and returns undefined. */
 function expect(tree: Tree, step: Step, made: () => InodeId | undefined): ErrorCode | undefined {
   const at = tree.directory(step.at);
   const child = at.children!.get(step.name);
@@ -80,7 +80,7 @@ function expect(tree: Tree, step: Step, made: () => InodeId | undefined): ErrorC
       break;
     case "deleteTree":
       if (child === undefined) return "NotFound";
-      // The UFS holds every directory here, so its names go one by one.
+      // Every directory here is persisted, so its entries must be removed one by one.
       if ((child.children?.size ?? 0) > 0) return "NotEmpty";
       break;
     case "link":
@@ -163,7 +163,7 @@ function moveOf(
   const at = tree.directory(step.at);
   const target = tree.directory(step.to).inode;
   if (step.how === undefined) {
-    // A missing source has no inode: one that was never made stands for it.
+    // Use a nonexistent inode id for a missing source.
     const inode = at.children!.get(step.name)?.inode ?? (999_999 as InodeId);
     return { kind: "link", inode, parent: target, name: step.toName };
   }

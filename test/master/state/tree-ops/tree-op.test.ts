@@ -33,12 +33,12 @@ function start(machine: Machine, inode: InodeId, change: Partial<TreeChange>): T
   return machine.done({ kind: "startTreeOp", inode, change: changeOf(change) }).id as TreeOpId;
 }
 
-/** The directories that are open, and how far each is. */
+/** Returns the open directories and their cursors. */
 function openOf(machine: Machine): { directory: InodeId; after: string | undefined }[] {
   return machine.openTreeDirectories();
 }
 
-/** One step as a leader makes it, of at most `limit` names. */
+/** Builds a step of at most `limit` names, as the leader would. */
 function stepOf(machine: Machine, treeOp: TreeOpId, limit = maxTreeStep): Step {
   const [first] = openOf(machine);
   assert.ok(first, "no directory is open");

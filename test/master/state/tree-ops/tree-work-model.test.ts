@@ -1,6 +1,6 @@
 /**
- * What is done to whole trees against a plain model: changes of modes and runs of data policies, several at once, in steps that
- * may come late or twice, cancelled on the way, with stores that refuse.
+ * Checks concurrent recursive chmods and data policy runs against a reference model, with late or
+ * duplicate steps, cancellation and UFS failures.
  */
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -53,16 +53,16 @@ interface Node {
 
 interface Work {
   readonly id: TreeOpId;
-  /** A mode for all, or a policy whose files are to move. */
+  /** The mode to set, for a recursive chmod. */
   readonly mode: number | undefined;
   readonly policy: Policy | undefined;
   readonly isTrial: boolean;
-  /** A job on the bytes of files: the leader says what came of them, here that the last one of a step failed. */
+  /** Whether this is a data job. The last file of each step is reported as failed. */
   readonly isJob: boolean;
   isCancelled: boolean;
-  /** Directories that are not done, and the last name that is. */
+  /** The last processed name of each unfinished directory. */
   readonly open: Map<string, string | undefined>;
-  /** Those whose directories a job has opened: it is the files' turn. */
+  /** Directories whose subdirectories the job has opened. Their files come next. */
   readonly ofFiles: Set<string>;
   onTheWay: number;
   done: number;
@@ -171,7 +171,7 @@ class Model {
     return work;
   }
 
-  /** The leader goes on with a directory; `isLate`: and one of before does what has been done. */
+  /** Runs a step in a directory. With `isLate`, a former leader repeats it. */
   #go({ which: place, directory, max, isLate }: Extract<Step, { kind: "go" }>): void {
     const work = this.works[place];
     const entry = work && [...work.open][directory % Math.max(1, work.open.size)];
@@ -182,7 +182,7 @@ class Model {
       this.#openBelow(work, path, max);
       return;
     }
-    // A job on a file has a step for it alone.
+    // A job on a single file takes one step.
     const left = (node.below ?? []).filter((name) => after === undefined || name > after);
     const names = left.slice(0, max);
     const last = names.length === left.length;
@@ -215,7 +215,7 @@ class Model {
     if (isLate) assert.equal(this.driver.answer(command), "Stale");
   }
 
-  /** A job's first way through a directory; a step of it that comes later is none of the second one. */
+  /** Runs a job's first pass over a directory. A late step must not count for the second pass. */
   #openBelow(work: Work, path: string, max: number): void {
     const { inode, below = [] } = this.nodes.get(path)!;
     const after = work.open.get(path);
@@ -251,7 +251,7 @@ class Model {
     }
   }
 
-  /** The store does the first thing that waits, or will not. */
+  /** Completes or fails the first queued write-back operation. */
   #store(refuses: boolean): void {
     const op = this.driver.machine.pending().find(({ action }) => action.kind === "migrate");
     if (op?.action.kind !== "migrate") return;
@@ -307,7 +307,7 @@ function cancel(work: Work): void {
   if (work.open.size + work.onTheWay > 0) work.isCancelled = true;
 }
 
-/** The policy of a run that is over knows of it. */
+/** Records a finished run in its policy. */
 function end({ open, onTheWay, policy: of }: Work): void {
   if (of?.running === undefined || open.size + onTheWay > 0) return;
   of.running = undefined;

@@ -37,7 +37,7 @@ import {
   requestOf,
 } from "../machine-fixture.ts";
 
-/** An operation in short. */
+/** Formats an operation for comparison. */
 function shown({ action }: WritebackOp): string {
   if (action.kind === "rename") return `rename ${action.from} ${action.to}`;
   const more = action.kind === "persist" ? ` v${String(action.version)}` : "";
@@ -189,7 +189,7 @@ describe("what is written", () => {
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { size: 3000 })]));
     const inode = machine.at("/m/x").id;
-    // With a hole in it the object shows only where extents name it.
+    // Once the file has a hole, the object is visible only through extents.
     machine.done({ kind: "punch", inode, from: 0, to: 5 });
     const { writeId } = machine.done({ kind: "lease", inode }, session);
     const extents = Array.from({ length: 290 }, (_, i) => {
@@ -478,7 +478,7 @@ describe("side effects", () => {
       return op.id;
     };
 
-    /** `/d/a` is in its store, and `/b`, the same file, could not be written there. */
+    /** Persists `/d/a` and fails the write-back of its hard link `/b`. */
     function make() {
       const machine = Machine.make();
       machine.mkdir("/d");
@@ -733,7 +733,7 @@ describe("loading", () => {
     const page = () => pageOf(rootInodeId, [entryOf("n", { kind: "symlink", target: "else" })]);
     const ops = machine.pending().map(({ id }) => id);
     assert.equal(ops.length, 9);
-    // Persists bring the name, deletes take it: the last, the first, those between, from both ends.
+    // Complete the persists and deletes out of order: last, first, middle, then from both ends.
     for (const place of [8, 0, 4, 7, 1, 5, 3, 6]) {
       const op = ops[place]!;
       if (place % 2 === 0) machine.ufsDone(op, { error: "no" });
@@ -836,7 +836,10 @@ describe("mounts", () => {
     const machine = Machine.make();
     const refused = (uri: string, why: RegExp) =>
       assert.match(machine.refused("InvalidArgument", { ...mountCommand, uri }), why);
-    refused("ftp://x", /scheme "ftp" is not supported, expected file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/);
+    refused(
+      "ftp://x",
+      /scheme "ftp" is not supported, expected file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/,
+    );
     refused("/data", /not a UFS address, expected file/);
     refused("file://data/x", /relative or names a host, expected file:\/\/\/DIRECTORY/);
     refused("file://", /names no directory/);
@@ -1011,7 +1014,7 @@ describe("the object of a file without a name", () => {
     const [removal] = machine.pending();
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
-    // Nobody asks the next worker to put it aside: that finds nothing to remove.
+    // The retry is not asked to move the object aside, and finds nothing to remove.
     machine.ufsDone(removal!.id);
     assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
     machine.settle();

@@ -1,6 +1,6 @@
 /**
- * Side effects that a store refuses for good, and that somebody discards or has tried again: whatever was queued behind them,
- * no object is lost, none is overwritten in the place of another, and in the end the store has what the namespace shows.
+ * Tests discarding and retrying write-back operations that the UFS rejects permanently. No object
+ * may be lost or wrongly overwritten, and the UFS must converge to the namespace.
  */
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -16,16 +16,16 @@ import { conflictOf } from "../../../../src/master/state/writeback/conflicts.ts"
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 150);
 
-/** What a file's object holds. */
+/** Returns the content of a file's object. */
 function contentOf({ id, version }: Pick<Inode, "id" | "version">): string {
   return `${String(id)} v${String(version)}`;
 }
 
-/** A store of keys, that takes no name "bad". */
+/** A fake object store that rejects the name "bad". */
 class PickyStore {
   readonly objects = new Map<string, string>();
 
-  /** The code of a refusal, if it refuses. */
+  /** Executes the operation and returns an error code if it is rejected. */
   execute({ action }: WritebackOp): string | undefined {
     const target = action.kind === "rename" ? action.to : action.path;
     if (action.kind !== "delete" && target.split("/").includes("bad")) return "NameTooLong";
@@ -85,7 +85,7 @@ class World {
     return decode(inode, value, "inode");
   }
 
-  /** A change of the namespace; one that cannot be is refused. */
+  /** Attempts a random namespace change, which may be rejected. */
   change(): void {
     const { machine } = this;
     const directories = this.inodes().filter(({ kind }) => kind === "directory");
@@ -113,7 +113,7 @@ class World {
     this.machine.run({ kind: "rename", ...from, targetParent, targetName, noReplace: false });
   }
 
-  /** Has the store execute what it may: of one path in order, as the leader has it. */
+  /** Executes runnable operations in per-path order, as the leader does. */
   settle(max: number): void {
     const order = new PathOrder();
     let left = max;
@@ -138,7 +138,7 @@ class World {
     }
   }
 
-  /** Somebody decides on what was given up. */
+  /** Retries or discards failed operations, as an operator would. */
   decide(): void {
     for (const { id: op, action, failed } of this.machine.pending()) {
       if (failed === undefined) continue;
@@ -148,7 +148,7 @@ class World {
     }
   }
 
-  /** Gives what has a bad name another one. */
+  /** Renames entries that have the rejected name. */
   rename(): void {
     for (const inode of this.inodes()) {
       if (inode.link!.name === "bad")
@@ -156,7 +156,7 @@ class World {
     }
   }
 
-  /** Has written what was forgotten. */
+  /** Persists files whose write-back was discarded. */
   persist(): void {
     for (const { kind, id: inode, version, persistedVersion, persistOp } of this.inodes()) {
       if (kind !== "file" || version === persistedVersion || persistOp !== undefined) continue;
@@ -164,7 +164,7 @@ class World {
     }
   }
 
-  /** What the namespace shows as persisted can be read at any time. */
+  /** Checks that every persisted file is readable. */
   check(): void {
     const { state } = this.machine;
     const renames = this.machine.pending().filter(({ action }) => action.kind === "rename");

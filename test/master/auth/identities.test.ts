@@ -33,7 +33,7 @@ async function identitiesOf(
 }
 
 describe("identities", () => {
-  it("take nobody for the superuser but who is: by uid, by group, and whose master it is", async () => {
+  it("grant superuser only by uid, by group, or to the master's own user", async () => {
     const plain = await identitiesOf({});
     assert.equal(plain.of(undefined), undefined);
     assert.equal(plain.of(root), undefined);
@@ -48,11 +48,11 @@ describe("identities", () => {
     assert.deepEqual((await identitiesOf({ supergroup: 28 })).of(ann), ann);
   });
 
-  it("take everybody for the superuser where permissions are not checked", async () => {
+  it("treat everyone as superuser when permissions are off", async () => {
     assert.equal((await identitiesOf({ permissionChecks: false })).of(ann), undefined);
   });
 
-  it("refuse what is no uid or gid, and more groups than there can be", async () => {
+  it("reject invalid ids and too many groups", async () => {
     const identities = await identitiesOf({});
     const wrong: Caller[] = [
       { ...ann, uid: 2 ** 32 - 1 },
@@ -81,7 +81,7 @@ describe("identities", () => {
     assert.equal(all.of(root), undefined);
   });
 
-  it("go by a table of groups, and give who is not in it none", async () => {
+  it("use a group table, and give unlisted users no groups", async () => {
     const identities = await identitiesOf({
       groupMapping: "static",
       staticGroups: { "1000": [5, 6, 7] },
@@ -92,7 +92,7 @@ describe("identities", () => {
     assert.deepEqual(identities.of(stranger), { uid: 1001, gid: 65_534, groups: [] });
   });
 
-  it("go by the machine's groups, and read them again when they are old", async () => {
+  it("use system groups and reload them when stale", async () => {
     const clock = new ManualClock();
     let reads = 0;
     let files: UserFiles = {
@@ -117,7 +117,7 @@ describe("identities", () => {
     assert.equal(reads, 2);
   });
 
-  it("stay as they were while the machine's files cannot be read", async () => {
+  it("stay unchanged while system files are unreadable", async () => {
     const clock = new ManualClock();
     let fails = false;
     const read = () =>
@@ -138,7 +138,7 @@ describe("identities", () => {
     assert.deepEqual(identities.of({ ...ann, uid: 0 }), { uid: 0, gid: 0, groups: [] });
   });
 
-  it("make what a caller makes for himself belong to who he is here, and nothing else", async () => {
+  it("remap a new file's owner only if it is the caller", async () => {
     const identities = await identitiesOf({ squash: "root", superusers: [1] });
     const own = createCommand(rootInodeId, "own", { uid: 0, gid: 0 });
     const other = createCommand(rootInodeId, "other", { uid: 4, gid: 5 });

@@ -80,7 +80,7 @@ class Served {
   }
 }
 
-describe("a read, by a user,", () => {
+describe("a user's read", () => {
   let served: Served;
   let machine: Machine;
 
@@ -93,7 +93,7 @@ describe("a read, by a user,", () => {
   const file = (path: string, mode: number) =>
     machine.create(path, { mode, uid: 1, gid: 10 }).inode;
 
-  it("of a name needs search of its directory, whether the name is there or not", async () => {
+  it("of a name requires search permission, even if the name is missing", async () => {
     const closed = dir("/closed", 0o766);
     const open = dir("/open", 0o711);
     const { inode } = machine.create("/open/f", { mode: 0 });
@@ -108,7 +108,7 @@ describe("a read, by a user,", () => {
     await served.call(masterApi.lookup, { parent: closed, name: "f", ...stale, caller: ann });
   });
 
-  it("of a path needs search of each directory of it, but not of what it leads to", async () => {
+  it("of a path requires search permission on ancestors only", async () => {
     dir("/a", 0o755);
     dir("/a/b", 0o700);
     dir("/a/b/c", 0o755);
@@ -123,7 +123,7 @@ describe("a read, by a user,", () => {
     await served.denied(masterApi.resolve, resolve("/a", bob));
   });
 
-  it("of the names in a directory needs read and search of it", async () => {
+  it("of a listing requires read and search permission", async () => {
     const list = (directory: InodeId, caller?: Caller) => ({
       directory,
       after: undefined,
@@ -144,7 +144,7 @@ describe("a read, by a user,", () => {
     }
   });
 
-  it("of content needs the right to read, which an owner who has opened the file keeps", async () => {
+  it("of content requires read permission, unless the owner has the file open", async () => {
     const inode = file("/f", 0o040);
     const layout = (
       caller: Caller | undefined,
@@ -167,7 +167,7 @@ describe("a read, by a user,", () => {
     await served.call(masterApi.layout, layout(bob, { length: 0 }));
   });
 
-  it("of a status needs what it asks for, and nothing where it asks for nothing", async () => {
+  it("of a status requires only the requested access", async () => {
     const inode = file("/f", 0o640);
     const status = (caller: Caller | undefined, access?: number) => ({
       inode,
@@ -183,7 +183,7 @@ describe("a read, by a user,", () => {
     await served.call(masterApi.getStatus, status(undefined, permission.write));
   });
 
-  it("goes by the access control list where there is one", async () => {
+  it("honors ACLs", async () => {
     const inode = file("/f", 0o600);
     const acl: Acl = [
       { tag: "userObj", permissions: 6 },
@@ -205,7 +205,7 @@ describe("a read, by a user,", () => {
     await served.denied(masterApi.getStatus, status(eve, permission.read));
   });
 
-  it("of a path by its inode needs search of all that is above", async () => {
+  it("of an inode's path requires search permission on all ancestors", async () => {
     dir("/a", 0o700);
     const inode = file("/a/f", 0o644);
     await served.denied(masterApi.pathOf, { inode, caller: bob });
@@ -213,7 +213,7 @@ describe("a read, by a user,", () => {
     assert.equal((await served.call(masterApi.pathOf, { inode })).path, "/a/f");
   });
 
-  it("of what a file takes needs a way to any of its names, and of its path one to the first", async () => {
+  it("of usage requires access to any link, and of the path to the primary link", async () => {
     dir("/a", 0o700);
     const inode = file("/a/f", 0o644);
     const usage = { inodes: [inode], ...stale, caller: bob };
@@ -225,7 +225,7 @@ describe("a read, by a user,", () => {
     await served.denied(masterApi.pathOf, { inode, caller: bob });
   });
 
-  it("does not begin to rebuild or to drop what its caller has no right to", async () => {
+  it("starts no recovery or eviction without permission", async () => {
     const inode = file("/f", 0o640);
     await served.denied(masterApi.recover, { inode, caller: bob });
     await served.call(masterApi.recover, { inode, caller: ann });
@@ -234,7 +234,7 @@ describe("a read, by a user,", () => {
     await served.denied(masterApi.free, { inode, caller: ann }, notPersisted);
   });
 
-  it("of operations on trees tells each user his own, and the superuser all", async () => {
+  it("of tree operations shows only their own, except for the superuser", async () => {
     const inode = dir("/a", 0o755);
     const change = { mode: undefined, uid: undefined, gid: 50 };
     const start = { kind: "startTreeOp", inode, change } as const;
@@ -247,7 +247,7 @@ describe("a read, by a user,", () => {
     assert.deepEqual(await told(), [ann.uid, undefined]);
   });
 
-  it("of jobs, of a whole backup, and changes of the masters are the superuser's", async () => {
+  it("of jobs or backups requires the superuser, as do membership changes", async () => {
     const by = { caller: ann };
     const lineage = 1 as never;
     const place = { name: "m", host: "h", raftPort: 1, rpcPort: 2, ...by };

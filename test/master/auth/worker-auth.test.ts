@@ -14,7 +14,7 @@ const secret = createSecretKey(Buffer.from("s".repeat(32)));
 const other = createSecretKey(Buffer.from("t".repeat(32)));
 const within = { deadlineMs: 5000 };
 
-describe("Proofs of workers", () => {
+describe("worker authentication proofs", () => {
   let server: RpcServer;
   let clients: RpcClient[];
 
@@ -54,7 +54,7 @@ describe("Proofs of workers", () => {
     await server.close();
   });
 
-  it("let in who has the secret, and nobody who gives none or a wrong one", async () => {
+  it("are accepted only with the correct secret", async () => {
     const client = connect();
     await denied(targets(client));
     await denied(prove(client, proofOf(secret, "")));
@@ -68,7 +68,7 @@ describe("Proofs of workers", () => {
     await denied(targets(connect()));
   });
 
-  it("are worth nothing on another connection, nor a second time", async () => {
+  it("cannot be replayed on any connection", async () => {
     const [first, second] = [connect(), connect()];
     const proof = proofOf(secret, await challenge(first));
     await denied(prove(second, proof));
@@ -90,7 +90,7 @@ describe("Proofs of workers", () => {
     for (const nonce of nonces) assert.match(nonce, /^[0-9a-f]{64}$/);
   });
 
-  it("are given by a worker on each connection before anything else", async () => {
+  it("are sent first on each connection", async () => {
     const worker = connect(proveWorker(secret));
     const both = await Promise.all([targets(worker), targets(worker)]);
     assert.deepEqual(both, [{ mounts: [] }, { mounts: [] }]);
@@ -106,13 +106,13 @@ describe("Proofs of workers", () => {
     assert.deepEqual(await targets(worker), { mounts: [] });
   });
 
-  it("fail the calls of a worker with another secret, with the cure", async () => {
+  it("fail with a hint if the secret is wrong", async () => {
     const worker = connect(proveWorker(other));
     await denied(targets(worker));
     await denied(targets(worker));
   });
 
-  it("are not asked for without a secret, nor by masters that do not know of them", async () => {
+  it("are skipped without a secret or master support", async () => {
     await server.close();
     await serve(undefined);
     assert.deepEqual(await targets(connect()), { mounts: [] });
@@ -123,7 +123,7 @@ describe("Proofs of workers", () => {
     assert.deepEqual(await targets(connect(proveWorker(secret))), { mounts: [] });
   });
 
-  it("hold a call up no longer than its deadline, and one that was cancelled is never sent", async () => {
+  it("respect a call's deadline and cancellation", async () => {
     let letGo: () => void = () => undefined;
     const held = new Promise<void>((resolve) => {
       letGo = resolve;

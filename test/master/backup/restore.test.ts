@@ -30,7 +30,7 @@ describe("Restoring a backup into a directory", function () {
     restoreBackup({ backup: from, dataDir, name: "master-1", config, logger: silentLogger });
   const partsOf = async (directory: string) => (await readdir(directory)).sort();
 
-  it("leaves the directory itself in its place: it may be a mount point, and nothing beside it is touched", async () => {
+  it("neither replaces the directory nor writes next to it", async () => {
     const dataDir = join(base, "volume");
     await mkdir(dataDir);
     const { ino } = await stat(dataDir);
@@ -42,7 +42,7 @@ describe("Restoring a backup into a directory", function () {
     checkRestored(dataDir);
   });
 
-  it("expires what was known of the UFS, even where the sync interval is never", async () => {
+  it("expires cached UFS metadata even if sync is disabled", async () => {
     await restore(base);
     const directory = join(base, "state");
     const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
@@ -58,7 +58,7 @@ describe("Restoring a backup into a directory", function () {
     }
   });
 
-  it("makes a directory that is missing, and leaves none when it fails", async () => {
+  it("creates a missing directory and removes it on failure", async () => {
     const damaged = join(base, "damaged.weirbackup");
     await cp(backup, damaged);
     await writeFile(damaged, "more", { flag: "a" });
@@ -69,7 +69,7 @@ describe("Restoring a backup into a directory", function () {
     assert.deepEqual(await partsOf(dataDir), ["journal", "state"]);
   });
 
-  it("is no master's directory when it was interrupted, and begins anew when it is run again", async () => {
+  it("leaves it unusable if interrupted, and can be rerun", async () => {
     const dataDir = join(base, "data");
     await restore(dataDir);
     // Simulate two interruptions: before the journal is in place, and before the marker is removed.

@@ -43,7 +43,7 @@ describe("Writing a backup", () => {
     await rm(base, { recursive: true, force: true });
   });
 
-  it("leaves no file when the rows are not the state that the header names", async () => {
+  it("leaves no file if the rows do not match the header", async () => {
     const rows = [row("a", 10), row("b", 20)];
     const path = join(base, "b.weirbackup");
     for (const changes of [{ stateHash: "0123456789abcdef" }, { rows: 3 }, { chunks: 2 }]) {
@@ -57,7 +57,7 @@ describe("Writing a backup", () => {
     assert.equal((await verifyBackup(path)).end.rows, 2);
   });
 
-  it("carries rows of up to a message between small ones, each item within a message", async () => {
+  it("keeps each item within the message limit despite large rows", async () => {
     const large = maxMessageBytes - 4096;
     const rows = [
       row("a", 10),
@@ -81,7 +81,7 @@ describe("Writing a backup", () => {
     );
   });
 
-  it("names the row that no message can carry", () => {
+  it("reports a row that exceeds the message limit", () => {
     assert.throws(() => [...pieces([row("a", 1), row("big", maxMessageBytes)])], {
       code: "NotSupported",
       message: /^Cannot back up the row "big": it has \d+ bytes, expected at most \d+$/,

@@ -26,8 +26,8 @@ async function inLevel<T>(dataDir: string, use: (level: Ldb) => Promise<T>): Pro
   return use(level).finally(() => level.close());
 }
 
-describe("A check of a data directory", () => {
-  it("finds that a row has an older value again, though that fits all other rows", () =>
+describe("offline fsck", () => {
+  it("detects a stale row that is consistent with all others", () =>
     withTempDir(async (dataDir) => {
       const check = () => checkOffline(dataDir, { limit: 10, told: () => undefined });
       const machine = Machine.make();

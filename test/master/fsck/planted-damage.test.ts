@@ -746,7 +746,7 @@ const damages: readonly Damage[] = [
 ];
 
 describe("The checker", () => {
-  it("finds nothing in a whole state, and has seen all of it", () => {
+  it("scans a valid state completely and finds nothing", () => {
     const whole = makeWhole();
     assert.deepEqual(check(whole), []);
     const seen = new Set([...whole.rows.keys()].map((key) => key.slice(0, key.indexOf("/") + 1)));
@@ -776,7 +776,7 @@ describe("The checker", () => {
     });
   }
 
-  it("finds any row that is gone, but for those that nothing else speaks of", () => {
+  it("detects any missing row that is referenced", () => {
     const whole = makeWhole();
     /** Nothing references responses, clocks or members. Garbage rows often refer to live data. */
     const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration)$/;
@@ -788,7 +788,7 @@ describe("The checker", () => {
     }
   });
 
-  it("looks for garbage in parts, when it is more than it may hold", () => {
+  it("checks garbage in batches when it exceeds the memory limit", () => {
     const whole = makeWhole();
     const garbage = [...whole.rows.keys()].filter((key) => keys.parseGarbageKey(key)).length;
     assert.ok(garbage >= 2);

@@ -62,7 +62,7 @@ describe("BlockFileCollector", () => {
     }
   }
 
-  it("empties what is half overwritten, a block at a time, to as many workers as keep it, and leaves the rest", async () => {
+  it("relocates only half-dead block files, block by block, keeping the replica count", async () => {
     const dense = file.write(0, 100);
     const half = file.write(100, 200);
     file.write(51, 150);
@@ -80,7 +80,7 @@ describe("BlockFileCollector", () => {
     assert.deepEqual([fileOffset, length, block?.writeId, block?.offset], [0, 50, half, 50]);
   });
 
-  it("gets on with a file that is written whenever something is copied", async () => {
+  it("makes progress despite a write during every copy", async () => {
     const sparse = file.write(0, 5 * blockSizeBytes, { unnamed });
     answer = (task) => {
       file.write(0, 1);
@@ -90,7 +90,7 @@ describe("BlockFileCollector", () => {
     await until(() => file.blockFile(sparse)!.references === 0);
   });
 
-  it("moves what is left behind a write in an extent that it copied, though nothing is written after that", async () => {
+  it("relocates the rest of an extent that was overwritten during its copy", async () => {
     const sparse = file.write(0, 90, { unnamed });
     answer = (task) => {
       if (tasks.length === 1) file.write(10, 11);
@@ -100,7 +100,7 @@ describe("BlockFileCollector", () => {
     assert.equal(file.blockFile(sparse)!.references, 0);
   });
 
-  it("copies nothing of a file that nobody has any more, and nothing that no worker keeps", async () => {
+  it("skips deleted files and data without holders", async () => {
     const { machine } = fixture;
     const removed = new OverwrittenFile(machine, "/b", able);
     removed.write(0, 10, { unnamed });
@@ -113,7 +113,7 @@ describe("BlockFileCollector", () => {
     assert.equal(tasks.length, 0);
   });
 
-  it("waits while the file is persisted as it is, but not for ever", async () => {
+  it("waits a bounded time for a running persist", async () => {
     const sparse = file.write(0, 10, { unnamed });
     fixture.machine.done({ kind: "persist", inode: file.inode });
     await pass(500);
@@ -121,7 +121,7 @@ describe("BlockFileCollector", () => {
     await until(() => file.blockFile(sparse)!.references === 0);
   });
 
-  it("does not wait for the end of a block file with what else the file loses meanwhile", async () => {
+  it("collects other block files while one is still open", async () => {
     const cut = file.write(100, 20_000);
     file.write(0, 10, { unnamed: 10 * unnamed, release: false });
     await pass(10);
@@ -129,7 +129,7 @@ describe("BlockFileCollector", () => {
     await until(() => file.blockFile(cut)!.references === 0);
   });
 
-  it("waits for the end of a block file that is still written to", async () => {
+  it("waits for an open block file to close", async () => {
     const written = file.write(0, 10, { unnamed, release: false });
     await pass(100);
     assert.deepEqual([tasks.length, file.isWanted], [0, true]);
@@ -138,7 +138,7 @@ describe("BlockFileCollector", () => {
     assert.equal(file.blockFile(written)!.references, 0);
   });
 
-  it("tries again, later each time, what has failed or what fewer workers keep", async () => {
+  it("retries failed or under-replicated copies with backoff", async () => {
     const sparse = file.write(0, 10, { unnamed });
     answer = ({ taskId, chain }) =>
       tasks.length % 2 === 0
@@ -153,7 +153,7 @@ describe("BlockFileCollector", () => {
     assert.equal(file.blockFile(sparse)!.references, 0);
   });
 
-  it("is not held up by a block file whose holder is away, and comes back to it", async () => {
+  it("defers a block file whose holder is unavailable", async () => {
     const all = able;
     const away = file.write(0, 10, { unnamed, holders: all.slice(0, 1) });
     const here = file.write(10, 20, { unnamed });

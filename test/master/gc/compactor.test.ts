@@ -101,7 +101,7 @@ describe("Compactor", function () {
     }
   }
 
-  it("goes through a file, on as many workers as keep it, those first that have it", async () => {
+  it("keeps the replica count and prefers current holders", async () => {
     const inode = scattered("/a", [able[1]!, able[2]!]);
     start();
     await until(() => fixture.machine.inode(inode).compaction?.isWanted === false);
@@ -120,7 +120,7 @@ describe("Compactor", function () {
     assert.deepEqual([tasks[0]!.toDisk, tasks[0]!.chain[0]], ["required", able[2]]);
   });
 
-  it("tries again, later each time, what has failed, and leaves nothing in flight", async () => {
+  it("retries with backoff and leaves nothing in flight", async () => {
     const inode = scattered("/a", [able[0]!]);
     let failures = 0;
     const succeed = answer;
@@ -136,7 +136,7 @@ describe("Compactor", function () {
     assert.ok(fixture.machine.inode(inode).extentCount < fewExtents / 20);
   });
 
-  it("takes nothing that fewer workers keep, nor where there are too few", async () => {
+  it("never reduces the replica count", async () => {
     const inode = scattered("/a", [able[0]!, able[1]!]);
     const { extentCount } = fixture.machine.inode(inode);
     answer = ({ taskId, chain }) => ({ kind: "compacted", taskId, holders: chain.slice(0, 1) });
@@ -149,7 +149,7 @@ describe("Compactor", function () {
     assert.equal(fixture.machine.inode(inode).extentCount, extentCount);
   });
 
-  it("ends what a leader before has left, and does it anew", async () => {
+  it("aborts and redoes a previous leader's compaction", async () => {
     const inode = scattered("/a", [able[0]!]);
     const { machine } = fixture;
     const left = machine.done({ kind: "startCompaction", inode, from: 0, to: 50 }).writeId;
@@ -159,7 +159,7 @@ describe("Compactor", function () {
     assert.ok(machine.inode(inode).extentCount < fewExtents / 20);
   });
 
-  it("goes on behind what is written again and again, and comes back to it", async () => {
+  it("skips a frequently written range and returns to it", async () => {
     const inode = scattered("/a", [able[0]!]);
     const { machine } = fixture;
     const succeed = answer;
@@ -194,7 +194,7 @@ describe("Compactor", function () {
     assert.equal(tasks.length, 0);
   });
 
-  it("forgets a file that went meanwhile", async () => {
+  it("forgets a deleted file", async () => {
     const inode = scattered("/a", [able[0]!]);
     fixture.machine.done({ kind: "unlink", parent: 1 as InodeId, name: "a", held: false });
     start();
@@ -203,7 +203,7 @@ describe("Compactor", function () {
   });
 });
 
-describe("which extents are put together", () => {
+describe("extents chosen for compaction", () => {
   const block = blockSizeBytes * 1000;
   const extentAt = (fileOffset: number, length: number): Extent => {
     return { fileOffset, length, writeId: 1 as WriteId, blockIndex: 0, offset: 0 };
@@ -211,20 +211,20 @@ describe("which extents are put together", () => {
   const small = (from: number, count: number, gap: number) =>
     Array.from({ length: count }, (_, i) => extentAt(from + i * (10 + gap), 10));
 
-  it("are small ones that lie close to each other, and many", () => {
+  it("are many, small and close together", () => {
     assert.deepEqual(firstRange(small(0, 8, 0), block), { from: 0, to: 80, extentCount: 8 });
     assert.equal(firstRange(small(0, 7, 0), block), undefined);
     assert.equal(firstRange(small(0, 100, 70_000), block), undefined);
   });
 
-  it("end at a large one, and begin behind it", () => {
+  it("exclude large extents", () => {
     const extents = [...small(0, 3, 0), extentAt(30, block / 2), ...small(block, 9, 0)];
     assert.deepEqual(firstRange(extents, block), { from: block, to: block + 90, extentCount: 9 });
     const before = [...small(0, 8, 0), extentAt(80, block / 2)];
     assert.deepEqual(firstRange(before, block), { from: 0, to: 80, extentCount: 8 });
   });
 
-  it("are no more bytes than a block file is to have", () => {
+  it("fit in one block file", () => {
     const all = small(0, 1000, 990);
     const range = firstRange(all, block)!;
     assert.ok(range.to - range.from <= 4 * block);

@@ -9,7 +9,7 @@ import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
-describe("times to live, as the leader looks after them", () => {
+describe("TTL scans", () => {
   let fixture: LeaderFixture;
   let dropped: Copy[];
   let jumpedSeconds = 0;
@@ -64,7 +64,7 @@ describe("times to live, as the leader looks after them", () => {
     }
   }
 
-  it("delete what is over below a directory, level by level, and leave the rest", async () => {
+  it("delete only expired entries, level by level", async () => {
     const { machine } = fixture;
     for (const path of ["/t", "/t/a", "/t/a/b", "/other"]) machine.mkdir(path);
     for (const path of ["/t/x", "/t/a/b/y", "/other/z"]) machine.create(path);
@@ -82,7 +82,7 @@ describe("times to live, as the leader looks after them", () => {
     assert.equal(machine.exists("/t/a"), true, "somebody may have been given it");
   });
 
-  it("are looked after 200 names at a time, and without a rest while the leader has time", async () => {
+  it("process 200 names at a time, without pausing on an idle leader", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");
     const entries = Array.from({ length: 2100 }, (_, i) => entryOf(`f${String(i)}`));
@@ -98,7 +98,7 @@ describe("times to live, as the leader looks after them", () => {
     assert.ok(ended.length > 10 && Math.max(...ended) <= 200, ended.join());
   });
 
-  it("go on elsewhere while a store is behind, and where they were as soon as it is not", async () => {
+  it("skip a backlogged UFS and resume when it catches up", async () => {
     const { machine } = fixture;
     const slow = fixture.mountBehind("slow", 1);
     const entries = Array.from({ length: 500 }, (_, i) => entryOf(`f${String(i)}`));
@@ -118,7 +118,7 @@ describe("times to live, as the leader looks after them", () => {
     assert.equal(machine.at("/slow").childCount, 0);
   });
 
-  it("free only cached copies of what is persisted, and none that are pinned", async () => {
+  it("free only unpinned replicas of persisted files", async () => {
     const { machine, locations } = fixture;
     const worker = fixture.worker("w", obey);
     const session = machine.openSession();
@@ -142,7 +142,7 @@ describe("times to live, as the leader looks after them", () => {
     assert.equal(machine.exists("/t/stored"), true);
   });
 
-  it("stop to delete when the clock jumps, and go on when it is back", async () => {
+  it("suspend deletion during a clock jump", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");
     machine.create("/t/x");
@@ -156,7 +156,7 @@ describe("times to live, as the leader looks after them", () => {
     assert.equal(machine.exists("/t/x"), false);
   });
 
-  it("go on under the next leader, who knows nothing of the one before", async () => {
+  it("continue under a new leader", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");
     machine.create("/t/x");

@@ -19,7 +19,7 @@ const wholeOf = ({ inode, writeId }: Copy, length: number): Heartbeat["changed"]
   length,
 });
 
-describe("A check of a live master", () => {
+describe("online fsck", () => {
   let fixture: LeaderFixture;
   let worker: WorkerId;
   let sequence: number;
@@ -68,7 +68,7 @@ describe("A check of a live master", () => {
     return end;
   };
 
-  it("finds nothing where each holder has what it is to keep", async () => {
+  it("finds nothing if all holders have their replicas", async () => {
     const copy = write("/file");
     tell({ changed: [wholeOf(copy, 50)] });
     const { findings, found, inodes, master } = await check();
@@ -76,7 +76,7 @@ describe("A check of a live master", () => {
     assert.deepEqual({ found, inodes, master }, { found: 0, inodes: 3, master: "master-1" });
   });
 
-  it("finds bytes that their holder does not have, once it has told again all that it has", async () => {
+  it("reports missing data after a new full block report", async () => {
     const [there, gone] = [write("/there"), write("/gone")];
     tell({ changed: [wholeOf(there, 50)] });
     const { findings } = await check();
@@ -86,7 +86,7 @@ describe("A check of a live master", () => {
     );
   });
 
-  it("does not take bytes for lost that a report tells of which came after the state was read", async () => {
+  it("accepts replicas reported after the state was read", async () => {
     const copy = write("/late");
     tell();
     const running = check();
@@ -94,7 +94,7 @@ describe("A check of a live master", () => {
     assert.deepEqual((await running).findings, []);
   });
 
-  it("believes a holder that has not told all yet", async () => {
+  it("trusts a holder whose report is incomplete", async () => {
     write("/file");
     assert.deepEqual((await check()).findings, []);
   });
@@ -109,7 +109,7 @@ describe("A check of a live master", () => {
     );
   });
 
-  it("finds copies that nothing names, and not those of writes that it has not applied", async () => {
+  it("reports orphaned replicas, except those of unapplied writes", async () => {
     const copy = write("/file");
     const stray = { inode: 900 as InodeId, writeId: 1 as WriteId };
     const coming = { inode: 901 as InodeId, writeId: (2 ** 40) as WriteId };
@@ -121,7 +121,7 @@ describe("A check of a live master", () => {
     );
   });
 
-  it("gives as many findings as are asked for, and the number of all", async () => {
+  it("limits the findings and returns their total", async () => {
     for (let i = 0; i < 5; i++) write(`/file${i}`);
     fixture.machine.done({ kind: "workerLost", worker });
     const { findings, found } = await check(2);

@@ -65,13 +65,13 @@ describe("linearizable reads on a follower", () => {
       assert.equal(seen, 3);
     });
 
-    it(`${name} answers at once where that is applied already`, async () => {
+    it(`${name} responds immediately if the read index is applied`, async () => {
       const answer = read();
       confirm(1);
       assert.equal(await answer, 1);
     });
 
-    it(`${name} gives up at the deadline while the state is behind`, async () => {
+    it(`${name} times out while the state lags`, async () => {
       const answer = read();
       confirm(3);
       await turn();
@@ -81,7 +81,7 @@ describe("linearizable reads on a follower", () => {
     });
   }
 
-  it("are not answered by a snapshot that does not reach their index, and by one that does", async () => {
+  it("are unblocked by a snapshot only if it reaches their index", async () => {
     let seen: number | undefined;
     const answered = ways["answerFrom"]!().then((index) => {
       seen = index;

@@ -14,7 +14,7 @@ interface Answered {
   readonly results: readonly CommandResult[];
 }
 
-describe("a mount whose store cannot be read", () => {
+describe("a mount with an unreadable UFS", () => {
   let fixture: LeaderFixture;
   let written: Command["kind"][];
 

@@ -46,8 +46,8 @@ function answering(machine: ObservedMachine, locations: Locations) {
   return { registry, answer };
 }
 
-describe("what a heartbeat is answered", () => {
-  it("releases a copy only when a holder is known to have the bytes", async () => {
+describe("a heartbeat response", () => {
+  it("releases a replica only if a holder is known to have the data", async () => {
     const machine = ObservedMachine.start();
     const [holder, other] = ["a", "b"].map((uuid) => machine.worker(uuid)) as [WorkerId, WorkerId];
     const session = machine.openSession();
@@ -65,7 +65,7 @@ describe("what a heartbeat is answered", () => {
     assert.deepEqual(await released(1), [{ inode, writeId }]);
   });
 
-  it("releases a copy as soon as a store has it, though the worker does not tell of it then", async () => {
+  it("releases a replica once persisted, without a new report", async () => {
     const machine = ObservedMachine.start();
     const worker = machine.worker("a");
     const { answer } = answering(machine, new Locations());
@@ -80,7 +80,7 @@ describe("what a heartbeat is answered", () => {
     assert.deepEqual(await released(2), []);
   });
 
-  it("gives tasks only to who follows this leader: others end what they do first, or take none", async () => {
+  it("carries tasks only for workers that follow this leader", async () => {
     const machine = ObservedMachine.start();
     const worker = machine.worker("a");
     const { registry, answer } = answering(machine, new Locations());

@@ -109,7 +109,7 @@ describe("checkpoints", () => {
   const persistence = (...paths: string[]) =>
     paths.map((path) => fixture.machine.at(path).persistence);
 
-  it("has jobs wait for what no run could make again, until its store has it", async () => {
+  it("make jobs wait until irreproducible inputs are persisted", async () => {
     const { machine } = fixture;
     const checkpoints = lead();
     run(recordDrawing("/drawn"), "/drawn", 10);
@@ -123,7 +123,7 @@ describe("checkpoints", () => {
     assert.equal(mayRun, true);
   });
 
-  it("stores leaves once they have settled, and forgets what is stored", async () => {
+  it("persist settled leaves and stop tracking them", async () => {
     const checkpoints = lead();
     make("/a");
     const last = make("/b", "/a");
@@ -143,7 +143,7 @@ describe("checkpoints", () => {
     );
   });
 
-  it("stores what lies between as well, whatever the bandwidth, once its room is needed", async () => {
+  it("persist intermediate files under space pressure, regardless of bandwidth", async () => {
     let isCrowded = false;
     lead({ bytesPerSecond: 1, isCrowded: () => isCrowded });
     make("/a");
@@ -155,7 +155,7 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/a", "/b"), ["pending", "pending"]);
   });
 
-  it("store what a new job reads before it runs, where it would take too long to make again", async () => {
+  it("persist expensive inputs before a new job runs", async () => {
     const checkpoints = lead();
     make("/a");
     make("/b", "/a");
@@ -169,7 +169,7 @@ describe("checkpoints", () => {
     assert.equal(mayRun, true);
   });
 
-  it("let a job run in the end though the store takes nothing", async () => {
+  it("eventually let a job run if the UFS accepts nothing", async () => {
     const checkpoints = lead();
     make("/a");
     make("/b", "/a");
@@ -181,7 +181,7 @@ describe("checkpoints", () => {
     assert.equal(mayRun, true);
   });
 
-  it("let a job run at once where nothing behind it can be stored", async () => {
+  it("let a job run immediately if nothing upstream can be persisted", async () => {
     const checkpoints = lead();
     make("/a");
     make("/b", "/a");
@@ -196,7 +196,7 @@ describe("checkpoints", () => {
     assert.equal(mayRun, true);
   });
 
-  it("are chosen by a new leader, who was told of none of the jobs", async () => {
+  it("cover jobs recorded before the leader's term", async () => {
     make("/a");
     make("/b", "/a");
     record("/c", "/b");
@@ -206,7 +206,7 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.bound.isComplete, true);
   });
 
-  it("go no faster than they may", async () => {
+  it("respect the rate limit", async () => {
     for (const path of ["/a", "/b", "/c"]) make(path);
     fixture.machine.clusterTimeMs += 40_000;
     lead({ bytesPerSecond: 10 });
@@ -217,7 +217,7 @@ describe("checkpoints", () => {
     assert.equal(pending(), 3);
   });
 
-  it("go at once where a recovery would take too long, whatever else is on its way", async () => {
+  it("start immediately if recovery would take too long", async () => {
     make("/a");
     fixture.machine.clusterTimeMs += 40_000;
     lead({ bytesPerSecond: 1 });
@@ -228,7 +228,7 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/b"), ["pending"]);
   });
 
-  it("go to a store though that of another mount takes nothing", async () => {
+  it("proceed while another mount's UFS is stuck", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     for (let i = 0; i < 65; i++) make(`/dead${i}`);
@@ -243,7 +243,7 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/dead63", "/dead64", "/m/a"), ["pending", "none", "pending"]);
   });
 
-  it("go on though as many as may wait for a store were lost on their way there", async () => {
+  it("proceed even if lost files fill all slots", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     for (let i = 0; i < 66; i++) make(`/a${i}`);
@@ -256,7 +256,7 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/a64", "/a65"), ["pending", "none"]);
   });
 
-  it("are kept twice until then, where they take too long to make again", () => {
+  it("keep two replicas of expensive outputs until persisted", () => {
     const checkpoints = lead();
     const first = make("/a");
     assert.equal(checkpoints.writeReplicasFor(first, 3000), 1);
@@ -265,7 +265,7 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.writeReplicasFor(second, 9000), 2);
   });
 
-  it("come first to what was made of a file that was changed, and its store keeps that until then", async () => {
+  it("prioritize outputs of a changed input and delay its write-back", async () => {
     const checkpoints = lead();
     const { machine, locations } = fixture;
     const session = machine.openSession();
@@ -321,7 +321,7 @@ describe("checkpoints", () => {
     };
   }
 
-  it("hold up new content of their inputs no longer than a minute, however often that is written", () => {
+  it("delay an input's write-back by at most a minute", () => {
     const change = stored("/in");
     const checkpoints = lead();
     make("/a", "/in");
@@ -334,7 +334,7 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.isAwaited(change(30)), false);
   });
 
-  it("hold up no content that replaces what no job was recorded with", async () => {
+  it("do not delay overwriting a version that no job read", async () => {
     const change = stored("/in");
     const checkpoints = lead();
     make("/a", "/in");
@@ -344,7 +344,7 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.isAwaited(change(40)), false);
   });
 
-  it("need inputs until what was made of them is stored, also by way of deleted files", async () => {
+  it("retain inputs until outputs are persisted, even through deleted files", async () => {
     const change = stored("/in");
     const checkpoints = lead();
     make("/a", "/in");
@@ -369,7 +369,7 @@ describe("checkpoints", () => {
     assert.equal(isReadStill({ reader: machine.state, isNeeded: () => true }, removal), true);
   });
 
-  it("need what no run could make again, as if no job had made it", async () => {
+  it("treat irreproducible outputs as source files", async () => {
     const { machine, locations } = fixture;
     const checkpoints = lead();
     const drawing = recordDrawing("/drawn");
@@ -389,7 +389,7 @@ describe("checkpoints", () => {
     assert.equal(layouts.formerLayoutOf(inode, { version }, 100)?.status.size, 100);
   });
 
-  it("look up nothing of deleted files that no job reads", async () => {
+  it("ignore deleted files that no job reads", async () => {
     const checkpoints = lead();
     await pass(1000);
     reads = 0;
@@ -397,7 +397,7 @@ describe("checkpoints", () => {
     assert.equal(reads, 0);
   });
 
-  it("look at few jobs in one turn, however many there are", async () => {
+  it("examine few jobs per event loop iteration", async () => {
     for (let i = 0; i < 12; i++) make(`/a${i}`);
     const checkpoints = lead({ isSlow: true });
     let max = 0;

@@ -31,7 +31,7 @@ describe("The graph of recorded jobs", () => {
   const c = record(["/a", "/in"], "c");
   const d = record(["/c", "/b"], "d");
 
-  it("has what a file depends on and what depends on it, and nothing beside", async () => {
+  it("contains exactly a file's ancestors and descendants", async () => {
     assert.deepEqual(await parentsIn({ inode: machine.at("/b").id }), [
       [a, []],
       [b, [a]],
@@ -46,7 +46,7 @@ describe("The graph of recorded jobs", () => {
     ]);
   });
 
-  it("begins with a file that nobody makes as well", async () => {
+  it("can start from a source file", async () => {
     assert.deepEqual(
       (await parentsIn({ inode: input })).map(([id]) => id),
       [a, alone, b, c, d],

@@ -15,7 +15,7 @@ const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, Worker
 const job: Job = { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false };
 const able = { limitsJobs: false };
 
-describe("The scheduler of jobs", () => {
+describe("the job scheduler", () => {
   let clock: ManualClock;
   let leaderTerm: AbortController;
   let hosts: JobHost[];
@@ -49,7 +49,7 @@ describe("The scheduler of jobs", () => {
   const workers = () => given.map(({ slot }) => slot?.worker);
   const names = () => given.map(({ name }) => name);
 
-  it("fills the holder of the inputs, and gives the others the rest when that does not get free in time", async () => {
+  it("prefers the inputs' holder and falls back after a timeout", async () => {
     for (let i = 0; i < 6; i++) take(String(i), { prefer: [one] });
     await turn();
     assert.deepEqual(workers(), [one, one]);
@@ -67,7 +67,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [one, one, one, two, two, two]);
   });
 
-  it("has those go first that somebody waits to read, then who came first", async () => {
+  it("runs jobs with waiting readers first, then in arrival order", async () => {
     hosts = [{ id: one, slots: 1, ...able }];
     let isRead = false;
     take("running");
@@ -83,7 +83,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(names(), ["running", "read", "first", "second"]);
   });
 
-  it("counts jobs that run there already", async () => {
+  it("counts jobs already running on a worker", async () => {
     hosts = [{ id: one, slots: 1, ...able }];
     const slot = scheduler.occupy(one);
     take("next");
@@ -94,7 +94,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [one]);
   });
 
-  it("gives a job to another worker than the one where it went wrong, if there is one", async () => {
+  it("retries on a different worker if possible", async () => {
     hosts.unshift({ id: three, slots: 9, ...able });
     take("a", { avoid: three });
     await turn();
@@ -104,7 +104,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [one, three]);
   });
 
-  it("gives a job for a mount point to who has that, else to one who says so", async () => {
+  it("prefers a worker with the job's mount point", async () => {
     const at = (point: string) => ({ ...job, mount: { point, directories: undefined } });
     hosts[1] = { id: two, slots: 9, ...able, mountPoint: "/other" };
     hosts.push({ id: three, slots: 1, ...able, mountPoint: "/mnt" });
@@ -114,7 +114,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [three, one]);
   });
 
-  it("gives a job with limits to who can hold it to them, and where nobody can to one who says so", async () => {
+  it("prefers a worker that can enforce the job's limits", async () => {
     const limited = { ...job, memoryBytes: 2 ** 30 };
     hosts.push({ id: three, slots: 1, ...able, limitsJobs: true });
     take("a", { prefer: [one], job: limited });
@@ -125,7 +125,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(workers(), [three, one]);
   });
 
-  it("has a job with limits wait for who can hold it to them and is away, for half a minute", async () => {
+  it("waits 30 s for an absent worker that can enforce the limits", async () => {
     const limited = { ...job, cpuMillis: 500 };
     expectsLimits = true;
     take("a", { job: limited });
@@ -146,7 +146,7 @@ describe("The scheduler of jobs", () => {
     assert.deepEqual(names(), ["c", "a", "b"]);
   });
 
-  it("gives up after half a minute without workers, and not for as long as all are busy", async () => {
+  it("times out after 30 s without workers, but not while they are busy", async () => {
     hosts = [{ id: one, slots: 0, ...able }];
     take("a");
     for (let i = 0; i < 60; i++) {

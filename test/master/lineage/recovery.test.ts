@@ -296,7 +296,7 @@ describe("the recovery of lost files", () => {
     cluster.machine.done(commitCommand(content), session);
   };
 
-  it("runs a recorded lineage with what it needs first, and publishes the outputs", async () => {
+  it("runs dependencies first and publishes the outputs", async () => {
     const ids = await chain();
     for (const id of ids) assert.equal(cluster.lineage(id).state, "done");
     assert.equal(cluster.machine.at("/c").size, 10);
@@ -304,7 +304,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(await cluster.service.run(ids[2]!, never), { jobs: 0 });
   });
 
-  it("has nothing to do for a file that is whole", async () => {
+  it("does nothing for an intact file", async () => {
     await chain();
     assert.deepEqual(await cluster.recover("/c"), { jobs: 0 });
     assert.deepEqual(await cluster.recover("/in"), { jobs: 0 });
@@ -338,7 +338,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual([attempts.length, await cluster.isMissing(inode)], [2, false]);
   });
 
-  it("never makes other bytes in the place of those that were lost", async () => {
+  it("never replaces lost data with different data", async () => {
     const id = cluster.record([], ["/drawn"], { deterministic: false });
     await cluster.service.run(id, never);
     await cluster.loseHolders("/drawn");
@@ -347,14 +347,14 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.length, 1);
   });
 
-  it("tries a job as often as that says", async () => {
+  it("honors a job's attempt limit", async () => {
     cluster.behaviour = async (assignment) => exited(assignment, 1, "no");
     const id = cluster.record([], ["/x"], { attempts: 5 });
     await assert.rejects(cluster.recover("/x"), rejected("JobFailed", /failed 5 times/));
     assert.equal(cluster.lineage(id).failures, 5);
   });
 
-  it("L6: rebuilds inputs that were never made or freed, not only lost ones", async () => {
+  it("L6: also rebuilds inputs that were freed or never computed", async () => {
     const ids = await chain();
     cluster.freed.add(cluster.machine.at("/b").id);
     cluster.freed.add(cluster.machine.at("/c").id);
@@ -367,7 +367,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(cluster.order(), ids.slice(1));
   });
 
-  it("looks for what is missing once, however many read it and what is made of it", async () => {
+  it("plans once for any number of readers", async () => {
     const ids = await chain();
     for (const path of ["/a", "/b", "/c"]) cluster.freed.add(cluster.machine.at(path).id);
     cluster.behaviour = async (assignment) => {
@@ -383,7 +383,7 @@ describe("the recovery of lost files", () => {
     assert(cluster.looked <= 2 * paths.length + 20, `${cluster.looked} files were looked at`);
   });
 
-  it("runs independent jobs at once", async () => {
+  it("runs independent jobs concurrently", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/left"]);
     cluster.record(["/in"], ["/right"]);
@@ -436,7 +436,7 @@ describe("the recovery of lost files", () => {
     }
   });
 
-  it("L4: runs a job once however many ask for it, also while it takes long", async () => {
+  it("L4: runs a job once for concurrent requests", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     let release = () => undefined as unknown;
@@ -453,7 +453,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.length, 1);
   });
 
-  it("L4: gives up a job that fails again and again, and lets it try again when asked", async () => {
+  it("L4: abandons a repeatedly failing job and retries on request", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => exited(assignment, 7, "no such column\n");
@@ -468,7 +468,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.lineage(id).failures, 0);
   });
 
-  it("L1: publishes nothing of a job that exits with another status than 0", async () => {
+  it("L1: publishes nothing after a nonzero exit", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => ({
@@ -484,7 +484,7 @@ describe("the recovery of lost files", () => {
     );
   });
 
-  it("L5: does not run children of a failed job, and tells those who wait for them why", async () => {
+  it("L5: skips a failed job's children and reports the cause", async () => {
     cluster.input("/in");
     const first = cluster.record(["/in"], ["/a"]);
     cluster.record(["/a"], ["/b"]);
@@ -494,7 +494,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(new Set(cluster.order()), new Set([first]));
   });
 
-  it("does not blame a job for a worker that went away, and runs it elsewhere", async () => {
+  it("reruns a job elsewhere after worker loss, counting no failure", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => {
@@ -507,7 +507,7 @@ describe("the recovery of lost files", () => {
     assert.notEqual(cluster.ran[0]?.worker, undefined);
   });
 
-  it("goes on for as long as somebody waits, however many attempts are cut short", async () => {
+  it("retries interrupted attempts while a caller waits", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => {
@@ -527,7 +527,7 @@ describe("the recovery of lost files", () => {
     };
   };
 
-  it("tells who asked for a job what keeps the workers from running it, and blames nobody", async () => {
+  it("reports why workers cannot run a job, counting no failure", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.record(["/a"], ["/b"]);
@@ -538,7 +538,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual([state, failures], ["recorded", 0]);
   });
 
-  it("has a reader wait for it, and tells him at his deadline", async () => {
+  it("reports the interruption to a reader at its deadline", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     cluster.behaviour = fullDisk;
@@ -553,7 +553,7 @@ describe("the recovery of lost files", () => {
     assert.match([...said].join(), /yet to finish, after one was interrupted: .* the disk is full/);
   });
 
-  it("has the worker end an attempt whose lineage was invalidated, and begins anew", async () => {
+  it("restarts an attempt whose lineage was invalidated", async () => {
     cluster.input("/in");
     const lineage = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment, _, cancel) => {
@@ -575,7 +575,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(errors, ["its lineage was invalidated", undefined]);
   });
 
-  it("runs no job again since somebody writes its output, and leaves him what he writes", async () => {
+  it("does not rerun a job over a client's write", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     cluster.machine.done({ kind: "lease", inode: cluster.machine.at("/a").id }, cluster.session);
@@ -587,14 +587,14 @@ describe("the recovery of lost files", () => {
     assert.deepEqual([cluster.ran.length, commits, cluster.machine.at("/a").size], [1, 3, 50]);
   });
 
-  it("says so when there is no worker", async () => {
+  it("reports that no worker is available", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     for (const worker of cluster.workers) cluster.lose(worker);
     await assert.rejects(cluster.recover("/a"), rejected("Unavailable", /no live worker/));
   });
 
-  it("refuses outputs that differ from those of the first time", async () => {
+  it("rejects outputs that differ from the first run", async () => {
     const [first] = await chain();
     await cluster.loseHolders("/a");
     cluster.behaviour = async (assignment) => done(assignment, { hash: "another" });
@@ -605,7 +605,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.lineage(first!).state, "failed");
   });
 
-  it("has readers wait for workers, and says what they wait for", async () => {
+  it("makes readers wait for workers and reports why", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     for (const worker of cluster.workers) cluster.lose(worker);
@@ -649,7 +649,7 @@ describe("the recovery of lost files", () => {
     return { id, epoch: cluster.lineage(id).running!.epoch };
   };
 
-  it("L9: a new leader goes on with the attempt that the old one had in flight", async () => {
+  it("L9: adopts the previous leader's running attempt", async () => {
     const { id, epoch } = await deposedWhileRunning();
     cluster.behaviour = async (assignment) => done(assignment);
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
@@ -661,7 +661,7 @@ describe("the recovery of lost files", () => {
     );
   });
 
-  it("runs each of 1,000 jobs once when all workers are lost, and one leader after the other", async function () {
+  it("runs each of 1,000 jobs once despite worker and leader losses", async function () {
     this.timeout(120_000);
     cluster.machine.isChecked = false;
     cluster.input("/seed");
@@ -696,7 +696,7 @@ describe("the recovery of lost files", () => {
     );
   });
 
-  it("goes on with it also when nobody asks for its outputs any more", async () => {
+  it("adopts an attempt even if no caller waits", async () => {
     const { id } = await deposedWhileRunning();
     cluster.behaviour = async (assignment) => done(assignment);
     await cluster.service.takeOver();
@@ -704,7 +704,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.length, 2);
   });
 
-  it("L9: begins anew what the worker lost since, and blames nobody", async () => {
+  it("L9: restarts an attempt that the worker lost, counting no failure", async () => {
     const { id, epoch } = await deposedWhileRunning();
     cluster.behaviour = async (assignment) =>
       assignment.resume
@@ -716,7 +716,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(epochs, [epoch, cluster.ran[2]!.epoch]);
   });
 
-  it("L11: a late first attempt changes nothing", async () => {
+  it("L11: ignores a late first attempt", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     let late: JobAssignment | undefined;
@@ -778,7 +778,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(cluster.ran, []);
   });
 
-  it("reads what its job was recorded with, until the store has the new content", async () => {
+  it("reads the recorded input version until the new one is persisted", async () => {
     cluster.input("/in");
     const { version } = cluster.machine.at("/in");
     const lineage = cluster.record(["/in"], ["/a"]);
@@ -792,7 +792,7 @@ describe("the recovery of lost files", () => {
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and it is at version/));
   });
 
-  it("reads what its job was recorded with also where a hole was made in that", async () => {
+  it("reads the recorded input version despite a punched hole", async () => {
     const inode = cluster.input("/in");
     const { version } = cluster.machine.at("/in");
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);
@@ -802,7 +802,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
   });
 
-  it("reads what its job was recorded with also where another job had made that", async () => {
+  it("reads the recorded input version if another job produced it", async () => {
     cluster.record([], ["/a"]);
     await cluster.service.run(cluster.record(["/a"], ["/b"]), never);
     cluster.machine.done({ kind: "persist", inode: cluster.machine.at("/a").id });
@@ -814,7 +814,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.machine.at("/a").former?.fingerprint, fingerprint);
   });
 
-  it("gives up no job that has run before while only workers are there that cannot run it", async () => {
+  it("does not abandon a proven job for lack of suitable workers", async () => {
     await cluster.service.run(cluster.record([], ["/a"]), never);
     await cluster.loseHolders("/a");
     cluster.behaviour = async (...asked) => ({
@@ -826,7 +826,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
   });
 
-  it("lets a failed job try again whose outputs only other jobs read", async () => {
+  it("retries a failed job whose outputs only other jobs read", async () => {
     const [first] = await chain();
     const parent = cluster.machine.at("/").id;
     cluster.machine.done({ kind: "unlink", parent, name: "a", held: false });
@@ -838,7 +838,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(await cluster.recover("/c"), { jobs: 3 });
   });
 
-  it("says so where what its job was recorded with is too large to be given to it again", async () => {
+  it("reports a recorded input version that is too large to pass", async () => {
     cluster.input("/in");
     await cluster.service.run(cluster.record(["/in"], ["/a"]), never);
     overwrite("/in");
@@ -847,7 +847,7 @@ describe("the recovery of lost files", () => {
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and it is at version/));
   });
 
-  it("makes an output again whose input has outlived the lineage that made it", async () => {
+  it("recomputes an output whose input outlived its lineage", async () => {
     const [first, second] = await chain();
     cluster.machine.done({ kind: "persist", inode: cluster.machine.at("/a").id });
     cluster.machine.settle();
@@ -866,7 +866,7 @@ describe("the recovery of lost files", () => {
     await assert.rejects(cluster.recover("/b"), rejected("Lost", /"\/a", and it is at version/));
   });
 
-  it("makes a deleted file again for the jobs that read it, and for them alone", async () => {
+  it("recomputes a deleted file only for dependent jobs", async () => {
     const ids = await chain();
     const { id: deleted } = cluster.machine.at("/b");
     const unlink = { kind: "unlink", parent: cluster.machine.at("/").id, held: false } as const;
@@ -896,7 +896,7 @@ describe("the recovery of lost files", () => {
     assert.equal(inodeOf(cluster.machine.state, deleted), undefined);
   });
 
-  it("runs no job on an input that was written anew while another one was made", async () => {
+  it("runs no job on an input overwritten while another was rebuilt", async () => {
     cluster.input("/in");
     cluster.input("/other");
     const first = cluster.record(["/in"], ["/a"]);
@@ -933,7 +933,7 @@ describe("the recovery of lost files", () => {
     );
   });
 
-  it("lets a reader go at its deadline while the job goes on for the next", async () => {
+  it("times out a reader without stopping the job", async () => {
     cluster.input("/in");
     cluster.record(["/in"], ["/a"]);
     let release = () => undefined as unknown;
@@ -952,7 +952,7 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.ran.length, 1);
   });
 
-  it("waits for a leader that is too busy, and leaves the rest to the next one when it is deposed", async () => {
+  it("waits for a busy leader and stops when it is deposed", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     let busy = 3;

@@ -9,7 +9,7 @@ import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import type { KeyValue } from "../../../src/master/metastore/types.ts";
 import { bytes } from "../../contract/metastore.ts";
 
-describe("state store on LevelDB, cases", () => {
+describe("LevelDB metastore (edge cases)", () => {
   let root: string;
   const open = (name: string) =>
     openMetastore({
@@ -23,7 +23,7 @@ describe("state store on LevelDB, cases", () => {
   });
   afterEach(() => rm(root, { recursive: true, force: true }));
 
-  it("flushes no half of an entry, also when one is begun while another flush is in flight", async () => {
+  it("never flushes a partial entry begun during another flush", async () => {
     const metastore = await open("state");
     metastore.put("inode/1", bytes("a"));
     metastore.applied(1, 1);
@@ -44,7 +44,7 @@ describe("state store on LevelDB, cases", () => {
     await crashed.close();
   });
 
-  it("has LevelDB sync every batch, of a flush and of a snapshot that is installed", async () => {
+  it("syncs every batch of flushes and snapshot installs", async () => {
     const synced: boolean[] = [];
     const undo = await watchBatches(join(root, "other"), (options) => {
       synced.push(options?.sync === true);

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { ChunkWriter, decodeChunk } from "../../../src/master/metastore/snapshot/chunk-codec.ts";
 
-describe("a writer of chunks", () => {
-  it("needs no row once it has it, and leaves a chunk alone that was taken", () => {
+describe("the chunk writer", () => {
+  it("copies rows and never modifies a returned chunk", () => {
     const writer = new ChunkWriter();
     const value = new Uint8Array(1000);
     const chunks = [1, 2].map((byte) => {

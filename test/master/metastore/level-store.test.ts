@@ -57,7 +57,7 @@ async function until(condition: () => boolean): Promise<void> {
   assert.fail("it did not come to pass");
 }
 
-describe("state store on LevelDB", () => {
+describe("LevelDB metastore", () => {
   let root: string;
   let clock: HandClock;
   const open = (options: Partial<MetastoreOptions> = {}, name = "state"): Promise<Metastore> =>
@@ -69,7 +69,7 @@ describe("state store on LevelDB", () => {
   });
   afterEach(() => rm(root, { recursive: true, force: true }));
 
-  it("encodes few rows in a turn of the event loop when they are large", async () => {
+  it("encodes few large rows per event loop iteration", async () => {
     const metastore = await open();
     const record = struct({ count: unsigned(), label: name });
     const rowBytes = 128 * 1024;
@@ -99,7 +99,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("goes through rows that were removed once, however many ranges of an entry lie among them", async () => {
+  it("scans deleted rows once for all ranges of an entry", async () => {
     const metastore = await open();
     const keyOf = (i: number) => `a/${String(i).padStart(6, "0")}`;
     const count = 2000;
@@ -121,7 +121,7 @@ describe("state store on LevelDB", () => {
     assert.equal(cursors.mock.callCount(), 1);
   });
 
-  it("flushes by itself when its timer fires, and sets none while there is nothing to flush", async () => {
+  it("flushes on a timer that is set only when dirty", async () => {
     const metastore = await open();
     assert.equal(clock.timers, 0);
     metastore.put("inode/1", bytes("a"));
@@ -147,7 +147,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("flushes at its bound of bytes without a timer, and reads rightly over all generations", async () => {
+  it("flushes at its byte limit and reads across all generations", async () => {
     const metastore = await open({ flushBytes: 2000 });
     const model = new MemoryMetastore();
     for (let index = 1; index <= 400; index++) {
@@ -169,7 +169,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("flushes at a quarter of that bound while the disk is idle, and gathers more while it is not", async () => {
+  it("flushes at a quarter of the limit only while the disk is idle", async () => {
     const metastore = await open({ flushBytes: 40_000 });
     const put = (index: number) => {
       metastore.put(`inode/${String(index)}`, new Uint8Array(6000));
@@ -188,7 +188,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("keeps in the heap what was made and used, and what was only made until it is on disk", async () => {
+  it("keeps new rows cached after a flush only if they were used", async () => {
     const metastore = await open();
     const record = struct({ count: unsigned() });
     const [unused, read, changed] = ["inode/1", "inode/2", "inode/3"];
@@ -207,7 +207,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("tells hash, records and ranges of the newest state at every moment of a flush", async () => {
+  it("serves the latest hash, records and ranges throughout a flush", async () => {
     const metastore = await open({ flushBytes: 400_000, cacheBytes: 200_000 });
     const model = new MemoryMetastore();
     const record = struct({ count: unsigned(), label: name });
@@ -259,7 +259,7 @@ describe("state store on LevelDB", () => {
     await again.close();
   });
 
-  it("is full when more is written than it may hold, until that is on disk", async () => {
+  it("reports full until excess writes are flushed", async () => {
     const metastore = await open({ maxOverlayBytes: 10_000 });
     for (let index = 1; !metastore.full; index++) {
       assert.ok(index < 1000);
@@ -296,7 +296,7 @@ describe("state store on LevelDB", () => {
     await assert.rejects(metastore.iterate(everything, 1), { code: "Unavailable" });
   });
 
-  it("settles every flush and snapshot that waits while it is closed", async () => {
+  it("settles pending flushes and snapshots on close", async () => {
     const ended = (each: Promise<unknown>) =>
       each.then(
         () => "done",
@@ -320,7 +320,7 @@ describe("state store on LevelDB", () => {
     await (await open()).close();
   });
 
-  it("settles a flush of entries behind which another one was begun when it is closed", async () => {
+  it("settles a flush on close despite an unfinished entry", async () => {
     const metastore = await open();
     metastore.put("inode/1", bytes("a"));
     metastore.applied(1, 1);
@@ -333,7 +333,7 @@ describe("state store on LevelDB", () => {
     await second;
   });
 
-  it("reads the first rows of a part and the last one before it, be there few or very many", async () => {
+  it("reads a range's first rows and its predecessor at any size", async () => {
     const metastore = await open();
     const keyOf = (i: number) => `a/${String(i).padStart(4, "0")}`;
     for (let i = 0; i < 1000; i++) metastore.put(keyOf(i), bytes(""));
@@ -349,7 +349,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("takes a row that was read ahead for what it was only until something else reached the disk", async () => {
+  it("trusts a prefetched row only until the next disk write", async () => {
     const metastore = await open();
     const range = prefixRange("a/");
     metastore.put("a/1", bytes("one"));
@@ -364,7 +364,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("keeps the rows that it has read ahead while others are changed, and one of them", async () => {
+  it("keeps prefetched rows despite concurrent changes", async () => {
     const keys = Array.from({ length: 20 }, (_, i) => `inode/${String(i)}`);
     let metastore = await open();
     for (const key of keys) metastore.put(key, bytes("old"));
@@ -384,7 +384,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  describe("of rows that were read ahead", () => {
+  describe("with prefetched rows", () => {
     const keys = Array.from({ length: 20 }, (_, i) => `inode/${String(i)}`);
     const [inUse, changed, other] = keys as [string, string, string];
     let metastore: Metastore;
@@ -411,20 +411,20 @@ describe("state store on LevelDB", () => {
     });
     afterEach(() => metastore.close());
 
-    it("lets go of those that are left behind, unless they were there before or are not on disk", () => {
+    it("evicts released rows unless previously cached or dirty", () => {
       metastore.leaveBehind(keys);
       const found = look(inUse, changed, other);
       assert.deepEqual(found, ["old in the heap", "new in the heap", "old on disk"]);
     });
 
-    it("lets go of those that were changed when that is on disk", async () => {
+    it("evicts changed rows once flushed", async () => {
       await metastore.flush();
       const found = look(inUse, changed, other);
       assert.deepEqual(found, ["old in the heap", "new on disk", "old in the heap"]);
     });
   });
 
-  it("finds what is written where something was scanned and taken back", async () => {
+  it("finds writes in a range that was scanned and rolled back", async () => {
     const metastore = await open();
     const range = prefixRange("inode/");
     await metastore.load([range]);
@@ -447,7 +447,7 @@ describe("state store on LevelDB", () => {
     await metastore.close();
   });
 
-  it("lets readers of a replaced state read on, and removes it behind them", async () => {
+  it("removes a replaced state only after its readers finish", async () => {
     const metastore = await open();
     for (let i = 0; i < 2000; i++) metastore.put(`inode/${i}`, bytes("old"));
     metastore.applied(1, 1);
@@ -466,7 +466,7 @@ describe("state store on LevelDB", () => {
     assert.deepEqual((await readdir(join(root, "state"))).sort(), ["CURRENT", "state-2"]);
   });
 
-  it("lets others have turns while it installs a chunk of many rows", async () => {
+  it("yields to the event loop while installing a large chunk", async () => {
     const metastore = await open();
     let turns = 0;
     async function* one(): AsyncGenerator<readonly KeyValue[]> {
@@ -503,7 +503,7 @@ describe("state store on LevelDB", () => {
     await again.close();
   });
 
-  it("refuses a damaged pointer, and a database that is missing, with the ways back", async () => {
+  it("rejects a corrupt pointer or missing database with recovery hints", async () => {
     const metastore = await open();
     await metastore.close();
     const message = /weir cluster replace NAME.*weir backup restore FILE/;
@@ -515,7 +515,7 @@ describe("state store on LevelDB", () => {
     await assert.rejects(open(), { code: "Corrupt", message });
   });
 
-  it("takes the first database that is gone for a loss, and one that is only begun for the beginning", async () => {
+  it("distinguishes a lost first database from an uninitialized one", async () => {
     const directory = join(root, "state");
     await mkdir(join(directory, "state-1"), { recursive: true });
     await (await open()).close();
@@ -524,14 +524,14 @@ describe("state store on LevelDB", () => {
     assert.deepEqual(await readdir(directory), ["CURRENT"]);
   });
 
-  it("lets nobody else open it", async () => {
+  it("cannot be opened twice", async () => {
     const metastore = await open();
     await assert.rejects(open(), { code: "Busy" });
     await metastore.close();
     await (await open()).close();
   });
 
-  it("is at exactly the index that it says after a kill at random, with all that it told of", async function () {
+  it("recovers its reported index and all acknowledged data after a kill", async function () {
     this.timeout(60_000);
     const random = seededRandom(7);
     const model = new MemoryMetastore();

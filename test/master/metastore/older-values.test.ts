@@ -43,7 +43,7 @@ describe("rows that are overwritten again and again", function () {
       }
     }));
 
-  it("are not written twice behind a cursor that is open", () =>
+  it("are not written twice while a cursor is open", () =>
     withTempDir(async (directory) => {
       const database = await Database.open(directory, { ...common, clock: undefined });
       const write = (index: number) => database.batch().write({ ...database.place, index });

@@ -23,7 +23,7 @@ function stored(key: string, bytes: Uint8Array | undefined): Cell {
 }
 
 describe("chunks of a snapshot", () => {
-  it("come back as they were", () => {
+  it("round-trip", () => {
     fc.assert(
       fc.property(fc.array(row), (rows) => {
         const back = decodeChunk(encodeChunk(rows));
@@ -49,7 +49,7 @@ describe("chunks of a snapshot", () => {
 describe("ranges that were read ahead", () => {
   const keyOf = (i: number) => `a/${String(i).padStart(6, "0")}`;
 
-  it("are scanned at the cost of what is asked for, however large they are", async () => {
+  it("cost only as much as the rows scanned", async () => {
     let looks = 0;
     const rows = Array.from(
       { length: 50_000 },
@@ -71,8 +71,8 @@ describe("ranges that were read ahead", () => {
   });
 });
 
-describe("ranges that are read as one", () => {
-  it("have the rows that each has by itself", async () => {
+describe("merged ranges", () => {
+  it("return the same rows as separate reads", async () => {
     const keyOf = (i: number) => String(1000 + i);
     const place = fc.nat(400);
     const range = fc.tuple(place, fc.nat(100), fc.nat(9), fc.option(fc.nat(3), { nil: undefined }));
@@ -105,7 +105,7 @@ describe("ranges that are read as one", () => {
 });
 
 describe("rows that were read ahead", () => {
-  it("are found by their keys at the cost of a search, while more are being read", async () => {
+  it("are found without a scan while more are loading", async () => {
     let looks = 0;
     const keyOf = (range: number, i: number) => `${range}/${String(i).padStart(6, "0")}`;
     const rowsOf = (range: number) =>
@@ -162,7 +162,7 @@ describe("sorted keys", () => {
     );
   });
 
-  it("reads keys that no division gets apart", () => {
+  it("handles duplicate keys that cannot be partitioned", () => {
     const keys = new SortedKeys();
     for (let i = 0; i < 3000; i++)
       keys.add(i % 50 === 0 ? `other${String(i).padStart(4, "0")}` : "same");
@@ -177,7 +177,7 @@ describe("sorted keys", () => {
     ["that come and go", (i) => (i % 2 === 0 ? i : count - i)],
   ];
   for (const [name, numberOf] of orders) {
-    it(`sorts what is read alone, of keys ${name}`, () => {
+    it(`sorts only the range read, for keys ${name}`, () => {
       let looks = 0;
       /** A key that counts how often it is compared. */
       const keyOf = (number: number) => {
@@ -213,7 +213,7 @@ describe("sorted keys", () => {
 });
 
 describe("state hash", () => {
-  it("depends on no order, and forgets what is removed", () => {
+  it("is independent of order and of removed rows", () => {
     fc.assert(
       fc.property(fc.array(row), fc.array(row), (rows, others) => {
         const [forward, backward] = [new StateHash(), new StateHash()];
@@ -256,7 +256,7 @@ describe("state hash", () => {
 });
 
 describe("overlay", () => {
-  it("holds nothing of what was taken back, however often that is", () => {
+  it("retains nothing after repeated rollbacks", () => {
     const overlay = new Overlay({ index: 0, term: 0 });
     const write = (key: string) => {
       overlay.begin(new Cell(key));
@@ -279,7 +279,7 @@ describe("overlay", () => {
 });
 
 describe("table of rows", () => {
-  it("A11: stays within its bytes, keeps what is read again, and all that is not on disk", () => {
+  it("A11: respects its byte limit and keeps hot and dirty rows", () => {
     const unflushed = stored("unflushed", new Uint8Array([2]));
     unflushed.generation = 1;
     const cache = new RowTable(300_000);
@@ -299,7 +299,7 @@ describe("table of rows", () => {
     assert.ok(kept > 100 && kept * 600 <= 300_000, `${kept} kept`);
   });
 
-  it("knows nothing of a row that was taken out, however lately it was asked for", () => {
+  it("forgets a removed row even if recently read", () => {
     const cache = new RowTable(3_000_000);
     const keys = Array.from({ length: 2000 }, (_, i) => `edge/${i}`);
     const cells = keys.map((key) => stored(key, undefined));

@@ -12,13 +12,13 @@ import { withTempDir } from "../../support/temp-dir.ts";
 
 const common = { clock: systemClock, logger: silentLogger };
 
-describe("a state that rots", () => {
+describe("a metastore with bit rot", () => {
   for (const [what, rot, scrubs] of [
     ["another value", (level: Level) => level.put("inode/7", "rotten"), false],
     ["no row", (level: Level) => level.del("inode/7"), false],
     ["no row, and a thread reads it", (level: Level) => level.del("inode/7"), true],
   ] as const) {
-    it(`is not handed out as a snapshot where the disk has ${what}`, () =>
+    it(`serves no snapshot if the disk has ${what}`, () =>
       withTempDir(async (directory) => {
         let metastore = await openMetastore({ ...common, directory });
         for (let i = 0; i < 20; i++) metastore.put(`inode/${String(i)}`, Buffer.from([i]));
@@ -40,7 +40,7 @@ describe("a state that rots", () => {
       }));
   }
 
-  it("answers no flipped bit of its rows as if it had been written, and says whose end it is", () =>
+  it("reports a flipped bit instead of returning it", () =>
     withTempDir(async (directory) => {
       let metastore = await openMetastore({ ...common, directory });
       for (let i = 0; i < 20; i++) metastore.put(`inode/${String(i)}`, Buffer.from([i, i, i]));
@@ -72,7 +72,7 @@ describe("a state that rots", () => {
       await metastore.close();
     }));
 
-  it("is refused where it no longer says which entry it reflects", () =>
+  it("is rejected if its applied index is missing", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       metastore.put("inode/1", Buffer.from([1]));
@@ -92,7 +92,7 @@ describe("a state that rots", () => {
       }
     }));
 
-  it("does not take the place of a state when it does not sum to what was said", () =>
+  it("is not installed if its checksum does not match", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       metastore.put("inode/1", Buffer.from([1]));
@@ -111,7 +111,7 @@ describe("a state that rots", () => {
       await metastore.close();
     }));
 
-  it("hands out large rows in pieces of their own", () =>
+  it("returns large rows in separate chunks", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       for (let i = 0; i < 12; i++) metastore.put(`inode/${String(i)}`, Buffer.alloc(400 * 1024, i));
@@ -126,7 +126,7 @@ describe("a state that rots", () => {
 });
 
 describe("the table of rows", () => {
-  it("counts what its rows grow by", () => {
+  it("accounts for row growth", () => {
     const table = new RowTable(100_000);
     table.set(new Cell("grows"));
     table.grew(200_000);

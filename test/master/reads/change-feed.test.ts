@@ -33,7 +33,7 @@ describe("ChangeFeed", () => {
     );
   });
 
-  it("gives in one item what has come since the last one, up to a size", async () => {
+  it("batches changes up to a size limit", async () => {
     const feed = new ChangeFeed(10);
     for (let index = 11; index <= 40; index++) publish(feed, change(index));
     feed.publish(41, { ...change(41), links: [[1 as InodeId, 2 as InodeId]], size: size - 30 });
@@ -50,7 +50,7 @@ describe("ChangeFeed", () => {
     ]);
   });
 
-  it("knows up to where it tells: not of entries without changes", async () => {
+  it("does not advance its reported index for entries without changes", async () => {
     const feed = new ChangeFeed(10);
     assert.equal(feed.lastTold, 10);
     publish(feed, change(11));
@@ -86,7 +86,7 @@ describe("ChangeFeed", () => {
     );
   });
 
-  it("tells very many in several turns of the event loop, each of all that has come by then", async () => {
+  it("notifies many subscribers over several event loop iterations", async () => {
     const feed = new ChangeFeed(0);
     const seen: number[] = [];
     const subscribers = Array.from({ length: 500 }, async () => {
@@ -103,7 +103,7 @@ describe("ChangeFeed", () => {
     assert.deepEqual(new Set(seen), new Set([2]));
   });
 
-  it("says that there is a gap to whoever is too far behind, then goes on", async () => {
+  it("reports a gap to a lagging subscriber, then continues", async () => {
     const feed = new ChangeFeed(0);
     for (let index = 1; index <= 10_000; index++) publish(feed, change(index));
     const [gap] = await take(feed, 5, 1);
@@ -117,7 +117,7 @@ describe("ChangeFeed", () => {
     );
   });
 
-  it("keeps fewer entries where each changes much", async () => {
+  it("retains fewer entries if they are large", async () => {
     const feed = new ChangeFeed(0);
     const large = { size: 100_000 };
     for (let index = 1; index <= 5; index++) feed.publish(index, { ...change(index), ...large });
@@ -133,7 +133,7 @@ describe("ChangeFeed", () => {
     assert.deepEqual((await take(feed, 5, 1))[0], { kind: "change", ...change(6) });
   });
 
-  it("knows nothing of the time before it was started or reset", async () => {
+  it("has no history from before a start or reset", async () => {
     const feed = new ChangeFeed(10);
     assert.deepEqual((await take(feed, 3, 1))[0], { kind: "gap", index: 10 });
     publish(feed, change(11));

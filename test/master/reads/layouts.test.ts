@@ -26,7 +26,7 @@ describe("Layouts", () => {
 
   afterEach(() => fixture.end());
 
-  it("shows a store's file as blocks that every worker can read there", async () => {
+  it("shows a UFS file as blocks that any worker can load", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 250 })]));
     const worker = machine.worker("w");
@@ -56,7 +56,7 @@ describe("Layouts", () => {
     assert.equal(layouts.isLost(await layouts.layoutOf(id)), false);
   });
 
-  it("comes in pages where that is asked for, of extents and of blocks in the store alike", async () => {
+  it("paginates both extents and UFS blocks", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 1050 })]));
     const { id } = machine.at("/f");
@@ -91,7 +91,7 @@ describe("Layouts", () => {
     assert.deepEqual(bytesOf(segments), bytesOf(whole.segments));
   });
 
-  it("of a file in a directory that was removed names its object until that is deleted", async () => {
+  it("points to the object in a removed directory until it is deleted", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("d", { kind: "directory" })]));
     machine.done(pageOf(machine.at("/d").id, [entryOf("f", { size: 150 })]));
@@ -106,7 +106,7 @@ describe("Layouts", () => {
     );
   });
 
-  it("cuts the layout at what was asked for and at the end of the file", async () => {
+  it("clips to the requested range and file size", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 250 })]));
     const { id } = machine.at("/f");
@@ -122,7 +122,7 @@ describe("Layouts", () => {
     assert.deepEqual((await layouts.layoutOf(id, 1e9, 10)).segments, []);
   });
 
-  it("shows holes, and holders before cached copies", async () => {
+  it("shows holes and lists holders before cached replicas", async () => {
     const machine = start();
     const session = machine.openSession();
     const [holder, cache] = [machine.worker("holder"), machine.worker("cache")];
@@ -156,7 +156,7 @@ describe("Layouts", () => {
     );
   });
 
-  it("is lost when no live worker and no store has some byte, and whole again when the holder returns", async () => {
+  it("reports a file as lost until its holder returns", async () => {
     const machine = start();
     const session = machine.openSession();
     const holder = machine.worker("holder");
@@ -174,7 +174,7 @@ describe("Layouts", () => {
     assert.equal(await layouts.isMissing(inode), false);
   });
 
-  it("names the place in the store that a rename has not reached yet", async () => {
+  it("uses the old UFS path while a rename is pending", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f")]));
     const session = machine.openSession();
@@ -197,7 +197,7 @@ describe("Layouts", () => {
     assert.equal((await layouts.layoutOf(id)).ufs!.path, "g");
   });
 
-  it("refuses what is no file", async () => {
+  it("rejects non-files", async () => {
     const machine = start();
     await assert.rejects(layouts.layoutOf(rootInodeId), (error) => hasCode(error, "IsDirectory"));
     const link = machine.create("/l", { fileKind: "symlink", target: "x" });
@@ -207,7 +207,7 @@ describe("Layouts", () => {
     await assert.rejects(layouts.layoutOf(999 as never), (error) => hasCode(error, "NotFound"));
   });
 
-  it("ends behind as many extents as are wanted, and goes on there", async () => {
+  it("stops at the extent limit and resumes there", async () => {
     const machine = start();
     const worker = machine.worker("w");
     const session = machine.openSession();

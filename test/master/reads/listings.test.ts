@@ -13,8 +13,8 @@ import { inode, type WritebackOp } from "../../../src/master/state/core/model.ts
 import { entryOf, Machine, pageOf } from "../state/machine-fixture.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 
-describe("long lists", () => {
-  it("that are asked for at once are answered one in a turn, so that others get theirs", async () => {
+describe("large listings", () => {
+  it("are served one per event loop iteration", async () => {
     const machine = ObservedMachine.start({ rootLoaded: false });
     const names = Array.from({ length: 500 }, (_, i) => entryOf(`f${String(i).padStart(3, "0")}`));
     machine.done(pageOf(rootInodeId, names, { listedAtIndex: 1 }));
@@ -39,7 +39,7 @@ describe("long lists", () => {
   });
 });
 
-describe("the rows of inodes that were gone through", () => {
+describe("scanned inode rows", () => {
   /**
    * Creates a one-entry directory that claims `childCount` entries. `left` gives the released keys.
    */
@@ -56,7 +56,7 @@ describe("the rows of inodes that were gone through", () => {
   }
   afterEach(() => mock.restoreAll());
 
-  it("are left behind by the list of a huge directory, and of no other", async () => {
+  it("are released only by listings of huge directories", async () => {
     const [large, huge] = [directoryOf(100_000), directoryOf(100_001)];
     for (const { state, id } of [large, huge]) {
       await listDirectory(state, id, { after: undefined, limit: 10 });
@@ -64,15 +64,15 @@ describe("the rows of inodes that were gone through", () => {
     assert.deepEqual([large.left(), huge.left()], [[], [huge.key]]);
   });
 
-  it("are left behind by a walk", async () => {
+  it("are released by a tree walk", async () => {
     const { state, id, key, left } = directoryOf(1);
     await new TreeWalk(state, id, () => false).next(10);
     assert.deepEqual(left(), [key]);
   });
 });
 
-describe("changes of stores", () => {
-  it("count for a path as long as a directory above it is on its way, and in mounts below it", async () => {
+describe("write-back operations", () => {
+  it("count for a path if pending on an ancestor or in a nested mount", async () => {
     const machine = Machine.make();
     const of = { session: machine.openSession(), holders: [machine.worker("w")] };
     const count = (path: string) => countWritebackOpsAt(machine.state, machine.at(path));
@@ -91,7 +91,7 @@ describe("changes of stores", () => {
     assert.deepEqual([await count("/top"), await count("/top/m"), await count("/")], [1, 1, 3]);
   });
 
-  it("that were given up make no room for anybody", async () => {
+  it("do not count as active after failing permanently", async () => {
     const machine = Machine.make();
     const of = { session: machine.openSession(), holders: [machine.worker("w")] };
     machine.write("/f", 10, of);

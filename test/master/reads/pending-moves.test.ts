@@ -58,7 +58,7 @@ describe("PendingMoves", () => {
     assert.equal(rowsRead, 1);
   });
 
-  it("knows what is queued since without reading the queue again", async () => {
+  it("tracks new moves without rereading the queue", async () => {
     const { machine, watch } = watched("/a");
     const moves = watch();
     await moves.ready;

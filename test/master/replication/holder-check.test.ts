@@ -122,7 +122,7 @@ describe("HolderCheck", () => {
 
   afterEach(() => fixture.end());
 
-  it("takes the duty from a worker whose full report lacks what it kept, and from nothing else", async () => {
+  it("removes a holder only for replicas missing from its full report", async () => {
     const [there, gone] = [write("/there"), write("/gone")];
     reports.tell({ changed: [copy(there, [0, 1], 150), copy(gone, [0, 1], 150)] });
     await check.step();
@@ -169,7 +169,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders(late), [worker]);
   });
 
-  it("believes a worker that says a copy is gone, or shorter than what was committed", async () => {
+  it("trusts a report of a missing or short replica", async () => {
     const other = fixture.machine.worker("other");
     const removed = write("/removed");
     const [cut, short] = ["/cut", "/short"].map((path) => write(path, 150, [worker, other]));
@@ -186,7 +186,7 @@ describe("HolderCheck", () => {
     assert.equal(await layouts().isMissing(removed.inode), true);
   });
 
-  it("leaves to its holder what is whole of the only copy, unless a job makes the file anew", async () => {
+  it("keeps the intact part of the only replica unless it can be recomputed", async () => {
     const { machine } = fixture;
     const damaged = write("/damaged");
     const [parent, job] = [
@@ -214,7 +214,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders(damaged), [], "nothing of it is whole");
   });
 
-  it("leaves a damaged copy to its holder while the only other one is silent, or damaged as well", async () => {
+  it("keeps a corrupt replica while the other is unreachable or corrupt", async () => {
     const other = fixture.machine.worker("other");
     const file = write("/file", 150, [worker, other]);
     const others = new Reports(fixture, other);
@@ -235,7 +235,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders(file), [other]);
   });
 
-  it("has a damaged copy repaired, and takes the duty only where that does not come about", async () => {
+  it("removes the holder of a corrupt replica only if repair fails", async () => {
     const damaged = write("/damaged");
     isRepairable = true;
     reports.tell({ changed: [copy(damaged, [0, 1], 150)] });
@@ -257,7 +257,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders(damaged), []);
   });
 
-  it("leaves alone what is being written, until the write is over", async () => {
+  it("skips block files that are being written", async () => {
     const { machine } = fixture;
     const { inode } = machine.create("/open", {}, session);
     const { writeId } = machine.done({ kind: "lease", inode }, session);
@@ -274,7 +274,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders({ inode, writeId: writeId! }), []);
   });
 
-  it("starts over with a leader that knows the reports from before its leader term", async () => {
+  it("rechecks reports from before the leader term", async () => {
     const [there, gone] = [write("/there"), write("/gone")];
     reports.tell({ changed: [copy(there, [0, 1])] });
     check = newCheck(fixture);
@@ -283,7 +283,7 @@ describe("HolderCheck", () => {
     assert.deepEqual([holders(there), holders(gone)], [[worker], []]);
   });
 
-  it("compares all of very many, in bounded commands", async () => {
+  it("checks many replicas in bounded commands", async () => {
     fixture.machine.isChecked = false;
     for (let i = 0; i < 1200; i++) write(`/${i}`, 10);
     const left = write("/left", 10);
@@ -297,7 +297,7 @@ describe("HolderCheck", () => {
     assert.deepEqual(holders(left), [worker]);
   });
 
-  it("decides on a few milliseconds' worth of them in a turn of the event loop", async () => {
+  it("works a few milliseconds per event loop iteration", async () => {
     isRepairable = true;
     decisionMs = 1;
     for (let i = 0; i < 12; i++) write(`/${i}`, 10);

@@ -15,7 +15,7 @@ import { turn } from "../../support/manual-clock.ts";
 
 type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
-describe("policies of copies", () => {
+describe("replication policies", () => {
   let fixture: LeaderFixture;
   beforeEach(() => {
     fixture = new LeaderFixture();
@@ -117,7 +117,7 @@ describe("policies of copies", () => {
   const holdersOf = (inode: InodeId) =>
     fixture.locations.blockFilesOf(inode).map(({ worker }) => worker);
 
-  it("drop cached copies beyond the most, never those that have to be kept", async () => {
+  it("drop excess cached replicas but never dirty ones", async () => {
     const all = workers("u", "v", "w");
     const cached = stored("/a/stored", all);
     const kept = unstored("/a/kept", all);
@@ -131,7 +131,7 @@ describe("policies of copies", () => {
     assert.equal(tasks.length, 0);
   });
 
-  it("have copies made of what a store has, until there are as many as wanted, and no more", async () => {
+  it("replicate persisted files exactly to the target", async () => {
     const all = workers("u", "v", "w");
     const { inode } = stored("/a/x", [all[2]!]);
     const nowhere = stored("/a/y", all.slice(0, 1));
@@ -150,7 +150,7 @@ describe("policies of copies", () => {
     assert.deepEqual([holdersOf(inode).length, holdersOf(nowhere.inode).length], [3, 3]);
   });
 
-  it("are not made while a worker has not told yet what it holds", async () => {
+  it("wait for all block reports", async () => {
     const all = workers("u", "v", "w");
     const { inode } = stored("/a/x", [all[0]!]);
     set({ replication: { min: 2, max: undefined } });
@@ -163,7 +163,7 @@ describe("policies of copies", () => {
     assert.equal(holdersOf(inode).length, 2);
   });
 
-  it("have others keep what a lost worker kept, which counts only when the copy is there", async () => {
+  it("replace a lost holder once the new replica exists", async () => {
     const all = workers("u", "v", "w");
     const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
     const elsewhere = fixture.machine.mkdir("/b").inode;
@@ -190,7 +190,7 @@ describe("policies of copies", () => {
     assert.deepEqual(tasks[0]!.ufs, undefined);
   });
 
-  it("are made where a holder is gone, without a policy too, until there are as many as the writer wanted", async () => {
+  it("default to restoring the write replica count", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w", "x");
     const [u, v, w, x] = all as [WorkerId, WorkerId, WorkerId, WorkerId];
@@ -219,7 +219,7 @@ describe("policies of copies", () => {
     assert.deepEqual(holders(plain), [u, v], "nobody wanted more");
   });
 
-  it("are made of what was written with fewer holders than wanted, as soon as there is a further worker", async () => {
+  it("repair under-replicated writes when a worker joins", async () => {
     const all = workers("u");
     const file = unstored("/a/x", all, 2);
     const replicas = start(all);
@@ -231,7 +231,7 @@ describe("policies of copies", () => {
     assert.deepEqual(blockFileOf(fixture.machine.state, inode, writeId)!.holders, all);
   });
 
-  it("A23: are taken over from a worker that is drained, as far as there are others, and only when they have them", async () => {
+  it("A23: release a draining holder only after others have its data", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w");
     const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
@@ -257,7 +257,7 @@ describe("policies of copies", () => {
     assert.deepEqual(holders(three), [v, w, u]);
   });
 
-  it("are kept by others where the disk of a holder fails, which keeps its own until they have them", async () => {
+  it("copy replicas off a failing disk before releasing them", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v");
     const [u, v] = all as [WorkerId, WorkerId];
@@ -287,7 +287,7 @@ describe("policies of copies", () => {
     assert.ok(tasks.every(({ kind }) => kind === "copyBlockFile") && tasks.length === 2);
   });
 
-  it("are kept by others where a holder cannot tell what it has, since a disk hangs from its start on", async () => {
+  it("replace a holder whose disk has hung since startup", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w");
     const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
@@ -303,7 +303,7 @@ describe("policies of copies", () => {
     assert.ok(holders(untold).includes(w));
   });
 
-  it("are taken over at once from a disk that fails, though its worker leaves slowly", async () => {
+  it("ignore the drain rate limit for a failing disk", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v");
     const [u, v] = all as [WorkerId, WorkerId];
@@ -317,7 +317,7 @@ describe("policies of copies", () => {
     assert.ok(blockFileOf(machine.state, file.inode, file.writeId)!.holders.includes(v));
   });
 
-  it("are taken over one by one where a drain has a limit, and at once what a lost worker kept", async () => {
+  it("rate-limit drains but not recovery from worker loss", async () => {
     const { machine, clock } = fixture;
     const all = workers("u", "v", "w");
     const [u, v, w] = all as [WorkerId, WorkerId, WorkerId];
@@ -345,7 +345,7 @@ describe("policies of copies", () => {
     assert.equal(left(), 0);
   });
 
-  it("say which files have too few copies, and why, and try again", async () => {
+  it("report under-replicated files with the cause, and retry", async () => {
     const all = workers("u", "v");
     const { inode } = stored("/a/x", [all[0]!]);
     set({ replication: { min: 2, max: undefined } });
@@ -367,7 +367,7 @@ describe("policies of copies", () => {
     assert.deepEqual(replicas.short, [{ inode, reason: "no other worker is reachable" }]);
   });
 
-  it("are repaired from all that others have, and given up where nobody has any of it or it fails again and again", async () => {
+  it("repair from other replicas, and stop if none exist or failures repeat", async () => {
     const all = workers("u", "v", "w");
     const [damaged, other, without] = all as [WorkerId, WorkerId, WorkerId];
     const { inode, writeId } = unstored("/a/x", all.slice(0, 2));
@@ -394,7 +394,7 @@ describe("policies of copies", () => {
     assert.equal(replicas.repair(damaged, of), false, "nobody else has it");
   });
 
-  it("are met elsewhere when a worker does not come to an end with its copies, the later the larger they are", async () => {
+  it("reassign stuck copies after a timeout that grows with size", async () => {
     const hung = fixture.worker("h", () => new Promise(() => undefined));
     const all = [hung, ...workers("u", "v")];
     const large = stored("/a/large", [all[1]!], 10_000);
@@ -423,7 +423,7 @@ describe("policies of copies", () => {
     for (const { inode } of [large, ...small]) assert.deepEqual(holdersOf(inode), all.slice(1));
   });
 
-  it("keep a pinned file in the tiers, also one that only its store knew of", async () => {
+  it("cache a pinned file even if only the UFS had it", async () => {
     const all = workers("u", "v");
     const { machine } = fixture;
     const { inode: below } = machine.mkdir("/a/below");
@@ -442,7 +442,7 @@ describe("policies of copies", () => {
     assert.equal(holdersOf(id).length, 1);
   });
 
-  it("are made where there is the medium that a file is pinned in", async () => {
+  it("place replicas on the pinned medium", async () => {
     const all = workers("u", "v", "w");
     const { inode, writeId } = stored("/a/x", [all[0]!]);
     fixture.locations.remove(all[0]!, inode, writeId);
@@ -453,7 +453,7 @@ describe("policies of copies", () => {
     assert.equal(tasks[0]!.medium, "HDD");
   });
 
-  it("are not to be evicted where they are pinned, or no more than wanted", () => {
+  it("protect pinned and required replicas from eviction", () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w");
     const { inode, writeId } = stored("/a/x", all.slice(0, 2));
@@ -467,7 +467,7 @@ describe("policies of copies", () => {
     assert.equal(pin()?.medium, "SSD");
   });
 
-  it("leave what a time to live has freed, unless it is pinned", async () => {
+  it("do not reload files freed by TTL unless pinned", async () => {
     const all = workers("u", "v");
     const { inode, writeId } = stored("/a/x", [all[0]!]);
     fixture.locations.remove(all[0]!, inode, writeId);
@@ -481,7 +481,7 @@ describe("policies of copies", () => {
     assert.equal(holdersOf(inode).length, 1);
   });
 
-  it("tell who gets a lease how many workers are to keep the bytes", () => {
+  it("set the write replica count in leases", () => {
     const { machine } = fixture;
     const session = machine.openSession();
     const make = (name: string) =>
@@ -495,7 +495,7 @@ describe("policies of copies", () => {
     assert.equal(make("z").writeReplicas, 2);
   });
 
-  it("tell readers with the layout whether they leave copies", async () => {
+  it("tell readers in the layout whether to cache", async () => {
     const { machine, locations, registry } = fixture;
     const layouts = new Layouts({
       reader: machine.state,

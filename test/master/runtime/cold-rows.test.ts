@@ -153,7 +153,7 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
   },
 };
 
-describe("rows that are on disk alone", () => {
+describe("uncached rows", () => {
   for (const [name, prepare] of Object.entries(cases)) {
     it(`are read ahead when ${name}`, () =>
       withTempDir(async (directory) => {

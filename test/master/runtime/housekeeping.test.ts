@@ -9,15 +9,15 @@ import { cacheOnly, createCommand } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
-describe("what is reclaimed", () => {
-  it("has less grace where tiers are crowded, but outlasts the persists that may read it", () => {
+describe("garbage collection", () => {
+  it("shortens the grace period under space pressure but waits for persists", () => {
     const config = { retiredGraceMs: 600_000, sessionTimeoutMs: 30_000 };
     const crowded = (persistingMs: number) => graceMs(config, { isCrowded: true, persistingMs });
     assert.equal(graceMs(config, { isCrowded: false, persistingMs: 0 }), 600_000);
     assert.deepEqual([0, 100_000, 900_000].map(crowded), [60_000, 160_000, 600_000]);
   });
 
-  it("takes a quarter of the time beside clients, and half of it where nobody proposes", async () => {
+  it("uses a quarter of the time under load and half when idle", async () => {
     for (const [asked, restMs] of [
       [0, 10],
       [1, 30],
@@ -105,7 +105,7 @@ describe("Housekeeping", () => {
       return probe();
     });
 
-  it("closes a session when cluster time has passed its end, not before", async () => {
+  it("closes a session only after it expires in cluster time", async () => {
     const { machine } = fixture;
     const [early, late] = [machine.openSession(1000), machine.openSession(5000)];
     machine.clusterTimeMs += 999;
@@ -132,7 +132,7 @@ describe("Housekeeping", () => {
     );
   });
 
-  it("gives a worker that registers late in a leader term, or anew, as much time as others to be heard of", async () => {
+  it("gives a newly registered worker the full timeout", async () => {
     const { machine, clock } = fixture;
     const state = () => workerOf(machine.state, late)?.state;
     clock.advance(60_000);
@@ -180,7 +180,7 @@ describe("Housekeeping", () => {
     assert.equal(state(heard), "live");
   });
 
-  it("empties the trash, however deep what lies in it", async () => {
+  it("empties the trash at any depth", async () => {
     const { machine } = fixture;
     machine.mkdir("/a", cacheOnly);
     machine.mkdir("/a/b", cacheOnly);
@@ -196,7 +196,7 @@ describe("Housekeeping", () => {
     );
   });
 
-  it("goes on with the trash as long as there is something in it, in small entries", async () => {
+  it("empties the trash in small log entries", async () => {
     const { machine, proposed, clock } = fixture;
     machine.isChecked = false;
     const { inode } = machine.mkdir("/many", cacheOnly);
@@ -244,7 +244,7 @@ describe("Housekeeping", () => {
     assert.equal(machine.inode(kept.inode).size, 100);
   });
 
-  it("leaves alone what is being written, and what is newer than the applied state", async () => {
+  it("skips open writes and data newer than the applied state", async () => {
     const { machine, locations } = fixture;
     const dropped: unknown[] = [];
     const worker = fixture.worker("w", (task) => {
@@ -294,7 +294,7 @@ describe("Housekeeping", () => {
     await steps("it is gone", () => inodeOf(machine.state, inode) === undefined);
   });
 
-  it("keeps a removed file until its store has followed: it alone knows which object is to go", async () => {
+  it("keeps a removed inode until its UFS object is deleted", async () => {
     const { machine } = fixture;
     const session = machine.openSession();
     const { inode } = machine.write("/f", 100, { holders: [machine.worker("w")], session });

@@ -4,7 +4,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { type LeaderLoop, repeatWhileLeading } from "../../../src/master/runtime/leader-loop.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
-describe("what a leader does again and again", () => {
+describe("a leader loop", () => {
   let clock: ManualClock;
   let leaderTerm: AbortController;
   let told: string[];
@@ -43,7 +43,7 @@ describe("what a leader does again and again", () => {
     }
   }
 
-  it("rests from the end of a step to the next, however long one takes", async () => {
+  it("waits the full interval after each step", async () => {
     let end: (() => void) | undefined;
     const step = () =>
       new Promise<void>((resolve) => {
@@ -64,7 +64,7 @@ describe("what a leader does again and again", () => {
     assert.equal(steps, 2);
   });
 
-  it("ends with the leader term, also in a step that fails for that, and says nothing of it", async () => {
+  it("stops silently when the leader term ends", async () => {
     const step = async () => {
       leaderTerm.abort();
       throw new Error("gone");
@@ -77,7 +77,7 @@ describe("what a leader does again and again", () => {
     assert.deepEqual([steps, told, clock.waiting], [0, [], 0]);
   });
 
-  it("ends when all is done, and may begin at once", async () => {
+  it("can start immediately and stops when done", async () => {
     const done = repeat({ beginsAtOnce: true, isDone: () => steps === 3 });
     await turn();
     assert.equal(steps, 1);
@@ -86,7 +86,7 @@ describe("what a leader does again and again", () => {
     assert.equal(steps, 3);
   });
 
-  it("goes on after failures, and tells those of one code once a minute", async () => {
+  it("survives failures and logs each code once a minute", async () => {
     const codes: (ErrorCode | undefined)[] = ["Corrupt", "Busy", undefined, "Corrupt", "NotLeader"];
     const step = async () => {
       const code = codes[steps++ % codes.length];

@@ -18,7 +18,7 @@ describe("the workers for jobs", () => {
     });
   const hosts = () => jobHosts(fixture.machine.state, fixture.registry);
 
-  it("are those that run jobs, each with as many slots as it says", () => {
+  it("are those that accept jobs, with their reported slots", () => {
     const [first, second, third] = ["1", "2", "3"].map((uuid) => fixture.machine.worker(uuid));
     heard(first!, { jobs: false, jobSlots: 0 });
     heard(second!, { jobSlots: 7, jobMountPoint: "/mnt" });
@@ -39,7 +39,7 @@ describe("the workers for jobs", () => {
     ]);
   });
 
-  it("are none that are lost, drained or silent", () => {
+  it("exclude lost, draining and unresponsive workers", () => {
     const [first, second, third] = ["1", "2", "3"].map((uuid) => fixture.machine.worker(uuid));
     for (const worker of [first!, second!, third!]) heard(worker);
     fixture.machine.done({ kind: "workerLost", worker: first! });

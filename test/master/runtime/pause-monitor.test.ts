@@ -28,13 +28,13 @@ describe("Pauses", () => {
     });
   }
 
-  it("know the longest time without a turn, and forget it after some seconds", async function () {
+  it("track the longest recent event loop stall", async function () {
     this.timeout(30_000);
     await busyUntil("a pause to be seen", () => pauses.longestMs >= 150);
     await eventually("the pause to be forgotten", () => pauses.longestMs < 150);
   });
 
-  it("tell what of it was work, and what was waiting for a processor", async function () {
+  it("separate work from waiting for a CPU", async function () {
     if (process.platform !== "linux") this.skip();
     this.timeout(30_000);
     // Three threads for each processor: this one gets a third of one.
@@ -79,16 +79,16 @@ describe("Pauses on a virtual machine", () => {
     return { pauseMs: pauses.longestMs, turnMs: pauses.longestTurnMs };
   }
 
-  it("leave out of a turn what the host took of one processor, though that is told late", () => {
+  it("exclude one CPU's steal time, even if reported late", () => {
     assert.deepEqual(toldOf([100, 90], { lateMs: 20 }), { pauseMs: 120, turnMs: 20 });
   });
 
-  it("count a turn in full when the host took nothing, or took it at another time", () => {
+  it("count in full without concurrent steal time", () => {
     assert.deepEqual(toldOf([0, 0], { lateMs: 0 }), { pauseMs: 120, turnMs: 120 });
     assert.deepEqual(toldOf([100, 90], { lateMs: 150 }), { pauseMs: 120, turnMs: 120 });
   });
 
-  it("are told of each processor by Linux, and of none elsewhere", () => {
+  it("have per-CPU steal time only on Linux", () => {
     const waits = processorWaits();
     const stolenMs = waits.stolenMs();
     waits.close();

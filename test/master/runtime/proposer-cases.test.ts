@@ -59,7 +59,7 @@ describe("Proposer, cases", () => {
     assert.deepEqual((await second).results, [{ ok: true, id: 2 }]);
   });
 
-  it("lets cluster time go on in a second leader term, though the state is not there yet", async () => {
+  it("advances cluster time in a second term even if the state lags", async () => {
     clock.advance(1000);
     submit().catch(() => undefined);
     await turn();

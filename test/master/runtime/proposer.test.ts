@@ -57,7 +57,7 @@ describe("Proposer", () => {
     });
   }
 
-  it("makes one entry of all requests of one turn, and answers each with its own results", async () => {
+  it("batches the requests of one event loop iteration and splits the results", async () => {
     const answers = [1, 2, 3].map((sequence) => proposer.submit(request(sequence), never));
     await turn();
     assert.equal(log.length, 1);
@@ -85,7 +85,7 @@ describe("Proposer", () => {
     );
   });
 
-  it("puts requests together up to 128 commands and 1 MiB, and a larger one by itself", async () => {
+  it("batches up to 128 commands and 1 MiB, and sends larger requests alone", async () => {
     for (const commands of [60, 60, 60, 1000, 1]) {
       proposer.submit(request(commands, commands), never).catch(() => undefined);
     }
@@ -111,7 +111,7 @@ describe("Proposer", () => {
     );
   });
 
-  it("holds what comes while the leadership is handed over, and says then who leads", async () => {
+  it("holds requests during leadership transfer, then redirects", async () => {
     stage.isHandingOver = true;
     stage.refusal = new WeirError("Busy", "the leadership is being handed over");
     const held = proposer.submit(request(1), never);
@@ -133,7 +133,7 @@ describe("Proposer", () => {
     assert.equal(log.length, 0);
   });
 
-  it("proposes what was held when nobody took the leadership over", async () => {
+  it("proposes held requests if the transfer fails", async () => {
     stage.isHandingOver = true;
     stage.refusal = new WeirError("Busy", "the leadership is being handed over");
     const held = [1, 2].map((sequence) => proposer.submit(request(sequence), never));
@@ -148,7 +148,7 @@ describe("Proposer", () => {
     );
   });
 
-  it("says notApplied, and who leads, when another term's entry took the place", async () => {
+  it("returns notApplied and the leader if the entry was overwritten", async () => {
     const answer = proposer.submit(request(1), never);
     await turn();
     stage.become("follower", 3);
@@ -169,7 +169,7 @@ describe("Proposer", () => {
     assert.equal((await answer).results.length, 1);
   });
 
-  it("says unknown when nobody decides an entry after leadership was lost", async () => {
+  it("returns unknown for an undecided entry after losing leadership", async () => {
     const answer = proposer.submit(request(1), never);
     await turn();
     stage.become("follower", 3);
@@ -181,7 +181,7 @@ describe("Proposer", () => {
     });
   });
 
-  it("does not give up an entry of the next leader term at the index of one of the last", async () => {
+  it("does not abort a new term's entry at a reused index", async () => {
     const old = proposer.submit(request(1), never);
     const isLost = assert.rejects(old, (error) => hasCode(error, "NotLeader"));
     await turn();
@@ -205,7 +205,7 @@ describe("Proposer", () => {
     assert.equal((await answer).results.length, 1);
   });
 
-  it("says unknown at the deadline", async () => {
+  it("returns unknown at the deadline", async () => {
     const deadline = new AbortController();
     const answer = proposer.submit(request(1), deadline.signal);
     await turn();
@@ -217,7 +217,7 @@ describe("Proposer", () => {
     });
   });
 
-  it("passes over requests whose caller is gone before they were proposed", async () => {
+  it("skips cancelled requests", async () => {
     const caller = { aborted: false };
     const gone = proposer.enqueue(request(1), caller);
     const stays = proposer.enqueue(request(2), { aborted: false });
@@ -231,7 +231,7 @@ describe("Proposer", () => {
     await stays;
   });
 
-  it("refuses with NotLeader on a follower and with Busy when the store is behind", async () => {
+  it("returns NotLeader on a follower and Busy if the metastore lags", async () => {
     stage.isMetastoreFull = true;
     await assert.rejects(proposer.submit(request(1), never), (error) => hasCode(error, "Busy"));
     stage.become("follower", 3);
@@ -241,7 +241,7 @@ describe("Proposer", () => {
     assert.equal(log.length, 0);
   });
 
-  it("passes on what consensus refuses", async () => {
+  it("propagates Raft errors", async () => {
     stage.refusal = new WeirError("DiskFull", "the disk is full");
     await assert.rejects(proposer.submit(request(1), never), (error) => hasCode(error, "DiskFull"));
   });

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { TurnTime } from "../../../src/master/runtime/time-slice.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
-describe("the time of a turn", () => {
-  it("is waited for no longer when its work has ended, and by nobody who asks on and on", async () => {
+describe("a time slice", () => {
+  it("stops waiting on abort, without spinning", async () => {
     const clock = new ManualClock();
     let asked = 0;
     const counting = {

@@ -30,8 +30,8 @@ const chmod = (inode: number, mode = 0o600): Command =>
 const received = (applied: AppliedEntry) =>
   applied.results.map((results) => encode(list(commandResult), results).toString("base64"));
 
-describe("limits of commands", () => {
-  it("refuses a sequence from which no further one could be counted; the session stays readable", () => {
+describe("command validation", () => {
+  it("rejects a sequence number that would overflow, leaving the session readable", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     for (const sequence of [largest, sequenceEnd]) {
@@ -48,7 +48,7 @@ describe("limits of commands", () => {
     assert.equal(sessionOf(machine.state, session)?.executedBelow, sequenceEnd);
   });
 
-  it("keeps a session open whose timeout reaches beyond all numbers", () => {
+  it("keeps a session open if its timeout overflows", () => {
     const machine = Machine.make();
     const session = machine.openSession(largest);
     machine.clusterTimeMs += 5000;
@@ -74,7 +74,7 @@ describe("limits of commands", () => {
     machine.done({ kind: "truncate", inode, size: 0 }, session);
   });
 
-  it("knows a worker again by a uuid outside latin1, and no other one by it", () => {
+  it("identifies a worker by a non-latin1 uuid", () => {
     const machine = Machine.make();
     const ids = ["\u0101", "\x01", "\u{1f600}"].map((uuid) => machine.worker(uuid));
     assert.equal(new Set(ids).size, 3);
@@ -84,7 +84,7 @@ describe("limits of commands", () => {
     });
   });
 
-  it("refuses a target that is none", () => {
+  it("rejects an invalid target", () => {
     const machine = Machine.make();
     for (const target of ["", "a\0b"]) {
       const link = createCommand(rootInodeId, "l", { fileKind: "symlink", target });
@@ -92,7 +92,7 @@ describe("limits of commands", () => {
     }
   });
 
-  it("refuses the target of a symbolic link that Linux would not take, and passes it over in a store", () => {
+  it("rejects symlink targets invalid on Linux and skips them in a UFS", () => {
     const machine = Machine.make();
     const symlink = (bytes: number) =>
       createCommand(rootInodeId, "l", { fileKind: "symlink", target: "t".repeat(bytes) });
@@ -103,7 +103,7 @@ describe("limits of commands", () => {
     assert.ok(!machine.exists("/far"));
   });
 
-  it("refuses an address of a store that is longer than any", () => {
+  it("rejects an overlong UFS address", () => {
     const machine = Machine.make();
     const uri = `file:///${"d".repeat(5000)}`;
     machine.refused("InvalidArgument", {
@@ -111,7 +111,7 @@ describe("limits of commands", () => {
     });
   });
 
-  it("keeps no row of answers beyond a bound, however many commands a session sends", () => {
+  it("bounds the size of response rows", () => {
     const machine = Machine.make();
     machine.isChecked = false;
     const session = machine.openSession();
@@ -134,7 +134,7 @@ describe("limits of commands", () => {
     }
   });
 
-  it("forgets a long answer with the row that names it, and with its session", () => {
+  it("deletes a large response with its row or session", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const { inode } = machine.create("/f", {}, session);
@@ -180,14 +180,14 @@ describe("limits of commands", () => {
     });
   }
 
-  it("cuts what a refusal quotes", () => {
+  it("truncates values quoted in errors", () => {
     const machine = Machine.make();
     const name = "n".repeat(100_000);
     const detail = machine.refused("NotFound", { kind: "rmdir", parent: rootInodeId, name });
     assert.ok(detail.length <= 1001);
   });
 
-  it("changes a part of an object of any number of blocks by what is written alone", () => {
+  it("makes a partial overwrite independent of object size", () => {
     const machine = Machine.make();
     const blocks = 2 ** 30;
     machine.done(pageOf(rootInodeId, [entryOf("huge", { size: blocks * blockSizeBytes })]));

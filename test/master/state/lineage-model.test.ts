@@ -215,7 +215,7 @@ class Model {
 }
 
 describe("lineages", () => {
-  it("go through their states as those of a plain model", async () => {
+  it("match the state transitions of a reference model", async () => {
     await followsModel(step, () => new Model());
   });
 });

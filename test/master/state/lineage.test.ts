@@ -127,7 +127,7 @@ describe("recording a lineage", () => {
     assert.deepEqual(machine.state.entries("lineage/"), []);
   });
 
-  it("binds inputs to their version, and refuses those that nothing could bring back", () => {
+  it("binds input versions and rejects unrecoverable inputs", () => {
     const { machine, workers, session } = prepared();
     machine.write("/fragile", 10, { holders: workers, session, writeType: "MUST_CACHE" });
     const said = machine.refused("InvalidArgument", recordCommand(machine, ["/fragile"], ["x"]));
@@ -149,7 +149,7 @@ describe("recording a lineage", () => {
     machine.refused("InvalidArgument", recordCommand(machine, ["/d"], ["x"]));
   });
 
-  it("takes the outputs of others as inputs, made or not", () => {
+  it("accepts other jobs' outputs as inputs, computed or not", () => {
     const { machine } = prepared();
     record(machine, ["/in"], ["x"]);
     record(machine, ["/x"], ["y"]);
@@ -230,7 +230,7 @@ describe("attempts", () => {
     assert.ok(blockFileOf(machine.state, machine.at("/x").id, second));
   });
 
-  it("that make other bytes than the first are ended and publish nothing", () => {
+  it("that differ from the first result publish nothing", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const first = start(machine, lineage, workers[0]);
@@ -277,8 +277,8 @@ describe("attempts", () => {
   });
 });
 
-describe("an output that was never made", () => {
-  it("is not made while somebody writes it, who is asked to publish that and keeps it", () => {
+describe("an output that was never computed", () => {
+  it("is not computed during a client's write, whose lease is recalled", () => {
     const { machine, workers, session } = prepared();
     const lineage = record(machine, ["/in"], ["x", "y"]);
     const epoch = start(machine, lineage, workers[0]);
@@ -291,7 +291,7 @@ describe("an output that was never made", () => {
     assert.deepEqual([machine.at("/x").size, machine.at("/y").size], [7, 120]);
   });
 
-  it("is left to who empties it", () => {
+  it("belongs to the client that truncates it", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const epoch = start(machine, lineage, workers[0]);
@@ -325,7 +325,7 @@ describe("the link between an output and its lineage", () => {
     assert.equal(machine.at("/x").lineageId, undefined);
   });
 
-  it("is broken when others put another object into the store", () => {
+  it("is broken by an external change in the UFS", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const reader = record(machine, ["/x"], ["y"]);
@@ -341,7 +341,7 @@ describe("the link between an output and its lineage", () => {
     assert.deepEqual([machine.at("/x").lineageId, isInput()], [undefined, false]);
   });
 
-  it("goes with the lineage, and an output that was made stays", () => {
+  it("is deleted with the lineage, leaving computed outputs", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const epoch = start(machine, lineage, workers[0]);
@@ -356,7 +356,7 @@ describe("the link between an output and its lineage", () => {
     machine.refused("NotFound", { kind: "deleteLineage", lineage });
   });
 
-  it("outlives it where a job reads what is in its store, and not where it was never made", () => {
+  it("can be deleted despite dependent jobs once the output is persisted", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const child = record(machine, ["/x", "/in", "/x"], ["y"]);
@@ -372,7 +372,7 @@ describe("the link between an output and its lineage", () => {
     assert.deepEqual([machine.at("/x").readers, machine.at("/in").readers], [undefined, undefined]);
   });
 
-  it("takes outputs that were never made along, under all their names, but not what replaced them", () => {
+  it("deletes all links of uncomputed outputs, but not their replacements", () => {
     const { machine, workers, session } = prepared();
     const lineage = record(machine, ["/in"], ["x", "y", "z"]);
     const { id: inode } = machine.at("/x");
@@ -410,7 +410,7 @@ describe("the link between an output and its lineage", () => {
 });
 
 describe("a lineage that is invalidated", () => {
-  it("has what it makes come to a store that was to have it before it was made", () => {
+  it("honors a persist requested before its output was computed", () => {
     const { machine, workers } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     machine.done({ kind: "persist", inode: machine.at("/x").id });
@@ -420,7 +420,7 @@ describe("a lineage that is invalidated", () => {
     assert.equal(machine.at("/x").persistence, "persisted");
   });
 
-  it("makes its outputs anew, of the inputs as they are now, and for the store as well", () => {
+  it("recomputes and persists its outputs from current inputs", () => {
     const { machine, workers, session } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     const commit = (epoch: WriteId, hash: string) =>
@@ -455,7 +455,7 @@ describe("a lineage that is invalidated", () => {
     assert.ok(now.version > version);
   });
 
-  it("takes no input that is made of what it makes", () => {
+  it("rejects cyclic inputs", () => {
     const { machine } = prepared();
     const lineage = record(machine, ["/in"], ["x"]);
     record(machine, ["/x"], ["y"]);
@@ -468,13 +468,13 @@ describe("a lineage that is invalidated", () => {
   });
 });
 
-describe("what a job says of itself", () => {
+describe("a job specification", () => {
   const recorded = (machine: Machine, overrides: Partial<Job>): Of<"recordLineage"> => {
     const command = recordCommand(machine, ["/in"], ["x"]);
     return { ...command, job: { ...command.job, ...overrides } };
   };
 
-  it("is refused where it could not be run, with what would be right", () => {
+  it("is rejected with a hint if it cannot run", () => {
     const { machine } = prepared();
     const refusal = (overrides: Partial<Job>) =>
       machine.refused("InvalidArgument", recorded(machine, overrides));
@@ -487,7 +487,7 @@ describe("what a job says of itself", () => {
     machine.done(recorded(machine, { shell: true, argv: ["awk '{print}'"], directory: "a/b" }));
   });
 
-  it("has outputs that no run could make again go to their store at once", () => {
+  it("causes irreproducible outputs to be persisted immediately", () => {
     const { machine, workers } = prepared();
     const lineage = machine.done(recorded(machine, { deterministic: false })).id as LineageId;
     assert.equal(machine.at("/x").persistence, "none");
@@ -498,7 +498,7 @@ describe("what a job says of itself", () => {
 });
 
 describe("the list of lineages", () => {
-  it("has those with the labels that are asked for, and tells where the next page begins", async () => {
+  it("filters by label and returns a cursor", async () => {
     const { machine } = prepared();
     const ids = ["a", "b", "c"].map((name, i) => {
       const labels = { stage: i === 1 ? "map" : "reduce" };
@@ -522,7 +522,7 @@ describe("the list of lineages", () => {
 });
 
 describe("an output", () => {
-  it("may be created over only when it is not exclusive", () => {
+  it("can be opened only by a non-exclusive create", () => {
     const { machine } = prepared();
     record(machine, ["/in"], ["x"]);
     machine.refused("AlreadyExists", createCommand(rootInodeId, "x"));

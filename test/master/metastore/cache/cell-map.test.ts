@@ -4,8 +4,8 @@ import fc from "fast-check";
 import { Cell } from "../../../../src/master/metastore/cache/cell.ts";
 import { CellMap, hashOfKey } from "../../../../src/master/metastore/cache/cell-map.ts";
 
-describe("cells by their keys", () => {
-  it("are found as in a Map, also where hashes are equal or neighbours", () => {
+describe("cell map entries", () => {
+  it("behave as in a Map despite hash collisions", () => {
     const key = fc.nat(40).map((i) => `key/${String(i)}`);
     const step = fc.record({ key, kind: fc.constantFrom("set", "set", "delete") });
     const badHash = fc.constantFrom(
@@ -36,7 +36,7 @@ describe("cells by their keys", () => {
     );
   });
 
-  it("stay where they are found while it grows, and deleted ones stay away", () => {
+  it("survive growth, and stay deleted once deleted", () => {
     const cells = new CellMap();
     const keyOf = (i: number) => `inode/${String(i)}`;
     for (let i = 0; i < 50_000; i++) {

@@ -153,7 +153,7 @@ async function withLogs(
   return directory;
 }
 
-describe("LevelDB's files before they are opened", () => {
+describe("LevelDB files", () => {
   it("are refused for a flipped bit anywhere in a table or in the manifest", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "table");
@@ -192,7 +192,7 @@ describe("LevelDB's files before they are opened", () => {
       );
     }));
 
-  it("are refused for a flipped bit in the log before its last batch; in that one, the state is that of the batch before", () =>
+  it("are rejected for a bit flip in the log, except that a corrupt last batch is dropped", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const found = new Set<number | "refused">();
@@ -218,7 +218,7 @@ describe("LevelDB's files before they are opened", () => {
       }
     }));
 
-  it("are opened with a log and the one that went on from it, and with empty ones behind a torn one", () =>
+  it("open with consecutive logs, or empty logs after a torn one", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const none = Buffer.alloc(0);
@@ -233,7 +233,7 @@ describe("LevelDB's files before they are opened", () => {
       }
     }));
 
-  it("are refused for any damage in a log that another one goes on from, also when its end or all of it is lost", () =>
+  it("are rejected for any corruption or loss of a log that has a successor", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const older = async (change: (log: Buffer) => Buffer): Promise<string> =>
@@ -263,7 +263,7 @@ describe("LevelDB's files before they are opened", () => {
       assert.equal(await verdict(lost), "refused");
     }));
 
-  it("are refused when all is in the log and its name, or that of the manifest, is lost", () =>
+  it("are rejected if the only log or the manifest is missing", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       for (const name of ["CURRENT", "log"]) {
@@ -274,7 +274,7 @@ describe("LevelDB's files before they are opened", () => {
       }
     }));
 
-  it("are opened whatever a crash left of a table that does not count yet", () =>
+  it("open despite an uncommitted partial table", () =>
     withTempDir(async (root) => {
       await write(join(root, "a"), "table");
       const names = await readdir(join(root, "a", "state-1"));

@@ -7,7 +7,7 @@ import { HeldFiles } from "../../../../src/master/metastore/leveldb/held-files.t
 import { eventually } from "../../../support/eventually.ts";
 import { ManualClock } from "../../../support/manual-clock.ts";
 
-describe("files of LevelDB that are held", () => {
+describe("held LevelDB files", () => {
   let directory: string;
   let clock: ManualClock;
   let files: HeldFiles;
@@ -50,7 +50,7 @@ describe("files of LevelDB that are held", () => {
       .sort();
   }
 
-  it("are its tables and logs, until some time after they were removed", async function () {
+  it("include tables and logs until shortly after deletion", async function () {
     if (process.platform !== "linux") this.skip();
     await looked(2);
     assert.deepEqual(opened(), ["000001.ldb", "000002.log"]);
@@ -64,7 +64,7 @@ describe("files of LevelDB that are held", () => {
     });
   });
 
-  it("are let go when it is closed, and when the directory has gone", async () => {
+  it("are released on close or directory removal", async () => {
     await looked(2);
     await rm(directory, { recursive: true });
     files.wake();

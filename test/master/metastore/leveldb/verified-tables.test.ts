@@ -54,7 +54,7 @@ const isDamage = (thrown: unknown) =>
   hasCode(thrown, "Corrupt") && /ldb" is damaged at byte 0\. To recover/.test(thrown.message);
 
 describe("tables that were verified", () => {
-  it("are not read before the store is opened, and damage in them ends the store soon after", () =>
+  it("are skipped on open, but corruption soon fails the metastore", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       await flip(table, true);
@@ -75,7 +75,7 @@ describe("tables that were verified", () => {
       }
     }));
 
-  it("are read again when they are others of the same name", () =>
+  it("are verified again if replaced", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       await remember(table, await thisBoot());
@@ -83,7 +83,7 @@ describe("tables that were verified", () => {
       await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
-  it("are read again after a boot of the machine: what was verified may never have reached the disk", () =>
+  it("are verified again after a reboot", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       await flip(table, true);
@@ -91,7 +91,7 @@ describe("tables that were verified", () => {
       await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
-  it("are those of a list that is whole", () =>
+  it("are trusted only if their list is intact", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       const boot = await thisBoot();
@@ -114,7 +114,7 @@ describe("tables that were verified", () => {
       await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
-  it("are remembered while the store is open, new ones too, for the next start", () =>
+  it("are recorded at run time for the next start", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       const clock = new ManualClock();

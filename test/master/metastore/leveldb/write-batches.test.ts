@@ -25,7 +25,7 @@ describe("write batches", () => {
 
   const keys = async () => (await level.keys().all()).map((key) => Buffer.from(key).toString());
 
-  it("are made once, and bring nothing of their last use", async () => {
+  it("are reused without leftover content", async () => {
     const first = batches.take();
     first.put(a, a);
     await first.write();
@@ -37,7 +37,7 @@ describe("write batches", () => {
     assert.deepEqual(await keys(), ["b"]);
   });
 
-  it("are not shared by who fill them side by side", async () => {
+  it("are not shared by concurrent writers", async () => {
     await batches.take().write();
     const [first, second] = [batches.take(), batches.take()];
     first.put(a, a);

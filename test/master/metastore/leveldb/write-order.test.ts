@@ -16,7 +16,7 @@ describe("the order of writes", () => {
     written = [];
   });
 
-  it("lets one write pass a reader, and the next one when that has ended", async () => {
+  it("allows only one write during a read", async () => {
     const end = order.read();
     await write("first");
     const second = write("second");
@@ -26,7 +26,7 @@ describe("the order of writes", () => {
     await second;
   });
 
-  it("takes a reader that began during a write for one that has not seen it", async () => {
+  it("assumes that a read begun during a write missed it", async () => {
     let end = (): void => undefined;
     await write("first", () => (end = order.read()));
     const second = write("second");
@@ -36,7 +36,7 @@ describe("the order of writes", () => {
     await second;
   });
 
-  it("is not held up by readers that follow each other without a gap", async () => {
+  it("does not let readers starve writes", async () => {
     let end = order.read();
     for (const name of ["first", "second", "third"]) {
       await write(name);
@@ -47,7 +47,7 @@ describe("the order of writes", () => {
     assert.equal(written.length, 3);
   });
 
-  it("writes nothing during work between writes, and goes on when that fails", async () => {
+  it("pauses writes for exclusive work and resumes if it fails", async () => {
     const work = order.between(async () => {
       await nextTurn();
       assert.deepEqual(written, []);

@@ -68,7 +68,7 @@ describe("the entries of a checkpoint", function () {
     return [...latestIn(runs, range)].flatMap(({ key, value }) => (value ? [[key, value]] : []));
   }
 
-  it("are what LevelDB had at its moment, in any range, however that compacts before and afterwards", () =>
+  it("match LevelDB at checkpoint time despite compactions", () =>
     fc.assert(
       fc.asyncProperty(
         fc.array(batch, { minLength: 5, maxLength: 40, size: "max" }),
@@ -185,7 +185,7 @@ describe("a state that is shipped as files", function () {
     assert.deepEqual(await readdir(join(directory, "receiver")), ["CURRENT", "state-1"]);
   }
 
-  it("comes in the same chunks whatever is written meanwhile, and is the state of its moment after a restart", () =>
+  it("is unaffected by later writes and survives a restart", () =>
     withPair(async ({ sender, snapshot, receiver, directory }) => {
       const chunks = await all(snapshot.files!());
       sender.put("inode/3", Buffer.from("later"));
@@ -203,7 +203,7 @@ describe("a state that is shipped as files", function () {
       assert.deepEqual([again.flushedIndex, again.flushedTerm, rows.length], [7, 2, 2999]);
     }));
 
-  it("R17: leaves the old state to a master that is killed behind any chunk, and is installed then", () =>
+  it("R17: keeps the old state after a kill at any chunk, and installs on retry", () =>
     withPair(async ({ snapshot, receiver, directory }) => {
       await receiver.flush();
       const images: string[] = [];
@@ -224,7 +224,7 @@ describe("a state that is shipped as files", function () {
       }
     }));
 
-  it("is refused, with nothing changed, where a bit of any file has flipped, or a file or a chunk is missing", () =>
+  it("is rejected cleanly for a bit flip or a missing file or chunk", () =>
     withPair(async (pair) => {
       const chunks = await all(pair.snapshot.files!());
       const random = seededRandom(1);
@@ -255,7 +255,7 @@ describe("a state that is shipped as files", function () {
       await Promise.all([sender.close(), receiver.close()]);
     }));
 
-  it("writes no file that a database has not", () =>
+  it("writes only database files", () =>
     withPair(async (pair) => {
       for (const name of [
         "../CURRENT",
@@ -269,7 +269,7 @@ describe("a state that is shipped as files", function () {
       }
     }));
 
-  it("ends its store where a file has become shorter", () =>
+  it("fails the metastore if a file was truncated", () =>
     withPair(async ({ sender, snapshot, directory }) => {
       const path = join(directory, "sender/state-1");
       await truncate(join(path, (await readdir(path)).find((name) => name.endsWith(".ldb"))!), 9);
@@ -290,7 +290,7 @@ describe("a state that is shipped as files", function () {
       await receiver.install(7, 2, snapshot.rows(), snapshot.hash);
     }));
 
-  it("sums up to what it says whenever it is taken, beside writes that fill one log after the other", () =>
+  it("matches its checksum despite concurrent log rotation", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       const writing = (async () => {
@@ -311,7 +311,7 @@ describe("a state that is shipped as files", function () {
       await metastore.close();
     }));
 
-  it("gives no rows of a block that has rotted, and names the table", async () => {
+  it("returns no rows from a corrupt block and names the table", async () => {
     const rot = async (path: string) => {
       const name = (await readdir(path)).find((each) => each.endsWith(".ldb"))!;
       const table = await readFile(join(path, name));

@@ -49,7 +49,7 @@ async function runWithStore(directory: string, program: string) {
 describe("a snapshot that a thread reads", function () {
   this.timeout(30_000);
 
-  it("is of one index whatever is written meanwhile, whole and in ranges that are read at once", () =>
+  it("stays at one index during writes and concurrent range reads", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 5, "old");
@@ -82,7 +82,7 @@ describe("a snapshot that a thread reads", function () {
       await closing;
     }));
 
-  it("is shipped in few chunks, each of which costs a master some turns", () =>
+  it("is sent in few chunks", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 5, "x".repeat(500));
@@ -95,7 +95,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("ends the store where the disk has another value, and says the ways back", () =>
+  it("fails the metastore on corruption, with recovery hints", () =>
     withTempDir(async (directory) => {
       let metastore = await openMetastore({ ...common, directory });
       write(metastore, 1, "sound");
@@ -116,7 +116,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("keeps nobody waiting who reads it when it is closed", () =>
+  it("unblocks readers on close", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 1, "row");
@@ -129,7 +129,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("says the cure where the process may not open its files, and can be taken when it may", () =>
+  it("gives a hint at the open file limit and succeeds later", () =>
     withTempDir(async (directory) => {
       const program = `
         const { closeSync, openSync } = await import("node:fs");
@@ -146,7 +146,7 @@ describe("a snapshot that a thread reads", function () {
       assert.match(stdout, /^Cannot take a snapshot of .* raise the limit of open files/);
     }));
 
-  it("leaves half of the files that the process may open to others, and counts those that were closed no more", () =>
+  it("uses at most half the open file limit, not counting closed files", () =>
     withTempDir(async (directory) => {
       const program = `
         const { closeSync, openSync } = await import("node:fs");
@@ -162,7 +162,7 @@ describe("a snapshot that a thread reads", function () {
       assert.match(stdout, /raise the limit of open files/);
     }));
 
-  it("holds up no process that ends while it is read", () =>
+  it("does not block process exit", () =>
     withTempDir(async (directory) => {
       const program =
         "for await (const chunk of (await store.snapshot()).chunks()) process.exit(7);";

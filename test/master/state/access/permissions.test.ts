@@ -113,7 +113,7 @@ describe("create, by a user", () => {
     users.done(bob, newOf(users, "/wx/f", bob));
   });
 
-  it("tells who may search that a name exists before it says that he may not write", () => {
+  it("reports an existing name before missing write permission", () => {
     const users = new Users();
     users.dir("/x", ann, 0o711);
     users.make("/x/f", ann, 0o644);
@@ -124,7 +124,7 @@ describe("create, by a user", () => {
     users.refused(bob, "PermissionDenied", newOf(users, "/no/f", bob, { exclusive: false }));
   });
 
-  it("makes an inode for its caller, in a group of his, and for nobody else", () => {
+  it("allows only the caller's own uid and groups", () => {
     const users = new Users();
     users.refused(bob, "NotPermitted", newOf(users, "/f", bob, { uid: ann.uid }));
     users.refused(bob, "NotPermitted", newOf(users, "/f", bob, { gid: ann.gid }));
@@ -132,7 +132,7 @@ describe("create, by a user", () => {
     assert.deepEqual([status!.uid, status!.gid], [bob.uid, 50]);
   });
 
-  it("gets the group of a set-group-id directory, and no right to run with it", () => {
+  it("inherits a setgid directory's group but drops the setgid bit", () => {
     const users = new Users();
     users.dir("/d", ann, 0o2777);
     const run = users.done(bob, newOf(users, "/d/run", bob, { mode: 0o2755 })).status!;
@@ -145,7 +145,7 @@ describe("create, by a user", () => {
     assert.deepEqual([below.gid, below.mode & 0o2000], [ann.gid, 0o2000]);
   });
 
-  it("makes no device node for anybody but the superuser", () => {
+  it("allows device nodes only for the superuser", () => {
     const users = new Users();
     const node = { fileKind: "charDevice", rdev: 2 ** 32 + 3 } as const;
     users.refused(ann, "NotPermitted", newOf(users, "/null", ann, node));
@@ -166,8 +166,8 @@ describe("create, by a user", () => {
   });
 });
 
-describe("names, by a user", () => {
-  it("are taken out of a directory by who may write and search it", () => {
+describe("directory entries", () => {
+  it("require write and search permission to remove", () => {
     for (const [mode, allowed] of [
       [0o777, true],
       [0o733, true],
@@ -190,7 +190,7 @@ describe("names, by a user", () => {
     }
   });
 
-  it("do not show by the refusal whether they exist where nobody may search", () => {
+  it("are not revealed by errors without search permission", () => {
     const users = new Users();
     users.dir("/d", ann, 0o722);
     users.make("/d/f", ann, 0o644);
@@ -226,7 +226,7 @@ describe("names, by a user", () => {
     users.refused(bob, "PermissionDenied", renameOf(users, "/to/f", "/from/f"));
   });
 
-  it("of directories change their parent only by who may write in them", () => {
+  it("of directories require write permission to change parent", () => {
     const users = new Users();
     users.dir("/a", ann, 0o777);
     users.dir("/b", ann, 0o777);
@@ -236,7 +236,7 @@ describe("names, by a user", () => {
     users.done(ann, renameOf(users, "/a/e", "/b/d"));
   });
 
-  it("are given by links to what is one's own, or may be read and written and runs with no rights", () => {
+  it("can link only to owned files or read-write files without set-id bits", () => {
     const users = new Users();
     const linkTo = (path: string): Command => ({
       kind: "link",
@@ -266,7 +266,7 @@ describe("names, by a user", () => {
     });
   });
 
-  it("that the UFS holds never go as a whole", () => {
+  it("in the UFS are never removed as a whole tree", () => {
     const users = new Users();
     users.dir("/d", ann, 0o755);
     users.make("/d/f", ann, 0o644);
@@ -319,7 +319,7 @@ describe("attributes, by a user", () => {
     }
   });
 
-  it("show now as times by whoever may write, any other time by the owner", () => {
+  it("allow writers to touch, and only the owner to set other times", () => {
     const users = new Users();
     const { machine } = users;
     const inode = users.make("/f", ann, 0o464);
@@ -335,7 +335,7 @@ describe("attributes, by a user", () => {
     assert.equal(machine.at("/f").mtime.sec, machine.wallSeconds);
   });
 
-  it("name another owner by the superuser alone, another group by its owner who belongs to it", () => {
+  it("allow chown by the superuser, and chgrp by an owner in the group", () => {
     const users = new Users();
     const inode = users.make("/f", ann, 0o644);
     const chown = (change: { uid?: number; gid?: number }) => ({ ...attributes(inode), ...change });
@@ -352,7 +352,7 @@ describe("attributes, by a user", () => {
     users.done(bob, chown({ gid: 77 }));
   });
 
-  it("lose setgid in a mode that a stranger to the group sets", () => {
+  it("lose setgid on chmod by a non-member", () => {
     const users = new Users();
     const inode = users.make("/f", ann, 0o755, { gid: 20 });
     users.done(ann, { ...attributes(inode), mode: 0o6755 });
@@ -361,7 +361,7 @@ describe("attributes, by a user", () => {
     assert.equal(users.mode("/f"), 0o6755);
   });
 
-  it("lose setuid and setgid when anybody changes owner or group, unless he gives a mode with them; directories keep theirs", () => {
+  it("of files lose set-id bits on chown unless a mode is given", () => {
     const users = new Users();
     const file = users.make("/f", ann, 0o6755);
     const directory = users.dir("/d", ann, 0o2755);
@@ -377,7 +377,7 @@ describe("attributes, by a user", () => {
 });
 
 describe("content, by a user", () => {
-  it("is cut by who may write it", () => {
+  it("requires write permission to truncate", () => {
     const users = new Users();
     const inode = users.make("/f", ann, 0o4755);
     users.refused(bob, "PermissionDenied", { kind: "truncate", inode, size: 5 });
@@ -389,7 +389,7 @@ describe("content, by a user", () => {
     users.refused(ann, "PermissionDenied", { kind: "truncate", inode, size: 7 });
   });
 
-  it("is written under a lease, which who may not write does not get", () => {
+  it("requires write permission to lease", () => {
     const users = new Users();
     const session = users.machine.openSession();
     const inode = users.make("/f", ann, 0o644);
@@ -409,7 +409,7 @@ describe("content, by a user", () => {
     users.refused(bob, "PermissionDenied", { kind: "lease", inode }, users.machine.openSession());
   });
 
-  it("runs with nobody's rights after a commit, in the store too, unless the superuser wrote it", () => {
+  it("loses set-id bits on an unprivileged commit, also in the UFS", () => {
     for (const by of [bob, undefined]) {
       const users = new Users();
       const { machine } = users;
@@ -435,7 +435,7 @@ describe("content, by a user", () => {
     }
   });
 
-  it("is sent to its store by who may write it", () => {
+  it("requires write permission to persist", () => {
     const users = new Users();
     const inode = users.make("/f", ann, 0o644);
     users.refused(bob, "PermissionDenied", { kind: "persist", inode });
@@ -444,7 +444,7 @@ describe("content, by a user", () => {
 });
 
 describe("administration", () => {
-  it("is the superuser's: mounts, and jobs that run with the rights of workers", () => {
+  it("of mounts and jobs requires the superuser", () => {
     const users = new Users();
     const place = { parent: rootInodeId, name: "m" };
     const mount: Command = {

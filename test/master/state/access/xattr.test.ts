@@ -138,7 +138,7 @@ describe("extended attributes", () => {
     }
   });
 
-  it("are read by the same rules, and what must not be known of is not there", () => {
+  it("follow the same rules on read, and are hidden without permission", () => {
     const machine = Machine.make();
     const file = machine.create("/f", { mode: 0o640 }).inode;
     const link = machine.create("/l", { fileKind: "symlink", target: "f" }).inode;
@@ -178,7 +178,7 @@ describe("extended attributes", () => {
     machine.refused("ReadOnly", remove(machine.at("/m").id, "user.a"));
   });
 
-  it("die with their inode, in every way that an inode dies", () => {
+  it("are deleted with their inode in every case", () => {
     const machine = Machine.make();
     const file = () => machine.create("/f").inode;
     const directory = () => machine.mkdir("/f").inode;
@@ -213,7 +213,7 @@ describe("extended attributes", () => {
     }
   });
 
-  it("die with a file that gets one in the entry that reaps it", () => {
+  it("are deleted even if set in the entry that reaps the file", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false });
@@ -223,7 +223,7 @@ describe("extended attributes", () => {
     assert.deepEqual(machine.state.entries("xattr/"), []);
   });
 
-  it("keep a removed directory from being a place for names", () => {
+  it("do not let a removed directory accept entries", () => {
     const machine = Machine.make();
     const { inode } = machine.mkdir("/d");
     machine.done(set(inode, "user.a"));
@@ -232,7 +232,7 @@ describe("extended attributes", () => {
     assert.equal(machine.inode(inode).nlink, 0);
   });
 
-  it("are told of in the change feed", () => {
+  it("appear in the change feed", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     for (const command of [set(inode, "user.a"), remove(inode, "user.a")]) {
@@ -271,7 +271,7 @@ describe("special files", () => {
     }
   });
 
-  it("are in no store, move and go without one, and are found by name like all others", () => {
+  it("behave like other entries but never reach the UFS", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     for (const fileKind of ["fifo", "socket", "charDevice", "blockDevice"] as const) {
@@ -290,8 +290,8 @@ describe("special files", () => {
   });
 });
 
-describe("access control lists of the namespace", () => {
-  it("show their mask in the mode, are changed by chmod, and go again", () => {
+describe("ACLs", () => {
+  it("show their mask in the mode, follow chmod, and can be removed", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o640 });
     const status = machine.done(set(inode, accessAclName, encodeAcl(listFor(machine, inode))))
@@ -308,7 +308,7 @@ describe("access control lists of the namespace", () => {
     machine.done(remove(inode, accessAclName));
   });
 
-  it("that say no more than a mode are the mode", () => {
+  it("are stored as a mode if equivalent to one", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o4640 });
     machine.done(set(inode, accessAclName, encodeAcl(listFor(machine, inode))));
@@ -317,7 +317,7 @@ describe("access control lists of the namespace", () => {
     assert.deepEqual([mode, acl, xattrCount], [0o4751, undefined, undefined]);
   });
 
-  it("are refused by case", () => {
+  it("are rejected with the right error in each case", () => {
     const machine = Machine.make();
     const file = machine.create("/f", { mode: 0o666 }).inode;
     const directory = machine.mkdir("/d").inode;
@@ -360,7 +360,7 @@ describe("access control lists of the namespace", () => {
     assert.equal(codeOf(machine, unlink, stranger), "PermissionDenied");
   });
 
-  it("let names be changed by one entry that grants both to write and to search, not by two", () => {
+  it("require write and search permission in a single entry", () => {
     const machine = Machine.make();
     const { inode } = machine.mkdir("/d", { mode: 0o700 });
     const [userObj, , groupObj, mask, other] = listFor(machine, inode);
@@ -372,7 +372,7 @@ describe("access control lists of the namespace", () => {
     assert.equal(codeOf(machine, make, { ...stranger, groups: [3] }), "done");
   });
 
-  it("take setgid away from who does not belong to the group", () => {
+  it("clear setgid when set by a non-member", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o2750, gid: 5000 });
     codeOf(machine, set(inode, accessAclName, encodeAcl(aclOfMode(0o711))), owner);
@@ -396,7 +396,7 @@ describe("access control lists of the namespace", () => {
     assert.deepEqual([link.mode, link.hasAcl], [0o777, undefined]);
   });
 
-  it("that are inherited and say no more than the mode are not kept", () => {
+  it("are not stored if inherited and equivalent to the mode", () => {
     const machine = Machine.make();
     const { inode } = machine.mkdir("/d");
     machine.done(set(inode, defaultAclName, encodeAcl(aclOfMode(0o750))));
@@ -405,7 +405,7 @@ describe("access control lists of the namespace", () => {
     assert.equal(machine.at("/d/f").xattrCount, undefined);
   });
 
-  it("without a default, the umask is taken from the mode", () => {
+  it("leave the umask in effect without a default ACL", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     assert.equal(machine.create("/d/f", { mode: 0o4666, umask: 0o027 }).mode, 0o4640);

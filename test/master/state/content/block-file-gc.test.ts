@@ -7,7 +7,7 @@ import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { Machine } from "../machine-fixture.ts";
 import { OverwrittenFile } from "../overwritten-file.ts";
 
-describe("evacuation of block files", () => {
+describe("block file garbage collection", () => {
   let machine: Machine;
   let worker: WorkerId;
   let file: OverwrittenFile;
@@ -39,7 +39,7 @@ describe("evacuation of block files", () => {
       .filter(({ fileOffset }) => fileOffset >= 90)
       .map(({ fileOffset, length, writeId, offset }) => [fileOffset, length, writeId, offset]);
 
-  describe("is wanted", () => {
+  describe("is requested", () => {
     const ways: Record<string, () => void> = {
       "for what is overwritten": () => {
         for (let i = 0; i < 50; i++) file.write(0, 199);
@@ -69,14 +69,14 @@ describe("evacuation of block files", () => {
       });
     }
 
-    it("neither for what is appended, nor for a file that is emptied", () => {
+    it("neither for appends nor for truncation to zero", () => {
       for (let at = 0; at < 10_000; at += 1000) file.write(at, at + 1000);
       machine.done({ kind: "truncate", inode: file.inode, size: 0 });
       assert.equal(file.of.blockFileGc, undefined);
       machine.refused("InvalidArgument", { kind: "startBlockFileGc", inode: file.inode });
     });
 
-    it("until all is dealt with that was lost, also while it was looked at", () => {
+    it("until all dead bytes are handled, including new ones", () => {
       file.write(0, 100, { unnamed: 10_000 });
       end(0);
       assert.ok(file.isWanted);
@@ -88,7 +88,7 @@ describe("evacuation of block files", () => {
     });
   });
 
-  it("leaves the block file to the garbage, and the file as it was", async () => {
+  it("frees the block file without changing the content", async () => {
     const { sparse, extents } = await leftovers();
     const before = file.of;
     const writeId = start();
@@ -107,7 +107,7 @@ describe("evacuation of block files", () => {
     assert.equal(file.blockFile(sparse), undefined);
   });
 
-  it("moves of what is written meanwhile only the bytes before that", async () => {
+  it("relocates only the bytes before a concurrent write", async () => {
     const { sparse, extents } = await leftovers();
     const writeId = start();
     const over = [file.write(90, 100), file.write(170, 180)];
@@ -121,7 +121,7 @@ describe("evacuation of block files", () => {
     ]);
   });
 
-  it("moves no extent that has grown, or has other bytes of the same block file", async () => {
+  it("skips extents that grew or were remapped", async () => {
     file.churn();
     file.write(200, 210, { release: false });
     file.write(300, 310, { release: false });
@@ -133,7 +133,7 @@ describe("evacuation of block files", () => {
     assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId }), "unknown");
   });
 
-  it("is one at a time: what was in flight is nobody's", async () => {
+  it("orphans the previous run when a new one starts", async () => {
     const { extents } = await leftovers();
     const [first, second] = [start(), start()];
     assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId: first }), "unknown");
@@ -145,7 +145,7 @@ describe("evacuation of block files", () => {
     machine.refused("Stale", move(third, extents));
   });
 
-  it("is for a bounded number of extents in one block, with holders", async () => {
+  it("requires holders and a bounded number of extents in one block", async () => {
     const { extents } = await leftovers();
     const writeId = start();
     const empty = { ...extents[0]!, length: 0 };
@@ -155,7 +155,7 @@ describe("evacuation of block files", () => {
     machine.refused("NotPermitted", move(writeId, extents), machine.openSession());
   });
 
-  it("leaves nothing behind of a file that goes", () => {
+  it("leaves nothing of a deleted file", () => {
     file.churn();
     start();
     machine.done({ kind: "unlink", parent: rootInodeId, name: "a", held: false });

@@ -81,7 +81,7 @@ class Scattered {
 describe("compaction of extents", function () {
   this.timeout(60_000);
 
-  it("is wanted as soon as a file has very many small ones, and the version stays when it is done", () => {
+  it("is requested for many small extents and keeps the version", () => {
     assert.ok(!new Scattered(fewExtents).isWanted());
     const world = new Scattered();
     assert.ok(world.isWanted());
@@ -97,7 +97,7 @@ describe("compaction of extents", function () {
     assert.ok(!world.isWanted());
   });
 
-  it("tells readers that the bytes lie elsewhere", () => {
+  it("notifies readers of the new layout", () => {
     const world = new Scattered();
     const writeId = world.start();
     const { machine } = world;
@@ -108,7 +108,7 @@ describe("compaction of extents", function () {
     assert.ok(world.of.placement! > writeId);
   });
 
-  it("gives the block files that it takes the place of to the garbage, once nothing else names them", () => {
+  it("frees replaced block files once unreferenced", () => {
     const world = new Scattered();
     const { machine, inode } = world;
     const before = machine.state.entries("blockFile/").length;
@@ -123,7 +123,7 @@ describe("compaction of extents", function () {
     assert.ok(machine.state.get(blockFileKey(inode, world.of.compaction!.done!)));
   });
 
-  it("is over as soon as a byte of its range is written, cut or replaced, and its block file is nobody's", () => {
+  it("aborts and orphans its block file if its range changes", () => {
     const changes: ((world: Scattered) => void)[] = [
       (world) => world.write([1599]),
       (world) => world.write([0]),
@@ -145,7 +145,7 @@ describe("compaction of extents", function () {
     }
   });
 
-  it("goes on when something else of the file is written", () => {
+  it("survives writes outside its range", () => {
     const world = new Scattered();
     const writeId = world.start();
     world.write([1600]);
@@ -155,7 +155,7 @@ describe("compaction of extents", function () {
     assert.equal(world.of.extentCount, 1150 - 800 + 16);
   });
 
-  it("is one at a time, and one that was left behind is ended by whoever leads", () => {
+  it("runs one at a time, and any leader can abort it", () => {
     const world = new Scattered();
     const { machine, inode } = world;
     const first = world.start();
@@ -170,7 +170,7 @@ describe("compaction of extents", function () {
     machine.refused("Stale", world.compactCommand(second));
   });
 
-  it("is not over for a file that was written since it was looked at", () => {
+  it("stays requested if the file changed since the scan", () => {
     const world = new Scattered();
     const { machine, inode } = world;
     const { version } = world.of;
@@ -183,7 +183,7 @@ describe("compaction of extents", function () {
     assert.equal(wanted(), 0);
   });
 
-  it("is for ranges of a bounded number of extents, with holders, that become fewer", () => {
+  it("requires holders and a bounded range whose extent count shrinks", () => {
     const world = new Scattered();
     const { machine, inode } = world;
     for (const [from, to] of [
@@ -204,7 +204,7 @@ describe("compaction of extents", function () {
     machine.refused("NotPermitted", { kind: "startCompaction", inode, from: 0, to: 9 }, session);
   });
 
-  it("of what stays scattered is not asked for again before there is twice as much of it", () => {
+  it("is not requested again until fragmentation doubles", () => {
     const world = new Scattered();
     world.end();
     for (let at = 2 * count; at <= 4 * count; at += 800) {
@@ -214,7 +214,7 @@ describe("compaction of extents", function () {
     assert.ok(world.isWanted());
   });
 
-  it("is not asked for large extents", () => {
+  it("is not requested for large extents", () => {
     const world = new Scattered(10);
     for (let block = 1; block < 6; block++) {
       world.write(
@@ -226,7 +226,7 @@ describe("compaction of extents", function () {
     assert.ok(!world.isWanted());
   });
 
-  it("leaves nothing behind of a file that goes", () => {
+  it("leaves nothing of a deleted file", () => {
     const world = new Scattered();
     const { machine } = world;
     world.start();
@@ -248,7 +248,7 @@ describe("compaction of extents", function () {
 describe("a commit over very many extents", function () {
   this.timeout(60_000);
 
-  it("is done in parts of a bounded size, the rest by the same command, and by nobody else", () => {
+  it("applies in bounded parts that only the same command can continue", () => {
     const world = new Scattered(3 * replaceLimit);
     const { machine, inode, session, worker } = world;
     machine.isChecked = false;

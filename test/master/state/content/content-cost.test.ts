@@ -80,7 +80,7 @@ class Costs {
   }
 }
 
-describe("what content costs", function () {
+describe("content command cost:", function () {
   this.timeout(60_000);
 
   it("an append is as cheap as the first one, and a stream of them is one extent per block", () => {
@@ -121,7 +121,7 @@ describe("what content costs", function () {
     assert.ok(costs.max <= 5 * few, `${String(costs.max)} rows`);
   });
 
-  it("a long tail is cut off at once and taken away in steps, whoever leads then", () => {
+  it("a long tail is truncated immediately and cleared in steps by any leader", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(1200);
@@ -166,7 +166,7 @@ describe("what content costs", function () {
     assert.equal(machine.inode(inode).extentCount, 1);
   });
 
-  it("nothing takes away what is written after a persist that came before the last of a tail was gone", () => {
+  it("clearing a tail preserves writes that follow a persist", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(600);
@@ -206,7 +206,7 @@ describe("what content costs", function () {
     }
   });
 
-  it("many files that are reclaimed at once are so in steps", () => {
+  it("many files are reclaimed in bounded steps", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const names = Array.from({ length: 15 }, (_, i) => `f${String(i)}`);

@@ -567,7 +567,7 @@ describe("content", () => {
     );
   });
 
-  it("has all of it in the store in the end", () => {
+  it("is eventually persisted in full", () => {
     fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
         const world = new World(size);

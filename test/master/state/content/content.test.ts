@@ -66,7 +66,7 @@ async function shownExtents(machine: Machine, inode: InodeId): Promise<string[]>
 }
 
 describe("the write lease", () => {
-  it("is one per file, and the same for one session", () => {
+  it("is exclusive per file and idempotent per session", () => {
     const { machine, session, inode, writeId } = opened();
     const other = machine.openSession();
     assert.equal(machine.done({ kind: "lease", inode }, session).writeId, writeId);
@@ -78,7 +78,7 @@ describe("the write lease", () => {
     machine.refused("LeaseLost", { kind: "releaseLease", inode, writeId }, session);
   });
 
-  it("is recalled when another session asks for it, once, and by a part of a request too", () => {
+  it("is recalled once on conflict, even by part of a request", () => {
     const { machine, session, inode, writeId } = opened();
     const [second, third] = [machine.openSession(), machine.openSession()];
     const asked = machine.clusterTimeMs;
@@ -103,7 +103,7 @@ describe("the write lease", () => {
     assert.equal(machine.inode(inode).lease?.recalledAtMs, undefined);
   });
 
-  it("that is recalled and not let go is taken away, and its holder can publish nothing more", () => {
+  it("is revoked if a recall is ignored, which fences its holder", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const other = machine.openSession();
     machine.done({ kind: "fenceLease", inode, writeId });
@@ -127,7 +127,7 @@ describe("the write lease", () => {
     machine.done({ kind: "lease", inode }, other);
   });
 
-  it("is for files and sessions", () => {
+  it("requires a file and a session", () => {
     const { machine, session } = opened();
     const directory = machine.mkdir("/d").inode;
     const pipe = machine.create("/p", { fileKind: "fifo" }).inode;
@@ -155,7 +155,7 @@ describe("the write lease", () => {
 });
 
 describe("commit", () => {
-  it("publishes the bytes as the next version, with who keeps them", async () => {
+  it("publishes the next version with its holders", async () => {
     const { machine, session, worker, inode, writeId } = opened();
     const extents = extentsOver(writeId, 0, 250);
     const { status } = machine.done(
@@ -198,7 +198,7 @@ describe("commit", () => {
     machine.refused("LeaseLost", { ...commit, baseVersion: 3 }, session);
   });
 
-  it("refuses extents that no honest writer sends", () => {
+  it("rejects invalid extents", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const [good] = extentsOver(writeId, 0, 10);
     const bad = [
@@ -246,7 +246,7 @@ describe("commit", () => {
     assert.equal(blockFileOf(machine.state, inode, writeId)!.references, 3);
   });
 
-  it("makes a block file garbage when nothing names it any more, and it is gone after its grace", async () => {
+  it("frees an unreferenced block file after the grace period", async () => {
     const { machine, session, worker, inode, writeId } = opened();
     const holders = [worker];
     const extents = extentsOver(writeId, 0, 100);
@@ -299,7 +299,7 @@ describe("commit", () => {
     assert.deepEqual(await blockFilesOf(machine.state, inode), []);
   });
 
-  it("turns a store's object into extents when a part is overwritten, and still says where the rest is", async () => {
+  it("still references the rest of a partly overwritten UFS object", async () => {
     const { machine, session, worker } = opened();
     const directory = unloadedDirectory(machine);
     machine.done(pageOf(directory, [entryOf("x", { size: 250 })]));
@@ -350,7 +350,7 @@ describe("commit", () => {
     ]);
   });
 
-  it("keeps the time of a write that was seen before, unless that is long ago or to come", () => {
+  it("uses the client's write time unless too old or in the future", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const made = machine.inode(inode).ctime;
     machine.wallSeconds += 50;
@@ -406,7 +406,7 @@ describe("truncate", () => {
     assert.deepEqual(await shownExtents(machine, inode), [`0+100@${w}.0.0`, `100+30@${w}.1.0`]);
   });
 
-  it("A25: of a whole file to nothing leaves an empty file", async () => {
+  it("A25: to zero leaves an empty file", async () => {
     const machine = Machine.make();
     const directory = unloadedDirectory(machine);
     machine.done(pageOf(directory, [entryOf("x", { size: 250 })]));
@@ -417,7 +417,7 @@ describe("truncate", () => {
     assert.equal(machine.inode(id).source, undefined);
   });
 
-  it("leaves the own lease as it is, and tells the new version", () => {
+  it("keeps the caller's lease and returns the new version", () => {
     const { machine, session, inode, writeId } = opened();
     const { status } = machine.done({ kind: "truncate", inode, size: 7 }, session);
     assert.equal(status!.version, 2);
@@ -441,7 +441,7 @@ describe("unlinked files", () => {
     assert.equal((await garbageBefore(machine.state, 9999, 9)).length, 1);
   });
 
-  it("are let go by the end of the session", async () => {
+  it("are released when the session ends", async () => {
     const { machine, session } = opened();
     machine.done({ kind: "unlink", parent: rootInodeId, name: "a", held: true }, session);
     machine.done({ kind: "closeSession", session });
@@ -470,7 +470,7 @@ describe("unlinked files", () => {
   });
 });
 
-describe("versions that are read", () => {
+describe("held versions", () => {
   /** Writes successive one-byte versions, each under its own lease. */
   function writer() {
     const { machine, session, worker, inode, writeId } = opened();
@@ -496,7 +496,7 @@ describe("versions that are read", () => {
     };
   }
 
-  it("keep what they are made of until they are let go, and nothing of the versions that came between", async () => {
+  it("retain their block files until released, but not intermediate versions", async () => {
     const { machine, inode, write, reap, blockFiles } = writer();
     const reader = machine.openSession();
     write();
@@ -521,7 +521,7 @@ describe("versions that are read", () => {
     assert.equal(machine.inode(inode).holds, 0);
   });
 
-  it("are let go by the end of the session, with the file that has no name any more", async () => {
+  it("are released with an unlinked file when the session ends", async () => {
     const { machine, inode, write, reap, blockFiles } = writer();
     const reader = machine.openSession();
     const read = write();
@@ -537,7 +537,7 @@ describe("versions that are read", () => {
     assert.deepEqual(machine.state.entries("reading/"), []);
   });
 
-  it("are versions that there are or were, of files, for sessions", () => {
+  it("require a session and a current or past file version", () => {
     const { machine, inode, session } = writer();
     machine.refused("InvalidArgument", { kind: "retain", inode, version: 2 }, session);
     machine.refused("InvalidArgument", { kind: "retain", inode, version: 0 }, session);
@@ -548,7 +548,7 @@ describe("versions that are read", () => {
 });
 
 describe("lost files", () => {
-  it("L9: follow from the state alone: lost with the last holder, whole again with the first", async () => {
+  it("L9: are lost with the last holder and recover when one returns", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w1"), machine.worker("w2")];
     const session = machine.openSession();
@@ -567,7 +567,7 @@ describe("lost files", () => {
   });
 });
 
-describe("holders that are there without the bytes", () => {
+describe("live holders that lack the data", () => {
   function prepared() {
     const machine = Machine.make();
     const holders = [machine.worker("w1"), machine.worker("w2")] as [WorkerId, WorkerId];
@@ -577,7 +577,7 @@ describe("holders that are there without the bytes", () => {
   const holdersOf = (machine: Machine, inode: InodeId, writeId: WriteId) =>
     blockFileOf(machine.state, inode, writeId)?.holders;
 
-  it("lose the duty; without any holder the file is lost, also after the worker registers again", async () => {
+  it("are removed, and the file stays lost even if they register again", async () => {
     const { machine, holders, inode, writeId } = prepared();
     const blockFiles = [{ inode, writeId }];
     machine.done({ kind: "holderGone", worker: holders[0], blockFiles });
@@ -593,7 +593,7 @@ describe("holders that are there without the bytes", () => {
     assert.equal(await isLost(machine.state, inode), false, "nothing names the bytes any more");
   });
 
-  it("stay holders of what is being written: the bytes may be there again", () => {
+  it("remain holders of open writes", () => {
     const { machine, holders, session, inode } = prepared();
     const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
     const extents = extentsOver(writeId, 0, 50);
@@ -607,7 +607,7 @@ describe("holders that are there without the bytes", () => {
     assert.deepEqual(holdersOf(machine, inode, writeId), [holders[1]]);
   });
 
-  it("pass over what they do not keep, in commands of a bounded size, from the leader alone", () => {
+  it("are removed only by bounded leader commands that skip unrelated data", () => {
     const { machine, holders, session, inode, writeId } = prepared();
     const others = [
       { inode, writeId: (writeId + 1) as WriteId },

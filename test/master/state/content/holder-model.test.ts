@@ -52,8 +52,8 @@ interface File {
   hasName: boolean;
 }
 
-describe("workers and what they keep", () => {
-  it("are those of a plain model, as they come, are lost, come back, leave and lose copies", async () => {
+describe("holders", () => {
+  it("match a reference model as workers join, fail, leave and lose replicas", async () => {
     await followsModel(step, () => {
       const driver = new Driver();
       const { machine } = driver;

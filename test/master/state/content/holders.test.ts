@@ -14,7 +14,7 @@ import { commitCommand, extentsOver, Machine } from "../machine-fixture.ts";
 
 const size = 50;
 
-describe("workers that become holders", () => {
+describe("new holders", () => {
   function prepared() {
     const machine = Machine.make();
     const [a, b, c] = ["a", "b", "c"].map((uuid) => machine.worker(uuid)) as [
@@ -31,7 +31,7 @@ describe("workers that become holders", () => {
     return { machine, session, a, b, c, add, holders, ...written };
   }
 
-  it("take the place of one that is lost, which comes back to a copy that it need not keep", () => {
+  it("replace a lost holder, whose replica is released on return", () => {
     const { machine, a, b, c, add, holders } = prepared();
     assert.equal(add(c), 1);
     assert.deepEqual(holders(), [a, b, c]);
@@ -46,7 +46,7 @@ describe("workers that become holders", () => {
     assert.deepEqual(holders(), [b, c, d]);
   });
 
-  it("are none of what was written, replaced or persisted since, nor while they are lost", () => {
+  it("are not added if lost, or if the data changed or was persisted", () => {
     const { machine, session, b, c, add, holders, inode, writeId } = prepared();
     assert.equal(add(c, { size: size - 1 }), 0);
     assert.equal(add(c, { writeId: (writeId + 1) as WriteId }), 0);
@@ -69,7 +69,7 @@ describe("workers that become holders", () => {
     assert.equal(holders().includes(c), false);
   });
 
-  it("are looked for as long as there are fewer than the writer wanted", () => {
+  it("are sought until the write replica count is met", () => {
     const { machine, session, a, b, c } = prepared();
     const short = () => machine.state.entries("short/").map(([key]) => firstIdOf(key));
     const written = machine.write("/y", size, { holders: [a], wanted: 2, session });
@@ -88,7 +88,7 @@ describe("workers that become holders", () => {
     assert.deepEqual(short(), [], "a store has it");
   });
 
-  it("take the place of one that is drained, which stays so when it comes back", () => {
+  it("replace a draining holder, which keeps draining on return", () => {
     const { machine, a, b, c, add, holders } = prepared();
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "workerLost", worker: a });
@@ -101,7 +101,7 @@ describe("workers that become holders", () => {
     machine.refused("NotFound", { kind: "drainWorker", worker: 99 as WorkerId, end: false });
   });
 
-  it("are no more drained than leaves one that takes what is written", () => {
+  it("cannot all be drained", () => {
     const { machine, a, b, c } = prepared();
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "workerLost", worker: b });
@@ -111,7 +111,7 @@ describe("workers that become holders", () => {
     machine.done({ kind: "drainWorker", worker: c, end: false });
   });
 
-  it("are not those that leave or are all lost: who wrote there is told so, and writes elsewhere", () => {
+  it("cannot be leaving or all lost, so the writer retries elsewhere", () => {
     const { machine, session, a, b, c } = prepared();
     const write = (path: string, holders: readonly WorkerId[]) => () =>
       machine.write(path, size, { holders, session });
@@ -122,7 +122,7 @@ describe("workers that become holders", () => {
     assert.throws(write("/drained", [a, c]), /Stale.*no longer accepts new data/s);
   });
 
-  it("are none once they were forgotten, and others when they come back", () => {
+  it("exclude forgotten workers, which return with a new identity", () => {
     const { machine, session, a, b } = prepared();
     machine.refused("Busy", { kind: "forgetWorker", worker: a });
     machine.done({ kind: "workerLost", worker: a });
@@ -141,7 +141,7 @@ describe("workers that become holders", () => {
     );
   });
 
-  it("are never a reason to drop the last copy", () => {
+  it("never cause the last replica to be dropped", () => {
     const worker = fc.nat(3);
     const step = fc.oneof(
       fc.record({ kind: fc.constantFrom("lose", "return", "wipe"), worker }),

@@ -26,7 +26,7 @@ describe("Holes in files", () => {
   const punch = (inode: InodeId, from: number, to: number) =>
     machine.done({ kind: "punch", inode, from, to }, session).status!;
 
-  it("are counted as they come, are filled and are cut off", () => {
+  it("are counted when punched, filled and truncated", () => {
     const holders = [machine.worker("one")];
     const made = machine.done(createCommand(rootInodeId, "a", { lease: true }), session);
     const [{ inode }, writeId] = [made.status!, made.writeId!];
@@ -68,7 +68,7 @@ describe("Holes in files", () => {
     });
   }
 
-  it("show nothing of what a store has there", () => {
+  it("hide the UFS data beneath them", () => {
     const entries = [entryOf("x", { size: 250 }), entryOf("large", { size: 200_000 })];
     const mount = { kind: "mount", parent: rootInodeId, name: "m", readOnly: false } as const;
     const mounted = machine.done({ ...mount, uri: "file:///m", options: {} });
@@ -88,7 +88,7 @@ describe("Holes in files", () => {
     machine.refused("NotSupported", { kind: "punch", inode: large, from: 0, to: 5 }, session);
   });
 
-  it("leave what a store has when all is taken that was written behind it", () => {
+  it("preserve UFS data when they cover all appended bytes", () => {
     machine.done(pageOf(rootInodeId, [entryOf("x", { size: 250 })]));
     const { id: inode } = machine.at("/x");
     const { writeId } = machine.done({ kind: "lease", inode }, session);

@@ -150,7 +150,7 @@ class Clients {
 }
 
 describe("leases and holds", () => {
-  it("are those of a plain model, for clients that ask twice, come back and go", async () => {
+  it("match a reference model as clients retry, return and leave", async () => {
     await followsModel(step, () => {
       const clients = new Clients();
       const model = new Model(clients.inodes);

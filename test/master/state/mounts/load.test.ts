@@ -52,7 +52,7 @@ const renameIn = (
   noReplace: false,
 });
 
-describe("a listing of what is known already", () => {
+describe("a refresh listing", () => {
   let machine: Machine;
   let root: InodeId;
 
@@ -62,7 +62,7 @@ describe("a listing of what is known already", () => {
     machine.done(pageOf(root, [entryOf("a"), entryOf("b"), entryOf("d", { kind: "directory" })]));
   });
 
-  it("takes away what the store has no more, and says since when that is so", () => {
+  it("removes vanished entries and records the sync time", () => {
     const before = machine.at("/m/a").id;
     machine.done(refreshOf(machine, root, ["a", "d"]));
     assert.ok(!machine.exists("/m/a") && !machine.exists("/m/d") && machine.exists("/m/b"));
@@ -71,7 +71,7 @@ describe("a listing of what is known already", () => {
     assert.equal(machine.pending().length, 0, "nothing is to be done in the store");
   });
 
-  it("leaves modes, owners and times as they were set here, which a bucket does not hear of", () => {
+  it("keeps modes, owners and times that a bucket cannot store", () => {
     machine = Machine.make();
     root = mountAt(machine, "s3://bucket");
     machine.done(pageOf(root, [entryOf("a")]));
@@ -95,7 +95,7 @@ describe("a listing of what is known already", () => {
     assert.deepEqual(shown(), { ...set, mtime: entryOf("a").mtime });
   });
 
-  it("leaves alone what became another inode since it was compared", () => {
+  it("skips names whose inode changed since the comparison", () => {
     const command = refreshOf(machine, root, ["a"]);
     machine.done(command);
     // Another listing found it again.
@@ -104,7 +104,7 @@ describe("a listing of what is known already", () => {
     assert.ok(machine.exists("/m/a"));
   });
 
-  it("leaves alone what is nowhere else: not persisted, written, with names below, mounts", () => {
+  it("keeps unpersisted or open files, nonempty directories and mounts", () => {
     const session = machine.openSession();
     machine.done(createCommand(root, "new", { writeType: "MUST_CACHE" }), session);
     machine.done({ kind: "lease", inode: machine.at("/m/a").id }, session);
@@ -124,7 +124,7 @@ describe("a listing of what is known already", () => {
     for (const name of names) assert.ok(machine.exists(`/m/${name}`), name);
   });
 
-  it("takes nothing for gone or changed that is on its way in the store", () => {
+  it("skips names with pending write-back", () => {
     const { id, version } = machine.at("/m/a");
     machine.done(renameIn(root, "a", "c"));
     machine.done(refreshOf(machine, root, ["c"]));
@@ -140,7 +140,7 @@ describe("a listing of what is known already", () => {
     assert.ok(!machine.exists("/m/b"), "now it is said by who knows");
   });
 
-  it("knows a further name only when the store has its copy", () => {
+  it("considers a hard link only once it is persisted", () => {
     const { id, source } = machine.at("/m/a");
     machine.done({ kind: "link", inode: id, parent: root, name: "l" });
     machine.done(refreshOf(machine, root, ["l"]));
@@ -155,7 +155,7 @@ describe("a listing of what is known already", () => {
     assert.equal(machine.inode(id).nlink, 1);
   });
 
-  it("replaces what changed its kind or its target, and no directory with names", () => {
+  it("replaces entries whose kind or target changed, except nonempty directories", () => {
     const link = (target: string) => entryOf("b", { kind: "symlink", target });
     machine.done(refreshOf(machine, root, [], { entries: [link("x")] }));
     machine.done(refreshOf(machine, root, [], { entries: [link("y")] }));
@@ -168,7 +168,7 @@ describe("a listing of what is known already", () => {
     assert.equal(machine.at("/m/d").kind, "file");
   });
 
-  it("keeps a directory that is nothing but its objects, when they were removed from here", () => {
+  it("keeps an implicit directory emptied through Weir", () => {
     const bucket = Machine.make();
     const top = mountAt(bucket, "s3://bucket");
     const directories = ["d", "e"].map((name) => entryOf(name, { kind: "directory" }));
@@ -184,7 +184,7 @@ describe("a listing of what is known already", () => {
     assert.equal(bucket.at("/m/d").kind, "file", "something else has its name");
   });
 
-  it("takes a directory away that others removed, though something was written or removed in it from here", () => {
+  it("removes an externally deleted directory despite earlier changes in it", () => {
     for (const [uri, isRemoved] of [
       ["webhdfs://host:9870/data", true],
       ["s3://bucket", false],
@@ -204,7 +204,7 @@ describe("a listing of what is known already", () => {
     }
   });
 
-  it("has the store move and remove a directory of the cache alone, once it shows that or names in it", () => {
+  it("enables write-back for a cache-only directory found in the UFS", () => {
     const cached = { writeType: "MUST_CACHE" } as const;
     machine.mkdir("/m/shown", cached);
     machine.mkdir("/m/above", cached);
@@ -222,7 +222,7 @@ describe("a listing of what is known already", () => {
     );
   });
 
-  it("keeps a directory of a bucket whose last file has left it, before that is told", () => {
+  it("keeps a bucket directory while its last file's move is unreported", () => {
     machine = Machine.make();
     root = mountAt(machine, "s3://bucket");
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
@@ -233,7 +233,7 @@ describe("a listing of what is known already", () => {
     assert.ok(machine.exists("/m/d"));
   });
 
-  it("keeps a directory of a bucket whose last directory has left it, before that is told", () => {
+  it("keeps a bucket directory while its last subdirectory's move is unreported", () => {
     machine = Machine.make();
     root = mountAt(machine, "s3://bucket");
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
@@ -244,7 +244,7 @@ describe("a listing of what is known already", () => {
     assert.ok(machine.exists("/m/d"));
   });
 
-  it("is taken though directories elsewhere were moved and removed since it began", () => {
+  it("is accepted despite unrelated directory changes", () => {
     const other = machine.mkdir("/m/other").inode;
     machine.mkdir("/m/other/e");
     machine.settle();
@@ -256,7 +256,7 @@ describe("a listing of what is known already", () => {
     machine.done(pageOf(machine.at("/m/d").id, [entryOf("x")], { listedAtIndex }));
   });
 
-  it("is refused when a directory above was moved since it began, whether the store is to see that or not", () => {
+  it("is rejected if an ancestor moved since it began", () => {
     for (const writeType of ["ASYNC_THROUGH", "MUST_CACHE"] as const) {
       for (const exchange of [undefined, true]) {
         machine = Machine.make();

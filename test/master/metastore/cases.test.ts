@@ -73,7 +73,10 @@ describe("LevelDB metastore (edge cases)", () => {
 
 type BatchOptions = { sync?: boolean } | undefined;
 
-/** Calls `onWrite` for each batch that any LevelDB of this process writes, until the returned function is called. */
+/**
+ * Calls `onWrite` for each batch that any LevelDB of this process writes, until the returned
+ * function is called.
+ */
 async function watchBatches(
   directory: string,
   onWrite: (options: BatchOptions) => void,

@@ -38,7 +38,7 @@ function lived(): Machine {
   return machine;
 }
 
-describe("the state machine over the store on disk", () => {
+describe("the state machine on LevelDB", () => {
   it("finds all that it scans, flushed or not, and ends in the same state", () =>
     withTempDir(async (directory) => {
       const machine = lived();

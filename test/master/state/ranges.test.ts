@@ -9,7 +9,7 @@ import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../src/rpc/posix/locks.ts";
 import { commitCommand, createCommand, extentsOver, leader, Machine } from "./machine-fixture.ts";
 
-describe("what is loaded for an entry", () => {
+describe("prefetching for an entry", () => {
   let machine: Machine;
   let session: SessionId;
   let worker: WorkerId;
@@ -25,7 +25,7 @@ describe("what is loaded for an entry", () => {
     return { session: of, sequence, acknowledgedBelow: 0, atomic: false, commands };
   };
 
-  it("is all of a file's extents, once, however many of its commands change them", () => {
+  it("loads a file's extents once for all commands", () => {
     const { inode } = machine.write("/a", 250, { holders: [worker], session });
     const commands = Array.from({ length: 1024 }, (_, i): Command => {
       return i % 2 === 0
@@ -38,7 +38,7 @@ describe("what is loaded for an entry", () => {
     assert.ok(rangesOf(entry, machine.state).length <= 5);
   });
 
-  it("is all that a session has, when commands before its end may take some of that away", () => {
+  it("loads all of a closing session's rows if earlier commands may remove some", () => {
     machine.isChecked = false;
     const options = { family: "fcntl", owner: "p", from: 0, to: endless } as const;
     const names = Array.from({ length: closeStepLimit + 2 }, (_, i) => `f${String(i)}`);
@@ -56,7 +56,7 @@ describe("what is loaded for an entry", () => {
     assert.equal(machine.state.entries("locker/").length, 1);
   });
 
-  it("is all block files of a file that goes, when some of them go before it", () => {
+  it("loads all block files of a reaped file if some are reaped first", () => {
     machine.isChecked = false;
     const { inode } = machine.create("/a");
     for (let i = 0; i < 260; i++) write(inode);

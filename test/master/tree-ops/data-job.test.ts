@@ -19,7 +19,7 @@ type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 const perRange = blocksInRange(blockSizeBytes);
 const rangeBytes = perRange * blockSizeBytes;
 
-describe("jobs on the bytes of files", () => {
+describe("data jobs", () => {
   let fixture: LeaderFixture;
   let workers: WorkerId[];
   let copied: CopyTask[];
@@ -110,7 +110,7 @@ describe("jobs on the bytes of files", () => {
   const holdersOf = (path: string) =>
     fixture.locations.blockFilesOf(fixture.machine.at(path).id).map(({ worker }) => worker);
 
-  it("load what no worker has, each file once, spread over the workers", async () => {
+  it("load each uncached file once, spread over workers", async () => {
     const paths = Array.from({ length: 40 }, (_, i) => `/t/${["a", "b", "b/c"][i % 3]!}/${i}`);
     stored(paths);
     stored(["/t/there"], [workers[1]!]);
@@ -126,7 +126,7 @@ describe("jobs on the bytes of files", () => {
     assert.equal(byFirst.length, 20);
   });
 
-  it("load a large file in ranges at all workers, where none has them, and count each as it comes", async () => {
+  it("load a large file's missing ranges on all workers and count each", async () => {
     const size = 20 * rangeBytes + 5;
     stored(["/t/a/large"], [], size);
     const { id: inode, source } = fixture.machine.at("/t/a/large");
@@ -163,7 +163,7 @@ describe("jobs on the bytes of files", () => {
     assert.equal(replicas?.present, 1);
   });
 
-  it("have as many workers as wanted have each byte, from each other where one has it", async () => {
+  it("reach the replica count, copying between workers where possible", async () => {
     const { machine, locations } = fixture;
     stored(["/t/a/stored"], [], 2 * rangeBytes);
     stored(["/t/b/there"], workers);
@@ -183,11 +183,12 @@ describe("jobs on the bytes of files", () => {
     assert.equal(begins.length, 2);
   });
 
-  it("are about files whose path fits, or about one file", async () => {
+  it("apply to matching paths or a single file", async () => {
     stored(["/t/a/x.log", "/t/a/y", "/t/b/c/z.log", "/t/top.log"]);
     leaderTerm();
     const { matched, scanned } = await end(start("/t", { pattern: "b/**/*.log" }));
-    // Three names in the first directory, and one in each of "b" and "b/c": none is looked at in "a".
+    // Three names in the first directory, and one in each of "b" and "b/c": none is looked at in
+    // "a".
     assert.deepEqual({ matched, scanned }, { matched: 1, scanned: 5 });
     assert.equal(holdersOf("/t/b/c/z.log").length, 1);
     assert.equal((await end(start("/t/a/y", {}))).done, 1);
@@ -197,7 +198,7 @@ describe("jobs on the bytes of files", () => {
     );
   });
 
-  it("drop cached copies, but none that a store does not have", async () => {
+  it("free cached replicas but not dirty ones", async () => {
     stored(["/t/a/1", "/t/a/2"], workers);
     const { machine, locations } = fixture;
     const options = {
@@ -214,7 +215,7 @@ describe("jobs on the bytes of files", () => {
     assert.equal(holdersOf("/t/kept").length, 2);
   });
 
-  it("have files written that no store has, and end when they are there", async () => {
+  it("persist dirty files and wait for completion", async () => {
     const { machine } = fixture;
     const session = machine.openSession();
     const options = { session, holders: workers, writeType: "MUST_CACHE" } as const;
@@ -232,7 +233,7 @@ describe("jobs on the bytes of files", () => {
     assert.deepEqual({ done, failed, movedBytes }, { done: 2, failed: 1, movedBytes: 10 });
   });
 
-  it("wait until all workers have told what they hold", async () => {
+  it("wait for all block reports", async () => {
     stored(["/t/a/1"], [workers[0]!]);
     isInformed = false;
     fixture.locations.remove(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"));
@@ -246,7 +247,7 @@ describe("jobs on the bytes of files", () => {
   });
   const writeIdOf = (path: string) => fixture.machine.at(path).source!.writeId;
 
-  it("are gone on with by the next leader, which tells each name once", async () => {
+  it("resume under the next leader and count each name once", async () => {
     const paths = Array.from({ length: 30 }, (_, i) => `/t/a/${String(i).padStart(2, "0")}`);
     stored(paths);
     const id = start("/t", {});
@@ -266,7 +267,7 @@ describe("jobs on the bytes of files", () => {
     assert.equal(copied.length, 28);
   });
 
-  it("end at once when they are cancelled, with what is in flight at the workers", async () => {
+  it("abort running tasks when cancelled", async () => {
     stored(Array.from({ length: 40 }, (_, i) => `/t/a/${i}`));
     answer = () => new Promise<TaskResult>(() => undefined);
     leaderTerm();
@@ -282,7 +283,7 @@ describe("jobs on the bytes of files", () => {
     assert.ok(copied.length < 40);
   });
 
-  it("count what cannot be loaded, and directories whose names cannot be read, and go on", async () => {
+  it("count unreadable files and directories, and continue", async () => {
     stored(["/t/a/1", "/t/a/large", "/t/b/2"]);
     const { machine } = fixture;
     const large = machine.at("/t/a/large").id;
@@ -299,7 +300,7 @@ describe("jobs on the bytes of files", () => {
     assert.match(failures.map(({ detail }) => detail).join(), /the store is away/);
   });
 
-  it("begin no file before those before it had their time", async () => {
+  it("respect the rate limit", async () => {
     stored(["/t/a/1", "/t/a/2", "/t/a/3"]);
     leaderTerm();
     const beganMs = performance.now();

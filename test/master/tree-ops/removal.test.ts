@@ -106,7 +106,7 @@ describe("a tree that a user removes", () => {
     return treeOpOf(state, id)!;
   };
 
-  it("loses what rm would take by the rights of each directory, and what stays is told", async () => {
+  it("loses the same entries as with rm, and the rest is reported", async () => {
     leaderTerm();
     fixture.machine.done({
       ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },
@@ -161,7 +161,7 @@ describe("a tree that a user removes", () => {
     assert.ok(proposed.length < 20, String(proposed.length));
   });
 
-  it("stays as far as it is there when that is cancelled, or somebody has moved it away", async () => {
+  it("keeps its remaining entries if cancelled or moved", async () => {
     const { machine } = fixture;
     const open = { isAnns: true, mode: 0o755 };
     machine.done({

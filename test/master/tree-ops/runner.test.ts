@@ -49,7 +49,7 @@ describe("operations on trees", () => {
   const isOver = (id: TreeOpId) =>
     eventually("the end", () => treeOpOf(fixture.machine.state, id)?.state === "done");
 
-  it("go on by themselves, several side by side, also over directories of many pages", async () => {
+  it("run concurrently, including over multi-page directories", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     machine.mkdir("/wide");
@@ -67,7 +67,7 @@ describe("operations on trees", () => {
     assert.equal(machine.at(path).uid, 9);
   });
 
-  it("whose store is behind are laid aside, and hold up no others", async () => {
+  it("pause for a backlogged UFS without blocking others", async () => {
     const { machine, clock } = fixture;
     const slow = fixture.mountBehind("slow");
     machine.done(pageOf(slow.root, []));
@@ -119,7 +119,7 @@ describe("operations on trees", () => {
     assert.equal(machine.at("/huge/x").uid, 9);
   });
 
-  it("end where the store has a directory no more", async () => {
+  it("finish if a directory has vanished from the UFS", async () => {
     const { inode } = fixture.machine.mkdir("/gone");
     fixture.machine.unload(inode);
     leaderTerm();
@@ -127,7 +127,7 @@ describe("operations on trees", () => {
     assert.deepEqual(loaded, [inode]);
   });
 
-  it("load what is not known yet, and pass over what cannot be loaded", async () => {
+  it("load directories on demand and skip those that fail", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");
     const unloaded = machine.mkdir("/t/store");
@@ -174,7 +174,7 @@ describe("runs of data policies", () => {
     machine.onApplied = ({ events }) => service.applied(events);
   };
 
-  it("let no file go before those before it had their time, and end at once when cancelled", async () => {
+  it("respect the rate limit and stop immediately when cancelled", async () => {
     const { machine, clock } = fixture;
     serve();
     set({ bytesPerSecond: 10 });
@@ -215,7 +215,7 @@ describe("runs of data policies", () => {
     assert.deepEqual(await found({ from: "cold", to: "hot" }), ["/u/there"]);
   });
 
-  it("begin by themselves when their time has come, and only then", async () => {
+  it("start only on schedule", async () => {
     const { machine, propose, clock, leaderTerm } = fixture;
     set({}, day);
     new PolicySchedule({

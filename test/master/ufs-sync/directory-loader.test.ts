@@ -61,7 +61,7 @@ describe("DirectoryLoader", () => {
     assert(names.every((name) => fixture.machine.exists(`/${name}`)));
   });
 
-  it("loads what lies below ahead of the asker, within its budget", async () => {
+  it("prefetches subdirectories within its budget", async () => {
     let directories = 0;
     fixture.worker("lister", (task) => {
       assert(task.kind === "listDirectory");
@@ -119,7 +119,7 @@ describe("DirectoryLoader", () => {
     assert(machine.exists("/theirs") && machine.exists("/new1") && !machine.exists("/gone"));
   });
 
-  it("ends well when its directory is unmounted while the store is listed", async () => {
+  it("finishes cleanly if unmounted during a listing", async () => {
     const { machine } = fixture;
     lister(({ taskId }) => {
       if (machine.exists("/m")) machine.done({ kind: "unmount", parent: rootInodeId, name: "m" });
@@ -132,7 +132,7 @@ describe("DirectoryLoader", () => {
     assert(!machine.exists("/m"));
   });
 
-  it("passes on what the store answered, to all who wait, and tries anew for the next", async () => {
+  it("passes a UFS error to all waiters and retries for the next caller", async () => {
     let fail = true;
     lister(({ taskId }) =>
       fail
@@ -152,7 +152,7 @@ describe("DirectoryLoader", () => {
     assert(fixture.machine.at("/").loaded);
   });
 
-  it("waits for moves that the store has not seen", async () => {
+  it("waits for pending renames", async () => {
     move = { moves: true } as WritebackOp;
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     const load = loader.load(rootInodeId, never);
@@ -163,7 +163,7 @@ describe("DirectoryLoader", () => {
     assert.equal(asked.length, 1);
   });
 
-  it("lets each caller give up by itself", async () => {
+  it("lets callers cancel independently", async () => {
     let answer: (result: TaskResult) => void = () => undefined;
     fixture.worker(
       "slow",
@@ -235,7 +235,7 @@ describe("DirectoryLoader", () => {
     assert.deepEqual([...limits], [1000]);
   });
 
-  it("brings the names of a page to the state in small commands, and says only with the last that all are there", async () => {
+  it("applies a page in small commands and marks only the last as complete", async () => {
     const names = Array.from({ length: 600 }, (_, i) => `f${String(i).padStart(3, "0")}`);
     const entries = names.map((name) => entryOf(name));
     lister(({ taskId }) => ({ kind: "listed", taskId, entries, last: true }));
@@ -252,7 +252,7 @@ describe("DirectoryLoader", () => {
     assert.equal(fixture.machine.at("/").childCount, names.length);
   });
 
-  it("A13: finds one name among two millions without the others", async () => {
+  it("A13: looks up one of two million names without a full listing", async () => {
     const asked = large(2_000_000);
     const { machine } = fixture;
     await loader.know(rootInodeId, "n1234567", never);
@@ -264,7 +264,7 @@ describe("DirectoryLoader", () => {
     assert(machine.at("/").childCount <= 1002);
   });
 
-  it("A13: says that a name is free among two millions without the others, unless very many are asked for", async () => {
+  it("A13: confirms absent names without a full listing, unless many are requested", async () => {
     const asked = large(2_000_000);
     assert.equal(await loader.lacks(rootInodeId, "n1234567", never), false);
     assert.equal(await loader.lacks(rootInodeId, "new", never), true);
@@ -273,7 +273,7 @@ describe("DirectoryLoader", () => {
     await eventually("the other names", () => asked.pages > 1);
   });
 
-  it("A13: gives the first names of two millions as soon as they are there", async () => {
+  it("A13: returns the first of two million names as they arrive", async () => {
     const asked = large(2_000_000);
     assert.equal(await loader.reach(rootInodeId, undefined, never), "n0000999");
     assert(asked.pages <= 2, "who reads the first page waits for no other");
@@ -282,7 +282,7 @@ describe("DirectoryLoader", () => {
     assert(asked.pages <= 4);
   });
 
-  it("asks the store once for all who find a directory too old, and again when it is", async () => {
+  it("shares one listing among callers each time a directory is stale", async () => {
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     await loader.load(rootInodeId, never);
     const look = () => loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
@@ -293,7 +293,7 @@ describe("DirectoryLoader", () => {
     assert.equal(asked.length, 2);
   });
 
-  it("keeps a name that its store lists where another one sorts, beyond the border of a page", async () => {
+  it("keeps a name that the UFS sorts onto another page", async () => {
     const pages = new Map([
       [undefined, ["x:y", "caf\xe9", "a"]],
       ["a", ["b", "z"]],
@@ -312,7 +312,7 @@ describe("DirectoryLoader", () => {
     }
   });
 
-  it("answers with what was known when the store takes too long, or fails", async () => {
+  it("serves cached entries if the UFS is slow or fails", async () => {
     let isSlow = false;
     let answer: (() => void) | undefined;
     fixture.worker("lister", async ({ taskId }) => {
@@ -336,7 +336,7 @@ describe("DirectoryLoader", () => {
     answer?.();
   });
 
-  it("takes nothing away when the root of a store is missing", async () => {
+  it("removes nothing if the UFS root is missing", async () => {
     let isAway = false;
     lister(({ taskId, path }) => {
       if (isAway) return { kind: "failed", taskId, code: "NotFound", message: "nothing there" };

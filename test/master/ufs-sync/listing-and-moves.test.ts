@@ -9,7 +9,7 @@ import { entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
-describe("a listing among moves of directories", () => {
+describe("a listing during directory renames", () => {
   let fixture: LeaderFixture;
   let machine: ObservedMachine;
   let loader: DirectoryLoader;
@@ -72,7 +72,7 @@ describe("a listing among moves of directories", () => {
     });
   }
 
-  it("finds that the store has a directory that was made for the cache alone", async () => {
+  it("discovers a cache-only directory in the UFS", async () => {
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     store[""] = ["a/", "d/"];
     assert.equal((await sync("/")).counts.changed, 1);
@@ -80,7 +80,7 @@ describe("a listing among moves of directories", () => {
     assert.equal((await sync("/")).counts.changed, 0);
   });
 
-  it("asks for a directory where it is after the moves that it waited for", async () => {
+  it("uses the new path after waiting for renames", async () => {
     move("/a", "/b");
     const load = loader.load(machine.at("/b").id, never);
     await turn();
@@ -104,7 +104,7 @@ describe("a listing among moves of directories", () => {
     );
   });
 
-  it("says why a move was given up that it would have to wait for", async () => {
+  it("reports why a blocking rename failed", async () => {
     move("/a", "/b");
     move("/b", "/c");
     move("/c", "/a");

@@ -26,7 +26,7 @@ const mountUpdate = (id: MountId) => ({
   overlap: undefined,
 });
 
-describe("checking a store before it is mounted", () => {
+describe("the UFS check before mounting", () => {
   let fixture: LeaderFixture;
   let asked: Task[];
 
@@ -56,7 +56,7 @@ describe("checking a store before it is mounted", () => {
       return true;
     });
 
-  it("has a worker list its root once, as of no mount", async () => {
+  it("lists the root once on a worker, without a mount id", async () => {
     withWorker(obey);
     await check();
     const { uri, readOnly, options } = mount;
@@ -66,7 +66,7 @@ describe("checking a store before it is mounted", () => {
     assert.deepEqual([task.mount, task.path, task.limit], [target, "", 0]);
   });
 
-  it("fails with what the store says", async () => {
+  it("fails with the UFS error", async () => {
     const message = 'Cannot use file:///data: there is nothing at "/data"';
     withWorker(({ taskId }) => ({ kind: "failed", taskId, code: "NotFound", message }));
     await refused(check(), "NotFound", /^there is nothing at "\/data"$/);
@@ -76,7 +76,7 @@ describe("checking a store before it is mounted", () => {
     await refused(check(), "Unavailable", /no worker is registered .*: weir worker/);
   });
 
-  it("leaves it to the state to refuse a bad address and what is mounted already", async () => {
+  it("leaves invalid addresses and duplicate mounts to the state machine", async () => {
     withWorker(obey);
     await check({ ...mount, uri: "ftp://x" });
     fixture.machine.done(mount);
@@ -84,7 +84,7 @@ describe("checking a store before it is mounted", () => {
     assert.deepEqual(asked, []);
   });
 
-  it("looks at the store of a mount anew, with the options that it is to have", async () => {
+  it("rechecks a mount with its new options", async () => {
     withWorker(obey);
     const id = fixture.machine.done(mount).id as MountId;
     const update = { ...mountUpdate(id), set: { other: "2" }, unset: ["key"] };
@@ -99,7 +99,7 @@ describe("checking a store before it is mounted", () => {
     });
   });
 
-  it("does not look at a store whose options stay as they are", async () => {
+  it("is skipped if the options are unchanged", async () => {
     withWorker(obey);
     const id = fixture.machine.done(mount).id as MountId;
     await check({ ...mountUpdate(id), set: { key: "value" }, readOnly: true });

@@ -334,10 +334,10 @@ class World {
   }
 }
 
-describe("a store that is changed from both sides", function () {
+describe("a UFS changed both externally and through Weir", function () {
   this.timeout(120_000);
 
-  it("is shown as it is once all is quiet, and meanwhile nothing vanishes or comes back", async () => {
+  it("converges with the namespace without losing or resurrecting files", async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
         const world = new World();

@@ -41,7 +41,7 @@ interface Copy {
 }
 
 describe("Locations", () => {
-  it("are those of a plain list, whatever workers tell and in whichever order", () => {
+  it("match a reference list for reports in any order", () => {
     fc.assert(
       fc.property(
         fc.array(step, { maxLength: 60 }),
@@ -104,7 +104,7 @@ describe("Locations", () => {
   });
 
   // With one list for the file this takes minutes.
-  it("of a file with a block file for each of 100,000 appends are told, found and taken back one by one", () => {
+  it("are added, found and removed individually for 100,000 block files of one file", () => {
     const locations = new Locations();
     const [holder, log] = [1 as WorkerId, 7 as InodeId];
     const writeIds = Array.from({ length: 100_000 }, (_, i) => (i + 1) as WriteId);

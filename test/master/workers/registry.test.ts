@@ -40,7 +40,7 @@ describe("WorkerRegistry", () => {
     registry = new WorkerRegistry({ clock, locations });
   });
 
-  it("tells when a store answers a worker again", () => {
+  it("reports when a worker can reach a UFS again", () => {
     const mount = 4 as MountId;
     const away = { mount, forMs: 1, reason: "it is away" };
     const heard: MountId[] = [];
@@ -55,7 +55,7 @@ describe("WorkerRegistry", () => {
     assert.deepEqual(heard, [mount]);
   });
 
-  it("knows who cannot tell all that he has, as long as a disk hangs from his start on", () => {
+  it("marks a report incomplete while a disk has hung since startup", () => {
     const hanging = { path: "/d", reason: "its disk does not answer", blockFiles: 0, hangs: true };
     const disks = { damagedBlocks: 0, repairedBlocks: 0, failing: [hanging] };
     const isUntold = () => locations.isEndangered(worker, { inode, writeId });
@@ -104,7 +104,7 @@ describe("WorkerRegistry", () => {
     assert.deepEqual(holders(), []);
   });
 
-  it("takes a repeated report as the same one", () => {
+  it("deduplicates a repeated report", () => {
     assert(registry.report(beat({ full: true, changed: has(0) })));
     assert(registry.report(beat({ sequence: 1 })));
     assert(registry.report(beat({ sequence: 1 })));
@@ -119,7 +119,7 @@ describe("WorkerRegistry", () => {
     assert.deepEqual(holders(), []);
   });
 
-  it("holds a poll back until its time is over", async () => {
+  it("holds a long poll until its timeout", async () => {
     const poll = registry.poll(beat({ waitMs: 500 }), 1, new AbortController().signal);
     assert.equal(registry.openPolls().length, 1);
     clock.advance(499);

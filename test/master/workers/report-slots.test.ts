@@ -51,7 +51,7 @@ describe("full reports", () => {
     return { beat, isKnown };
   }
 
-  it("are made by a few workers at a time, and by all in the end", () => {
+  it("are sent by a few workers at a time until all are done", () => {
     const workers = Array.from({ length: 7 }, (_, i) => worker(i + 1));
     for (let rounds = 0; !workers.every(({ isKnown }) => isKnown()); rounds++) {
       assert.ok(rounds < 50, "some wait for ever");
@@ -70,7 +70,7 @@ describe("full reports", () => {
     assert.ok(short.isKnown());
   });
 
-  it("are not held up by a worker that died in its own", () => {
+  it("are not blocked by a worker that died mid-report", () => {
     const dying = [1, 2, 3].map((id) => worker(id));
     for (const each of [...dying, ...dying]) each.beat();
     const next = worker(4);

@@ -122,7 +122,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(mountsIn(await poll(one, { slots: 32 })), [...Array<number>(16).fill(7), 8]);
   });
 
-  it("gives one mount a part of a worker, however much waits for it, and the rest to others", async () => {
+  it("limits one mount's share of a worker", async () => {
     live = new Set([one]);
     for (let i = 0; i < 30; i++) {
       list(7).catch(() => undefined);
@@ -142,7 +142,7 @@ describe("TaskDispatcher", () => {
     });
   });
 
-  it("asks workers that a store answers, and one task at a time where it answers none", async () => {
+  it("prefers workers that reach the UFS, and probes with one task if none do", async () => {
     const report = (worker: WorkerId, unhealthy: number[]) =>
       registry.report({
         ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
@@ -173,7 +173,7 @@ describe("TaskDispatcher", () => {
     assert.equal((await result).kind, "dropped");
   });
 
-  it("leaves nothing at the signals of a caller who has very many tasks done", async () => {
+  it("leaks no abort listeners", async () => {
     const [caller, cancel] = [new AbortController().signal, new AbortController().signal];
     for (let i = 0; i < 3; i++) {
       const running = run({ cancel }, caller);
@@ -221,7 +221,7 @@ describe("TaskDispatcher", () => {
     assert.equal((await polled).length, 1);
   });
 
-  it("gives a worker a job beside as many other tasks as it takes, and these beside its jobs", async () => {
+  it("counts job slots separately from task slots", async () => {
     const job = {
       ...{ kind: "runJob" as const, lineage: 3 as LineageId, epoch: 9 as WriteId },
       job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
@@ -240,7 +240,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual([rest.length, rest.includes("dropBlockFiles")], [51, true]);
   });
 
-  it("leaves a task for one worker to that worker", async () => {
+  it("gives a targeted task only to its worker", async () => {
     const other = poll(two);
     run({ only: one }).catch(() => undefined);
     await turn();
@@ -270,7 +270,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(await third, []);
   });
 
-  it("hands a task over again that the worker does not have, and has not answered here", async () => {
+  it("resends an unanswered task that the worker lacks", async () => {
     const result = affect();
     const [task] = await poll(one);
     const { taskId } = task!;
@@ -288,7 +288,7 @@ describe("TaskDispatcher", () => {
     assert.equal((await result).kind, "ufsDone");
   });
 
-  it("refuses what a worker did for a later leader, which waits for it", async () => {
+  it("rejects results meant for a later leader", async () => {
     // Each term's task ids start at term * 2^32.
     const dropped = (term: number) => [{ kind: "dropped" as const, taskId: term * 2 ** 32 + 1 }];
     const [former, later] = [dropped(2), dropped(4)];
@@ -310,7 +310,7 @@ describe("TaskDispatcher", () => {
     await assert.rejects(waiting, (error) => hasCode(error, "Unavailable"));
   });
 
-  it("has another worker list what one that was lost did not", async () => {
+  it("reassigns a lost worker's listing", async () => {
     const listed = list(1);
     const [task] = await poll(one);
     const others = poll(two);
@@ -327,13 +327,13 @@ describe("TaskDispatcher", () => {
     assert.equal(await listed, answer);
   });
 
-  it("fails what is queued for a worker that was lost", async () => {
+  it("fails queued tasks of a lost worker", async () => {
     const waiting = run({ only: one });
     dispatcher.workerLost(one);
     await assert.rejects(waiting, (error) => hasCode(error, "Unavailable"));
   });
 
-  it("fails what comes for a worker after that was lost", async () => {
+  it("fails new tasks for a lost worker", async () => {
     live.delete(one);
     dispatcher.workerLost(one);
     await assert.rejects(run({ only: one }), (error) => hasCode(error, "Unavailable"));
@@ -357,7 +357,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(await polled, []);
   });
 
-  it("hands a side effect to no second worker while the first one may do it", async () => {
+  it("never reassigns a write-back operation that may still run", async () => {
     const affecting = affect();
     const [task] = await poll(one);
     // Its connection broke: whether it has the task is not known.
@@ -374,7 +374,7 @@ describe("TaskDispatcher", () => {
     await assert.rejects(affecting, (thrown) => hasCode(thrown, "Unavailable"));
   });
 
-  it("has a side effect ended that is not wanted any more, and waits for the worker's word", async () => {
+  it("cancels an obsolete write-back operation and awaits confirmation", async () => {
     const cancel = new AbortController();
     const affecting = affect({ cancel: cancel.signal });
     const [task] = await poll(one);
@@ -393,7 +393,7 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(dispatcher.cancelledOf(one), []);
   });
 
-  it("A7: waits for that word also when it is not known whether the worker has the task", async () => {
+  it("A7: awaits confirmation even if the task's delivery is uncertain", async () => {
     const cancel = new AbortController();
     const affecting = affect({ cancel: cancel.signal });
     let isOver = false;

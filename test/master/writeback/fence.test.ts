@@ -5,7 +5,7 @@ import { LeaderFixture } from "../support/leader-fixture.ts";
 
 const workerTimeoutMs = 10_000;
 
-describe("what goes on for earlier leaders", () => {
+describe("write-back from earlier leader terms", () => {
   let fixture: LeaderFixture;
   let worker: WorkerId;
 
@@ -29,7 +29,7 @@ describe("what goes on for earlier leaders", () => {
       ...{ term: fixture.leaderTerm.term, ending: ops as WritebackOpId[] },
     });
 
-  it("is not known before each live worker has said it, or was silent for too long", () => {
+  it("is unknown until every live worker reports or times out", () => {
     assert.equal(ending(), undefined);
     says([7]);
     assert.deepEqual(ending(), [7]);
@@ -41,7 +41,7 @@ describe("what goes on for earlier leaders", () => {
     assert.deepEqual(ending(), []);
   });
 
-  it("has ended some time after the loss of its worker, which may never come back", () => {
+  it("is considered finished some time after its worker is lost", () => {
     says([7]);
     fixture.clock.advance(workerTimeoutMs + 1);
     fixture.machine.done({ kind: "workerLost", worker });

@@ -34,7 +34,7 @@ describe("MountQueue", () => {
     writeback = new MountQueue();
   });
 
-  it("starts the oldest of those that may, however late they came to that", () => {
+  it("starts the oldest runnable operation first", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c"), make(4, "d")])
       writeback.put(op, 0);
     assert.deepEqual(start(0, 1), [1]);
@@ -43,13 +43,13 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0, 2), []);
   });
 
-  it("leaves alone what is barred, and what waits behind it", () => {
+  it("skips fenced operations and their dependents", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), make(3, "c")]) writeback.put(op, 0);
     assert.deepEqual(start(0, 64, [1]), [3]);
     assert.deepEqual(start(0), [1]);
   });
 
-  it("starts nothing before its pause is over, and knows when that is", () => {
+  it("honors backoff and reports when it ends", () => {
     writeback.put(make(1, "a"), 50);
     writeback.put(make(2, "b"), 30);
     assert.deepEqual(start(29), []);
@@ -65,7 +65,7 @@ describe("MountQueue", () => {
     assert.deepEqual(start(51), [2]);
   });
 
-  it("has what was given up hold up others only if it takes something away", () => {
+  it("lets a failed operation block others only if it removes something", () => {
     for (const op of [make(1, "a"), make(2, "a/b"), remove(3, "c"), make(4, "c")]) {
       writeback.put(op, 0);
     }
@@ -83,7 +83,7 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0), [4]);
   });
 
-  it("has room for others behind any number that were given up", () => {
+  it("accepts new operations behind any number of failed ones", () => {
     for (let id = 1; id <= 110_000; id++) writeback.put({ ...make(id, String(id)), failed }, 0);
     assert.ok(writeback.isLow && !writeback.isFull);
     assert.equal(writeback.stuck().count, 110_000);
@@ -126,7 +126,7 @@ describe("MountQueue", () => {
     });
   }
 
-  it("hands out what was given up in turn", () => {
+  it("returns failed operations in rotation", () => {
     for (const id of [1, 2, 3]) writeback.put({ ...make(id, String(id)), failed }, 0);
     const next = (max: number) => writeback.nextStuck(max).map(({ op }) => op.id);
     assert.deepEqual(
@@ -139,7 +139,7 @@ describe("MountQueue", () => {
     );
   });
 
-  it("holds up again what was about to start when an earlier one comes to its path", () => {
+  it("blocks a runnable operation again if an earlier one takes its path", () => {
     for (const op of [make(1, "a"), remove(2, "b"), make(3, "c")]) writeback.put(op, 0);
     assert.deepEqual(start(0, 1), [1]);
     writeback.put(remove(2, "c"), 0);
@@ -148,7 +148,7 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0), [3]);
   });
 
-  it("is full of those that may run, not of those that wait", () => {
+  it("counts only runnable operations toward its limit", () => {
     writeback.put(make(1, "d"), 0);
     for (let id = 2; id <= 1000; id++) writeback.put(make(id, `d/${String(id)}`), 0);
     assert.ok(!writeback.isFull && writeback.isLow);

@@ -14,7 +14,7 @@ import { turn } from "../../support/manual-clock.ts";
 
 const gibibyte = 1024 ** 3;
 
-describe("files that are written for long", () => {
+describe("files kept open for writing", () => {
   let fixture: LeaderFixture;
   let session: SessionId;
   let worker: WorkerId;
@@ -94,7 +94,7 @@ describe("files that are written for long", () => {
     }
   }
 
-  it("A7: come to their store as they are then, though they never rest, at most once a minute", async () => {
+  it("A7: are persisted despite constant writes, at most once a minute", async () => {
     const { machine } = fixture;
     create("/log");
     await pass(50);
@@ -132,7 +132,7 @@ describe("files that are written for long", () => {
     assert.equal(stored.length, 1);
   });
 
-  it("that change while their store takes them are known to have been there as they were", async () => {
+  it("record the uploaded version if they change during upload", async () => {
     const { machine } = fixture;
     create("/log");
     onPersist = () => append("/log");
@@ -146,7 +146,7 @@ describe("files that are written for long", () => {
     assert.deepEqual([stored.at(-1), machine.at("/log").persistence], [version, "persisted"]);
   });
 
-  it("are tried again soon where others have put an object in their place, and not given up for a while", async () => {
+  it("are retried promptly for a while after an external replacement", async () => {
     movesOn = false;
     strangers = 1;
     create("/log");
@@ -162,7 +162,7 @@ describe("files that are written for long", () => {
     assert.equal(fixture.machine.at("/log").persistence, "persisted");
   });
 
-  it("go there the more seldom the larger they are: one that is being copied waits for its end", async () => {
+  it("are persisted less often the larger they are", async () => {
     create("/log", { size: 2 * gibibyte });
     const isAsked = () => fixture.proposed.some(({ kind }) => kind === "persist");
     await pass(120);
@@ -172,7 +172,7 @@ describe("files that are written for long", () => {
     assert.equal(intervalMs(100 * gibibyte), 6_400_000);
   });
 
-  it("are asked for with an entry each where they have many names", async () => {
+  it("get one log entry each if they have many links", async () => {
     const { machine } = fixture;
     const parent = machine.at("/").id;
     for (const path of ["/a", "/b"]) {
@@ -198,7 +198,7 @@ describe("files that are written for long", () => {
     );
   });
 
-  it("stay where they are if no store is to have them", async () => {
+  it("are not persisted if cache-only", async () => {
     create("/log", { writeType: "MUST_CACHE" });
     await pass(200);
     assert.deepEqual(stored, []);

@@ -39,7 +39,7 @@ function free(held: ReadonlyMap<number, readonly string[]>): number[] {
 }
 
 describe("PathOrder", () => {
-  it("lets start exactly what no earlier one on an equal, higher or lower path is left of", () => {
+  it("starts exactly the operations with no predecessor on the same, ancestor or descendant path", () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60, size: "max" }), (steps) => {
         const order = new PathOrder();
@@ -103,7 +103,7 @@ describe("PathOrder", () => {
     );
   });
 
-  it("tells again of what was put again, and of nothing else", () => {
+  it("reports an operation again only if it was added again", () => {
     const order = new PathOrder();
     for (const [id, path] of ["a", "a/b", "c"].entries()) order.put(id, [path]);
     assert.deepEqual(order.takeFree(), [0, 2]);

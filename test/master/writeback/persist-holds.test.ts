@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { PersistHolds } from "../../../src/master/writeback/persist-holds.ts";
 
-describe("holds of persists", () => {
-  it("are few at once: others have their place in the queue", () => {
+describe("persist holds", () => {
+  it("are limited in number", () => {
     const holds = new PersistHolds();
     const at = { queuedMs: 0, nowMs: 0 };
     const files = Array.from({ length: 5000 }, (_, i) => i as InodeId);

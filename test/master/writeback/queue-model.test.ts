@@ -480,34 +480,34 @@ interface Conditions {
   readonly isUnion: boolean;
 }
 
-describe("side effects with failures", () => {
+describe("write-back operations under faults", () => {
   const seeds = Number(process.env["EFFECT_SEEDS"] ?? 12);
   const first = Number(process.env["EFFECT_SEED"] ?? 1);
 
-  it("A7: leave the store as the namespace shows it, whatever failed, died or came late", async function () {
+  it("A7: make the UFS converge to the namespace", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed);
   });
 
-  it("destroy nothing that another program wrote to the store, and come to an end", async function () {
+  it("finish without destroying external writes", async function () {
     this.timeout(300_000);
     let conflicts = 0;
     for (let seed = first; seed < first + seeds; seed++) conflicts += await checkWithOutsider(seed);
     assert.ok(conflicts > 0);
   });
 
-  it("A7: do so for files with several names as well", async function () {
+  it("A7: converge with hard links", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed, { links: true });
   });
 
-  it("A7: do so where a store refuses names for good, once what has them gets others", async function () {
+  it("A7: converge once rejected names are renamed", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds / 3; seed++)
       await check(seed, { links: true, refused: badName });
   });
 
-  it("A7: do so for files that policies move from store to store meanwhile", async function () {
+  it("A7: converge during migration between layers", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed, { isUnion: true });
   });

@@ -88,7 +88,7 @@ describe("WritebackQueue", () => {
     return { seen, worker };
   }
 
-  it("executes what an earlier leader left and what is queued meanwhile", async () => {
+  it("executes both inherited and new operations", async () => {
     const { machine } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
@@ -101,7 +101,7 @@ describe("WritebackQueue", () => {
     assert.equal(machine.at("/after").persistence, "persisted");
   });
 
-  it("takes what is queued while it reads what an earlier leader left behind that", async () => {
+  it("orders new operations after the inherited ones that it is still reading", async () => {
     const { machine } = fixture;
     const { seen } = recorder();
     const { state } = machine;
@@ -123,7 +123,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual(seen, ["mkdir d", "delete d"]);
   });
 
-  it("has a further name written before the directory goes whose file it may have to read", async () => {
+  it("writes a hard link before removing its source directory", async () => {
     const { machine } = fixture;
     let isWritten: (() => void) | undefined;
     const { seen, worker } = recorder(async (task) => {
@@ -148,7 +148,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual(seen.slice(-3), ["persist b", "rename d/a b", "delete d"]);
   });
 
-  it("keeps the directory whose file has no other place, since the store refuses its further name", async () => {
+  it("keeps the source directory if the UFS rejects the hard link", async () => {
     const { machine, clock } = fixture;
     let refused = "b";
     const { seen, worker } = recorder((task) =>
@@ -180,7 +180,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual(seen.slice(-2), ["rename d/a b", "delete d"]);
   });
 
-  it("has files removed together, each of which ends by itself, and asks again for those alone that stay", async () => {
+  it("batches deletes and retries only those that failed", async () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder((task) => {
       if (task.action.kind !== "deleteFiles") return obey(task);
@@ -205,7 +205,7 @@ describe("WritebackQueue", () => {
     assert.equal(seen.at(-1), "delete b");
   });
 
-  it("takes what a bucket cannot have for removed, and not what lies too deep in a directory", async () => {
+  it("treats an impossible bucket key as deleted, but not an overlong directory path", async () => {
     const { machine, clock } = fixture;
     recorder((task) =>
       task.action.kind === "delete"
@@ -230,7 +230,7 @@ describe("WritebackQueue", () => {
     });
   });
 
-  it("leaves the first moments of a leader term to the clients that waited for it", async () => {
+  it("yields to waiting clients at the start of a leader term", async () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
@@ -245,7 +245,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("keeps the order of operations on equal, higher and lower paths, and runs others at once", async () => {
+  it("orders operations on related paths and runs others concurrently", async () => {
     const { machine } = fixture;
     const release: (() => void)[] = [];
     const { seen, worker } = recorder(
@@ -267,7 +267,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("tries again after a pause that grows", async () => {
+  it("retries with backoff", async () => {
     const { machine, clock } = fixture;
     let failures = 3;
     const { seen, worker } = recorder((task) =>
@@ -294,7 +294,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("tries again soon, however often, what a worker ended since it heard of no leader", async () => {
+  it("always retries promptly if a worker aborted for lack of a leader", async () => {
     const { machine, clock } = fixture;
     let failures = 8;
     const { seen, worker } = recorder((task) =>
@@ -312,7 +312,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("tries again what failed as soon as a worker comes back: it may have the bytes", async () => {
+  it("retries as soon as a worker returns", async () => {
     const { machine, clock } = fixture;
     let isAway = true;
     const { seen, worker } = recorder((task) =>
@@ -344,7 +344,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("has a job make again what was lost on its way to the store, though nobody reads it", async () => {
+  it("recomputes a lost unpersisted output even without readers", async () => {
     const { machine } = fixture;
     const { seen, worker } = recorder();
     const job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
@@ -388,7 +388,7 @@ describe("WritebackQueue", () => {
     assert.equal(machine.at("/made").persistence, "persisted");
   });
 
-  it("tries again what failed as soon as the store answers a worker again", async () => {
+  it("retries as soon as the UFS is reachable", async () => {
     const { machine, clock } = fixture;
     let isAway = true;
     const { seen, worker } = recorder((task) =>
@@ -408,7 +408,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("reads the queue again when that went wrong, though nothing else is queued", async () => {
+  it("retries a failed queue read without new operations", async () => {
     const { machine, clock } = fixture;
     const { state } = machine;
     const { worker } = recorder();
@@ -475,7 +475,7 @@ describe("WritebackQueue", () => {
     assert.equal(seen.filter((each) => each === "persist f").length, 5);
   });
 
-  it("gives up what the store refuses for what it is, shows it, and tries again when asked", async () => {
+  it("reports a permanent failure and retries it on request", async () => {
     const { machine, clock } = fixture;
     let refuses = true;
     const { seen, worker } = recorder((task) =>
@@ -539,7 +539,7 @@ describe("WritebackQueue", () => {
     assert.equal(queue.persistingMs, 0);
   });
 
-  it("rests before it tries again to tell of an end that the log did not take", async () => {
+  it("backs off if it cannot commit a completion", async () => {
     const { machine, clock } = fixture;
     const session = machine.openSession();
     machine.write("/f", 10, { holders: [machine.worker("silent")], session });
@@ -554,7 +554,7 @@ describe("WritebackQueue", () => {
     await eventually("the persist to be gone", () => machine.pending()[0]?.id !== id);
   });
 
-  it("leaves alone what still goes on for an earlier leader, and what waits behind it, until that has ended", async () => {
+  it("waits for an earlier term's running operations before starting dependents", async () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder();
     const session = machine.openSession();
@@ -584,7 +584,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual(seen, ["persist other", "delete f", "persist f"]);
   });
 
-  it("goes on with other paths behind more operations that wait than it looks ahead", async () => {
+  it("runs other paths when blocked operations exceed its lookahead", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     const { seen, worker } = recorder((task) =>
@@ -641,7 +641,7 @@ describe("WritebackQueue", () => {
     assert.equal(dispatcher.cancelledOf(worker).length, 2);
   });
 
-  it("A7: ends one persist of a file that is written all the time, and lets the next one come to the store", async () => {
+  it("A7: cancels one persist of a constantly written file and completes the next", async () => {
     const { machine, dispatcher } = fixture;
     const release: (() => void)[] = [];
     const { seen, worker } = recorder((task) => {

@@ -10,7 +10,7 @@ import { cacheOnly, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { World } from "../support/writeback-world.ts";
 import { pathOf } from "../../../src/master/state/core/queries.ts";
 
-describe("a name that outlives the tree of the first one", function () {
+describe("a hard link that outlives the primary link's tree", function () {
   this.timeout(60_000);
   let world: World;
   let directory: InodeId;
@@ -48,7 +48,7 @@ describe("a name that outlives the tree of the first one", function () {
     ["appended to", { from: 24, to: 30 }],
     ["shortened", { from: 10, to: 10 }],
   ] as const) {
-    it(`A7: gets the bytes of an open file that was ${how} before the store had the name`, async () => {
+    it(`A7: gets the data of an open file that was ${how} before the link was persisted`, async () => {
       world.writeEnd(inode, { ...change, release: false });
       removeTree();
       await world.settle();
@@ -56,14 +56,14 @@ describe("a name that outlives the tree of the first one", function () {
       await needStored("b");
     });
 
-    it(`A7: is persisted when it was ${how} after the tree went`, async () => {
+    it(`A7: is persisted when it was ${how} after the tree was removed`, async () => {
       await world.settle();
       removeTree();
       world.writeEnd(inode, { ...change, release: true });
       await needStored("b");
     });
 
-    it(`A7: is persisted when it was ${how} right before the tree went`, async () => {
+    it(`A7: is persisted when it was ${how} just before the tree was removed`, async () => {
       world.writeEnd(inode, { ...change, release: true });
       removeTree();
       world.newLeader();
@@ -81,7 +81,7 @@ describe("a name that outlives the tree of the first one", function () {
     await needStored("c");
   });
 
-  it("keeps the object when the next name goes with its tree too", async () => {
+  it("keeps the object when the next link's tree is also removed", async () => {
     const { machine, top } = world;
     machine.mkdir("/e");
     machine.done({ ...move("b", "b"), targetParent: machine.at("/e").id });
@@ -165,7 +165,7 @@ describe("a name that outlives the tree of the first one", function () {
     assert.deepEqual(superseded, [true, true, true, false, false]);
   });
 
-  it("gives its bytes to a further name", async () => {
+  it("provides the data for another hard link", async () => {
     await world.settle();
     removeTree();
     link("c");
@@ -184,7 +184,7 @@ describe("a name that outlives the tree of the first one", function () {
     });
   }
 
-  it("is taken for no new version by a listing that comes before the rename", async () => {
+  it("gets no new version from a listing that precedes the rename", async () => {
     await world.settle();
     removeTree();
     const { version } = world.machine.inode(inode);
@@ -192,7 +192,7 @@ describe("a name that outlives the tree of the first one", function () {
     assert.equal(world.machine.inode(inode).version, version);
   });
 
-  it("is not lost, and is found by a reader,", async () => {
+  it("is not lost and stays readable", async () => {
     await world.settle();
     removeTree();
     await world.settle();

@@ -162,7 +162,7 @@ function isInBucket({ uri }: Mounted): boolean {
 }
 
 describe("changes of mounts", () => {
-  it("leave what a plain model says, and are refused where stores would overlap or changes wait", async () => {
+  it("match a reference model and are rejected on overlap or pending write-back", async () => {
     await followsModel(step, () => new Model());
   });
 });

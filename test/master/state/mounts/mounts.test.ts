@@ -63,7 +63,7 @@ describe("the mount table", () => {
     machine = Machine.make();
   });
 
-  it("refuses what no store could be mounted at, each with what would be right", () => {
+  it("rejects invalid mounts with a hint", () => {
     machine.create("/file");
     machine.mkdir("/full");
     machine.mkdir("/full/below");
@@ -86,7 +86,7 @@ describe("the mount table", () => {
     assert.match(machine.refused("Busy", mountCommand("m", "file:///b")), /a mount point already/);
   });
 
-  it("covers an empty directory, gives it back, and nests", () => {
+  it("hides and restores an empty directory, and nests mounts", () => {
     const empty = machine.mkdir("/empty");
     mount("empty", "file:///a");
     const outer = machine.at("/empty");
@@ -100,7 +100,7 @@ describe("the mount table", () => {
     assert.equal(machine.at("/empty").id, empty.inode);
   });
 
-  it("makes no name below a read-only mount, and covers a directory that is there", () => {
+  it("mounts only on existing directories under a read-only mount", () => {
     mount("ro", "file:///a", { readOnly: true });
     const parent = machine.at("/ro").id;
     machine.done(pageOf(parent, [entryOf("d", { kind: "directory" })]));
@@ -119,7 +119,7 @@ describe("the mount table", () => {
     assert.equal(mountOf(machine.state, id)!.readOnly, false);
   });
 
-  describe("stores that overlap", () => {
+  describe("with overlapping UFS paths", () => {
     const pairs: [string, string, boolean][] = [
       ["file:///a", "file:///a", true],
       ["file:///a", "file:///a/", true],
@@ -143,21 +143,21 @@ describe("the mount table", () => {
       });
     }
 
-    it("takes one bucket name of two endpoints for two buckets, and two spellings of one for one", () => {
+    it("distinguishes buckets by normalized endpoint", () => {
       mount("one", "s3://b", { options: { endpoint: "http://Host:1/" } });
       machine.done(mountCommand("two", "s3://b", { options: { endpoint: "http://host:2" } }));
       const same = mountCommand("three", "s3://b", { options: { endpoint: "http://host:1" } });
       machine.refused("Busy", same);
     });
 
-    it("takes them when both are read-only, or when the caller says that they may", () => {
+    it("accepts overlap if both are read-only or the caller allows it", () => {
       mount("one", "file:///a", { readOnly: true });
       mount("two", "file:///a/b", { readOnly: true });
       machine.refused("Busy", mountCommand("three", "file:///a/b"));
       mount("three", "file:///a/b", { overlap: true });
     });
 
-    it("refuses to make one of two read-only ones writable, or to lead it to the other's place", () => {
+    it("rejects updates that would create a writable overlap", () => {
       const one = mount("one", "file:///a", { readOnly: true });
       mount("two", "file:///a", { readOnly: true });
       machine.refused("Busy", update(one, { readOnly: false }));
@@ -167,22 +167,22 @@ describe("the mount table", () => {
       machine.refused("Busy", update(y, { set: { endpoint: "http://x" } }));
     });
 
-    it("lets one become read-only beside another that may be written, and not writable again", () => {
+    it("lets an overlapping mount become read-only but not writable again", () => {
       const one = mount("one", "file:///a");
       mount("two", "file:///a", { overlap: true });
       machine.done(update(one, { readOnly: true }));
       machine.refused("Busy", update(one, { readOnly: false }));
     });
 
-    it("looks at the root's store as well", () => {
+    it("also checks the root UFS", () => {
       assert.match(machine.refused("Busy", mountCommand("m", "file:///root/sub")), /at "\/"/);
     });
   });
 
-  describe("a mount that is not shared", () => {
+  describe("with an unshared mount", () => {
     const modeOf = (path: string) => machine.at(path).mode;
 
-    it("lets in its owner alone, whatever the modes above, until it is shared", () => {
+    it("admits only the owner until it is shared", () => {
       const id = mount("m", "file:///a", { shared: false, owner: { uid: 7, gid: 8 } });
       const { mode, uid, gid } = machine.at("/m");
       assert.deepEqual([mode, uid, gid], [0o700, 7, 8]);
@@ -194,7 +194,7 @@ describe("the mount table", () => {
       assert.equal(modeOf("/m"), 0o700);
     });
 
-    it("takes no mode for others", () => {
+    it("rejects modes that admit others", () => {
       const id = mount("m", "file:///a", { shared: false });
       const chmod = (mode: number) => ({
         ...{ kind: "setAttributes" as const, inode: machine.at("/m").id, mode },
@@ -212,7 +212,7 @@ describe("the mount table", () => {
     });
   });
 
-  describe("of several stores", () => {
+  describe("with a union mount", () => {
     const layer = (name: string, uri: string, overrides: Partial<MountLayer> = {}): MountLayer => ({
       ...{ name, uri, readOnly: false, options: {} },
       ...overrides,
@@ -226,7 +226,7 @@ describe("the mount table", () => {
       ...of,
     });
 
-    it("is a row with its layers in order, of which nobody sees the credentials", () => {
+    it("stores layers in order and hides credentials", () => {
       const id = machine.done(unionOf([hot, cold])).id as MountId;
       const mount = mountOf(machine.state, id)!;
       assert.equal(mount.uri, "union://hot+cold");
@@ -236,7 +236,7 @@ describe("the mount table", () => {
       assert.deepEqual(info.layers, [hot, { ...cold, options: { region: "r" } }]);
     });
 
-    it("is refused with what is wrong with a layer", () => {
+    it("explains why a layer is invalid", () => {
       const tried: [MountLayer[], Partial<Of<"mount">>, RegExp][] = [
         [[hot], {}, /1 layers, expected 2 to 16/],
         [[hot, layer("Cold", "s3://b")], {}, /"Cold" is not a valid layer name/],
@@ -256,7 +256,7 @@ describe("the mount table", () => {
       machine.done(mountCommand("u", "", { layers: [hot, cold], readOnly: true }));
     });
 
-    it("has no store that overlaps with another layer or mount", () => {
+    it("rejects layers that overlap another layer or mount", () => {
       mount("m", "s3://b/p");
       assert.match(machine.refused("Busy", unionOf([hot, cold])), /"s3:\/\/b" contains/);
       const inside = layer("cold", "file:///hot/below");
@@ -273,7 +273,7 @@ describe("the mount table", () => {
       mount("n", "file:///cold/x", { overlap: true });
     });
 
-    it("gets layers, loses them, and has them in another order, keeping what is not named", () => {
+    it("adds, removes and reorders layers, keeping unspecified settings", () => {
       const id = machine.done(unionOf([hot, cold])).id as MountId;
       const layers = () => mountOf(machine.state, id)!.layers!;
       const more = [
@@ -308,7 +308,7 @@ describe("the mount table", () => {
     });
   });
 
-  it("changes and takes away options, and shows no credential", () => {
+  it("changes and removes options without showing credentials", () => {
     const options = { endpoint: "http://x", accessKey: "key", secretKey: "hush" };
     const id = mount("m", "s3://b", { options });
     machine.done(update(id, { set: { secretKey: "new", region: "r" }, unset: ["accessKey"] }));
@@ -321,7 +321,7 @@ describe("the mount table", () => {
     machine.refused("NotFound", update(77 as MountId));
   });
 
-  it("refuses read-only while changes wait for the store, and takes it when they are there", () => {
+  it("rejects read-only until write-back finishes", () => {
     const id = mount("m", "file:///a");
     queueOne("/m");
     assert.match(machine.refused("Busy", update(id, { readOnly: true })), /not in the UFS yet/);
@@ -337,7 +337,7 @@ describe("the mount table", () => {
   });
 
   for (const size of [0, 50]) {
-    it(`refuses read-only while the store is to get a file of ${size} bytes when its write ends`, () => {
+    it(`rejects read-only while an open file of ${size} bytes needs write-back`, () => {
       const id = mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, [entryOf("log")]));
       const session = machine.openSession();
@@ -358,7 +358,7 @@ describe("the mount table", () => {
     });
   }
 
-  it("takes read-only while files are written that its store is not to get", () => {
+  it("accepts read-only while cache-only files are being written", () => {
     const id = mount("m", "file:///a");
     const parent = machine.at("/m").id;
     machine.done(pageOf(parent, []));
@@ -372,7 +372,7 @@ describe("the mount table", () => {
     machine.done(update(id, { readOnly: true }));
   });
 
-  describe("an unmount", () => {
+  describe("on unmount", () => {
     const away: Of<"unmount"> = { kind: "unmount", parent: rootInodeId, name: "m" };
     const queued = (id: MountId) =>
       machine
@@ -385,7 +385,7 @@ describe("the mount table", () => {
       machine.write(path, 7, { holders, session, writeType: "MUST_CACHE" });
     };
 
-    it("is refused while content below is in no store, with the path, the bytes and the cure", () => {
+    it("rejects unpersisted data, reporting path, size and a hint", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, []));
       machine.mkdir("/m/d", { writeType: "MUST_CACHE" });
@@ -399,7 +399,7 @@ describe("the mount table", () => {
       assert.ok(!machine.exists("/m"));
     });
 
-    it("knows of content that the same entry wrote", () => {
+    it("sees data written by the same entry", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, []));
       const session = machine.openSession();
@@ -418,7 +418,7 @@ describe("the mount table", () => {
       );
     });
 
-    it("gives up what is queued and what is in no store only by force, and then leaves nothing of it", () => {
+    it("discards queued operations and unpersisted data only if forced", () => {
       const id = mount("m", "file:///a");
       const other = mount("other", "file:///b");
       queueOne("/m");
@@ -437,7 +437,7 @@ describe("the mount table", () => {
       assert(queued(other).length > 0);
     });
 
-    it("is told to who was still writing below: the next commit fails", () => {
+    it("fails the next commit of an open writer", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, [entryOf("x")]));
       const session = machine.openSession();
@@ -449,7 +449,7 @@ describe("the mount table", () => {
       assert.match(machine.refused("NotFound", late, session), /its mount is gone/);
     });
 
-    it("is forced for the superuser alone, past no other mount, and a thousand changes at once", () => {
+    it("limits force to the superuser, no nested mounts, and 1,000 operations at a time", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, []));
       const force = Array.from({ length: 1001 }, (_, i) => i as WritebackOpId);

@@ -122,7 +122,7 @@ class Model {
 }
 
 describe("access times", () => {
-  it("move as those of a plain model, whenever reads are told of", async () => {
+  it("match a reference model whenever reads are reported", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -54,7 +54,7 @@ function move(from: readonly [InodeId, string], to: readonly [InodeId, string]):
 describe("the depth of a tree", function () {
   this.timeout(60_000);
 
-  it("is 1,024 levels or 8 KiB of names for what is made; files find room below", () => {
+  it("is limited to 1,024 levels or 8 KiB for new directories, but not files", () => {
     for (const [name, levels] of [
       ["d", 1024],
       [long, longLevels],
@@ -70,7 +70,7 @@ describe("the depth of a tree", function () {
     }
   });
 
-  it("is that of the directory that has an id now, not of one that was taken back", () => {
+  it("is correct for an id reused after a rollback", () => {
     const machine = Machine.make();
     const lowest = chain(machine, rootInodeId, longLevels - 1, long).at(-1)!;
     const id = nextId(machine.state, "Inode") as InodeId;
@@ -87,7 +87,7 @@ describe("the depth of a tree", function () {
     assert.deepEqual(codes, ["done", "NameTooLong"]);
   });
 
-  it("lets a move take what was made at one place to any other, and no further", () => {
+  it("allows moving any created tree anywhere, but not stacking further", () => {
     const machine = Machine.make();
     const [top] = chain(machine, rootInodeId, longLevels, long);
     const lowest = chain(machine, rootInodeId, longLevels, other).at(-1)!;
@@ -104,7 +104,7 @@ describe("the depth of a tree", function () {
     assert.equal(machine.inode(top!).link?.parent, rootInodeId);
   });
 
-  it("is made exact by who names all directories in one, and by nobody else", () => {
+  it("is recomputed only from a complete list of subdirectories", () => {
     const machine = Machine.make();
     const [top, first] = chain(machine, rootInodeId, 2, "a");
     const [second] = chain(machine, top!, 1, long);
@@ -135,7 +135,7 @@ describe("the depth of a tree", function () {
     machine.refused("NameTooLong", { kind: "mount", parent: lowest, name: "m", ...mount });
   });
 
-  it("loses nothing of a store that is deeper: what is there is not shown, and the loading says so", () => {
+  it("limits loading, which reports deeper UFS entries and leaves them intact", () => {
     const machine = Machine.make();
     let at: InodeId = rootInodeId;
     for (let i = 0; i < maxMovedDepth / depthOfName(long); i++) {
@@ -149,7 +149,7 @@ describe("the depth of a tree", function () {
     machine.done(pageOf(at, [entryOf("file")]));
   });
 
-  it("is that of the moment: commands of one entry meet what those before them moved", () => {
+  it("reflects earlier moves in the same entry", () => {
     const machine = Machine.make();
     const [, , lowest] = chain(machine, rootInodeId, 3, "d");
     const file = (name: string) => createCommand(lowest!, name, cacheOnly);
@@ -176,7 +176,7 @@ describe("the depth of a tree", function () {
     );
   });
 
-  it("is never passed, and known above, whatever is made, moved, mounted, loaded and removed", async () => {
+  it("stays within the limit and is tracked by ancestors under random operations", async () => {
     const step = fc.record({
       kind: fc.constantFrom(
         "mkdir",
@@ -235,7 +235,7 @@ describe("the depth of a tree", function () {
   });
 });
 
-describe("what depth costs", function () {
+describe("the cost of depth", function () {
   this.timeout(60_000);
 
   /** Returns the number of rows that an entry with these commands accesses. */

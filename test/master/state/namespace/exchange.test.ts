@@ -23,7 +23,7 @@ function exchangeOf(machine: Machine, from: string, to: string) {
 }
 
 describe("an exchange of names", () => {
-  it("moves both with all below, across directories and kinds, and counts both", () => {
+  it("swaps subtrees across directories and kinds, and updates counts", () => {
     const machine = Machine.make();
     for (const path of ["/a", "/b", "/a/d", "/a/d/e"]) machine.mkdir(path);
     const directory = machine.at("/a/d");
@@ -56,7 +56,7 @@ describe("an exchange of names", () => {
     }
   });
 
-  it("tells of both inodes, and that their names changed", () => {
+  it("reports both inodes as renamed", () => {
     const machine = Machine.make();
     const [a, b] = [machine.create("/a").inode, machine.create("/b").inode];
     const { changes } = machine.apply(requestOf([exchangeOf(machine, "/a", "/b")]));
@@ -67,7 +67,7 @@ describe("an exchange of names", () => {
     for (const inode of [a, b, rootInodeId]) assert.ok(changes.inodes.includes(inode));
   });
 
-  it("leaves the further names of a file where they are", () => {
+  it("leaves other hard links in place", () => {
     const machine = Machine.make();
     const [a, b] = [machine.create("/a").inode, machine.create("/b").inode];
     machine.done({ kind: "link", inode: a, parent: rootInodeId, name: "more" });
@@ -80,7 +80,7 @@ describe("an exchange of names", () => {
     assert.equal(machine.inode(a).nlink, 2);
   });
 
-  it("is refused by case", () => {
+  it("is rejected with the right error in each case", () => {
     const machine = Machine.make();
     for (const path of ["/d", "/d/e", "/d/e/f", "/other"]) machine.mkdir(path);
     machine.create("/file");
@@ -129,7 +129,7 @@ describe("an exchange of names", () => {
     assert.equal(codeOf("/mine/d", "/shared/mine"), undefined);
   });
 
-  it("asks a store for directories whose names decide it, and not for what is in the two", () => {
+  it("loads the directories it depends on, but not the exchanged ones", () => {
     const machine = Machine.make();
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...stores });
     const root = machine.at("/m").id;
@@ -163,7 +163,7 @@ class PlainStore {
   }
 }
 
-describe("an exchange in a store", () => {
+describe("write-back of an exchange", () => {
   const names = ["a", "b", "d/x", "d/y", "e/x"];
   const pair = fc.record({
     from: fc.constantFrom(...names, "d", "e"),
@@ -188,7 +188,7 @@ describe("an exchange in a store", () => {
     return { machine, store, root: "/m" };
   }
 
-  it("ends with each object under the name that its inode has, whatever is repeated and wherever it stops", () => {
+  it("puts each object under its new name despite retries and interruptions", () => {
     fc.assert(
       fc.property(
         fc.array(pair, { minLength: 1, maxLength: 4 }),
@@ -222,7 +222,7 @@ describe("an exchange in a store", () => {
     );
   });
 
-  it("uses a name that listings hide, beside the first of the two", () => {
+  it("uses a hidden temporary name next to the first path", () => {
     const { machine } = populated();
     machine.done(exchangeOf(machine, "/m/d/x", "/m/b"));
     const paths = machine.pending().map(({ action }) => {
@@ -239,7 +239,7 @@ describe("an exchange in a store", () => {
     assert.ok(!isExchangePath("d/x") && !isExchangePath(`${between}/below`));
   });
 
-  it("is left alone by listings of any of its steps", () => {
+  it("is unaffected by a listing at any step", () => {
     const { machine } = populated();
     const [a, b] = [machine.at("/m/a"), machine.at("/m/b")];
     machine.done(exchangeOf(machine, "/m/a", "/m/b"));
@@ -259,7 +259,7 @@ describe("an exchange in a store", () => {
     }
   });
 
-  it("moves one object alone where the other name has none there", () => {
+  it("moves one object if the other file is unpersisted", () => {
     const { machine } = populated();
     machine.create("/m/new", { writeType: "MUST_CACHE" });
     machine.done(exchangeOf(machine, "/m/new", "/m/a"));

@@ -32,7 +32,7 @@ describe("create", () => {
     assert.equal(machine.at("/").mtime.sec, machine.wallSeconds);
   });
 
-  it("takes names of any bytes, and refuses what is no name", () => {
+  it("accepts arbitrary bytes in names and rejects invalid names", () => {
     const machine = Machine.make();
     machine.create("/\xff\x01 \n");
     assert.ok(machine.exists("/\xff\x01 \n"));
@@ -43,7 +43,7 @@ describe("create", () => {
     machine.refused("NameTooLong", createCommand(rootInodeId, "n".repeat(256)));
   });
 
-  it("gives nothing a name that stores keep for themselves", () => {
+  it("rejects names reserved in the UFS", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     for (const name of [".weir-tmp-x", ".weir-tmp-exchange-1"]) {
@@ -54,7 +54,7 @@ describe("create", () => {
     }
   });
 
-  it("refuses a name that exists, unless an existing file will do", () => {
+  it("rejects an existing name unless opening a file non-exclusively", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     machine.mkdir("/d");
@@ -75,7 +75,7 @@ describe("create", () => {
     machine.refused("NotFound", createCommand(gone, "x"));
   });
 
-  it("hands the group on below a set-group-id directory", () => {
+  it("inherits the group of a setgid directory", () => {
     const machine = Machine.make();
     machine.mkdir("/d", { mode: 0o2775, gid: 5 });
     assert.equal(machine.create("/d/file", { gid: 9 }).gid, 5);
@@ -93,7 +93,7 @@ describe("create", () => {
     assert.deepEqual([machine.inode(inode).nlink, machine.inode(inode).childCount], [3, 2]);
   });
 
-  it("makes a symbolic link with its target, which need not be there", () => {
+  it("creates a symbolic link, even a dangling one", () => {
     const machine = Machine.make();
     const link = machine.create("/s", { fileKind: "symlink", target: "/nowhere" });
     assert.deepEqual([link.kind, link.target, link.size], ["symlink", "/nowhere", 8]);
@@ -105,7 +105,7 @@ describe("create", () => {
 });
 
 describe("link and unlink", () => {
-  it("give and take names, and keep the file until the last is gone", () => {
+  it("keep a file until its last link is removed", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     const linked = machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -134,7 +134,7 @@ describe("link and unlink", () => {
     machine.refused("NotDirectory", { kind: "rmdir", parent: rootInodeId, name: "a" });
   });
 
-  it("note every inode that changed, and whose name", () => {
+  it("report every changed inode and name", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     const { changes } = machine.apply(
@@ -146,7 +146,7 @@ describe("link and unlink", () => {
 });
 
 describe("rmdir", () => {
-  it("takes an empty directory and refuses one with names", () => {
+  it("removes only empty directories", () => {
     const machine = Machine.make();
     const { inode } = machine.mkdir("/d");
     machine.create("/d/a");
@@ -171,7 +171,7 @@ describe("rename", () => {
     assert.equal(machine.at("/e").nlink, 3);
   });
 
-  it("replaces a file, whose data waits for the end of its grace", () => {
+  it("replaces a file and keeps its data for the grace period", () => {
     const machine = Machine.make();
     const source = machine.create("/a").inode;
     const target = machine.create("/b").inode;
@@ -181,7 +181,7 @@ describe("rename", () => {
     assert.ok(!machine.exists("/a"));
   });
 
-  it("does nothing between two names of one file", () => {
+  it("does nothing between hard links to one file", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -190,7 +190,7 @@ describe("rename", () => {
     machine.refused("AlreadyExists", renameCommand(machine, "/a", "/b", true));
   });
 
-  it("replaces an empty directory by a directory alone", () => {
+  it("replaces an empty directory only with a directory", () => {
     const machine = Machine.make();
     machine.create("/file");
     const source = machine.mkdir("/d").inode;
@@ -234,7 +234,7 @@ describe("setAttributes", () => {
     assert.deepEqual(status!.ctime, ctime);
   });
 
-  it("refuses users and groups that no system has, of new inodes too", () => {
+  it("rejects invalid uids and gids, as create does", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     const none = { mode: undefined, gid: undefined, atime: undefined, mtime: undefined };
@@ -245,7 +245,7 @@ describe("setAttributes", () => {
     machine.done({ kind: "setAttributes", inode, uid: 2 ** 32 - 2, ...none });
   });
 
-  it("refuses a mode for a symbolic link, which would say nothing of what it leads to", () => {
+  it("rejects a mode for a symbolic link", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/l", { fileKind: "symlink", target: "x" });
     const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
@@ -264,7 +264,7 @@ describe("setAttributes", () => {
 });
 
 describe("deleteTree", () => {
-  it("takes a cache-only tree out of sight at once, and it is reaped step by step", () => {
+  it("detaches a cache-only tree immediately and reaps it in steps", () => {
     const machine = Machine.make();
     machine.mkdir("/d", cacheOnly);
     machine.mkdir("/d/e", cacheOnly);
@@ -298,7 +298,7 @@ describe("deleteTree", () => {
     });
   });
 
-  it("of a file is its unlink", () => {
+  it("unlinks a file", () => {
     const machine = Machine.make();
     machine.create("/a");
     machine.done({ kind: "deleteTree", parent: rootInodeId, name: "a" });
@@ -307,7 +307,7 @@ describe("deleteTree", () => {
 });
 
 describe("paths", () => {
-  it("are walked with dots and empty parts, and say where the walk ended", () => {
+  it("resolve dots and empty components, and report where resolution stopped", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     const { inode } = machine.create("/d/a");

@@ -12,8 +12,8 @@ import { bootstrapCommand, createCommand, Machine, requestOf } from "../machine-
 
 const directory = 5 as InodeId;
 
-describe("names that are new", () => {
-  it("are those that a directory was not given since it was made", () => {
+describe("names known to be new", () => {
+  it("were never used in their directory", () => {
     const step = fc.record({
       of: fc.constantFrom(3, 4, 2 ** 33 + 3).map((id) => id as InodeId),
       name: fc.constantFrom("", "a", "b", "ab", "ba", "\xff"),
@@ -41,7 +41,7 @@ describe("names that are new", () => {
     );
   });
 
-  it("are told apart among a hundred thousand, nearly always", () => {
+  it("are nearly always recognized among 100,000", () => {
     const names = new NewNames(2);
     names.begin(directory);
     let lost = 0;
@@ -50,7 +50,7 @@ describe("names that are new", () => {
     assert.ok(lost < 20, `${String(lost)} names fell on others`);
   });
 
-  it("are forgotten all at once when they are too many, and then nothing is new but in a directory that never had one", () => {
+  it("are all forgotten on overflow, except in directories that were always empty", () => {
     const names = new NewNames(3);
     const untouched = (directory + 2) as InodeId;
     names.begin(directory);
@@ -67,7 +67,7 @@ describe("names that are new", () => {
     assert.ok(names.isNew(later, "a"));
   });
 
-  it("change no state: a machine that remembers them and one that does not come to the same", () => {
+  it("do not affect the resulting state", () => {
     const names = ["a", "b", "c"];
     const command = fc.record({
       directory: fc.nat(3),
@@ -112,7 +112,7 @@ describe("names that are new", () => {
     );
   });
 
-  it("are not believed of a state that a snapshot brought", async () => {
+  it("are discarded after a snapshot install", async () => {
     const ignore = (): void => undefined;
     const hostOf = (metastore: MemoryMetastore) =>
       new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });

@@ -199,13 +199,13 @@ describe("the times of inodes", () => {
     });
   }
 
-  it("of a new inode are all those of its making", () => {
+  it("all start at the creation time", () => {
     const machine = Machine.make();
     const { atime, mtime, ctime } = machine.create("/f");
     assert.deepEqual([atime.sec, mtime, ctime], [machine.wallSeconds, atime, atime]);
   });
 
-  it("of content follow a commit that changes it, and no other", () => {
+  it("change on commit only if the content changes", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const worker = machine.worker("w");
@@ -222,7 +222,7 @@ describe("the times of inodes", () => {
     assert.deepEqual(atime, before.atime);
   });
 
-  it("keep their nanoseconds, and take none that are no part of a second", () => {
+  it("keep nanoseconds and reject out-of-range ones", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     const times = { atime: { sec: -5, nsec: 999_999_999 }, mtime: { sec: 2 ** 40, nsec: 1 } };
@@ -232,7 +232,7 @@ describe("the times of inodes", () => {
     machine.refused("InvalidArgument", attributes(inode, { mtime: { sec: 0, nsec: 1e9 } }));
   });
 
-  it("are refused in a commit too where they are none", () => {
+  it("are also validated in commits", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const { inode } = machine.create("/f");
@@ -241,7 +241,7 @@ describe("the times of inodes", () => {
     machine.refused("InvalidArgument", commit, session);
   });
 
-  it("are set by owners, and both to the present by who may write", () => {
+  it("can be set by owners and touched by writers", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o622 });
     const stranger: Caller = { uid: 7, gid: 7, groups: [] };
@@ -261,7 +261,7 @@ describe("the times of inodes", () => {
 describe("access times", () => {
   const touch = (...reads: Of<"touchAtimes">["reads"]): Command => ({ kind: "touchAtimes", reads });
 
-  it("move when they lag behind the other times or by a day, and tell when it was read", () => {
+  it("advance to the read time if behind other times or a day old", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     const atime = () => machine.inode(inode).atime;
@@ -286,7 +286,7 @@ describe("access times", () => {
     assert.deepEqual({ ...machine.inode(inode), atime: before.atime }, before);
   });
 
-  it("pass over what is gone or must not change, and are told of in bounded numbers", () => {
+  it("skip deleted or read-only inodes, in bounded batches", () => {
     const machine = Machine.make();
     machine.done({
       kind: "mount",
@@ -303,7 +303,7 @@ describe("access times", () => {
     machine.refused("InvalidArgument", touch(...many));
   });
 
-  it("are those of the rule, whatever was read when", () => {
+  it("follow relatime for any sequence of reads", () => {
     const time = fc.record({
       sec: fc.integer({ min: 0, max: 200_000 }),
       nsec: fc.nat(999_999_999),

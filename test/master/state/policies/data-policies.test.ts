@@ -43,7 +43,7 @@ const going = (machine: Machine) =>
 const policy = (machine: Machine) => dataPoliciesOf(machine.state)[0]!;
 
 describe("data policies", () => {
-  it("move what is old enough, and remember what their runs came to", () => {
+  it("migrate old files and record run results", () => {
     const machine = union();
     set(machine, { olderThanMs: 30 * day });
     const id = run(machine);
@@ -67,7 +67,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), []);
   });
 
-  it("only say in a trial what they would do", () => {
+  it("change nothing in a dry run", () => {
     const machine = union();
     set(machine, { atLeastBytes: 500 });
     const id = run(machine, true);
@@ -80,7 +80,7 @@ describe("data policies", () => {
     );
   });
 
-  it("leave alone what is being written, waits to be persisted, or was changed meanwhile", () => {
+  it("skip open, unpersisted and concurrently changed files", () => {
     const machine = union();
     const session = machine.openSession();
     machine.done({ kind: "lease", inode: machine.at("/u/new").id }, session);
@@ -104,7 +104,7 @@ describe("data policies", () => {
     ]);
   });
 
-  it("copy what was modified since the last whole run", () => {
+  it("copy files modified since the last complete run", () => {
     const machine = union();
     set(machine, { keep: true, olderThanMs: 30 * day });
     const finish = () => {
@@ -122,7 +122,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), ["new"]);
   });
 
-  it("copy with the next one what was being written, though it got the time of a write that was seen before", () => {
+  it("copy an open file in the next run, even with a backdated mtime", () => {
     const machine = union();
     const session = machine.openSession();
     const { id: inode } = machine.at("/u/new");
@@ -147,7 +147,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), ["new"]);
   });
 
-  it("copy what a run had to leave, and what only looks old, with the next one", () => {
+  it("copy skipped and backdated files in the next run", () => {
     const machine = union();
     const session = machine.openSession();
     set(machine, { keep: true });
@@ -178,7 +178,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), []);
   });
 
-  it("copy what a listing finds that was not there before, however old its times are", () => {
+  it("copy newly discovered files regardless of age", () => {
     const machine = union();
     set(machine, { keep: true });
     const finish = () => {
@@ -202,7 +202,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), []);
   });
 
-  it("copy all that a new rule is about, though a run of the former one ends after it was set", () => {
+  it("apply a new rule to all files even if an old run ends later", () => {
     const machine = union();
     set(machine, { keep: true, atLeastBytes: 500 });
     const first = run(machine);
@@ -214,7 +214,7 @@ describe("data policies", () => {
     assert.deepEqual(going(machine), ["new", "old", "older", "sub/deep"]);
   });
 
-  it("run once at a time, and again when their time has come", () => {
+  it("run one at a time and repeat on schedule", () => {
     const machine = union();
     set(machine, {}, day);
     const { sec } = policy(machine).nextRunAt!;
@@ -243,7 +243,7 @@ describe("data policies", () => {
     machine.refused("NotFound", { kind: "runDataPolicy", name: "cool", isTrial: true });
   });
 
-  it("refuse names, layers and places that make no sense, and say what would", () => {
+  it("reject invalid names, layers and paths with a hint", () => {
     const machine = union();
     const inode = machine.at("/u").id;
     const refusals: readonly [Partial<Extract<Command, { kind: "setDataPolicy" }>>, RegExp][] = [
@@ -276,7 +276,7 @@ describe("data policies", () => {
     set(machine, { from: "frozen", keep: true, to: "hot" });
   });
 
-  it("are the superuser's", () => {
+  it("require the superuser", () => {
     const machine = union();
     set(machine);
     const caller: Caller = { uid: 1000, gid: 1000, groups: [] };

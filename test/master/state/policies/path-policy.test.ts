@@ -86,7 +86,7 @@ describe("policies on paths", () => {
     assert.equal(treeOf(machine.state)!.defaults, 0);
   });
 
-  it("say how a new file is written, where its maker does not", () => {
+  it("set the write type unless the creator specifies one", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/a/b");
@@ -96,7 +96,7 @@ describe("policies on paths", () => {
     assert.equal(machine.create("/z").writeType, "ASYNC_THROUGH");
   });
 
-  it("come before what a client writes with by default", () => {
+  it("override client defaults", () => {
     const byDefault = { writeType: "THROUGH", byDefault: true } as const;
     const typeAt = (path: string) => {
       const machine = Machine.make();
@@ -108,7 +108,7 @@ describe("policies on paths", () => {
     assert.equal(typeAt("/x"), "THROUGH");
   });
 
-  it("say whom new files belong to, who do not run as him because their maker said so", () => {
+  it("set the owner of new files and drop the creator's set-id bits", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     set(machine, "/a", { owner: { uid: 7, gid: 8, mode: 0o020, umask: 0o007 } });
@@ -120,7 +120,7 @@ describe("policies on paths", () => {
     assert.equal(link.mode, 0o777);
   });
 
-  it("refuse values that nothing could fulfil", () => {
+  it("reject unsatisfiable values", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.create("/a/x");
@@ -143,7 +143,7 @@ describe("policies on paths", () => {
     }
   });
 
-  it("are set by owners, and by the superuser where they limit or take from others", () => {
+  it("can be set by owners, but require the superuser to restrict others", () => {
     const machine = Machine.make();
     machine.mkdir("/a", { uid: 5 });
     const by = (uid: number, command: Command) => {
@@ -172,7 +172,7 @@ describe("policies on paths", () => {
 });
 
 describe("effective policies", () => {
-  it("are what a plain walk up a plain tree finds, whatever is set, cleared, moved and asked again", function () {
+  it("match a naive ancestor walk under random changes", function () {
     this.timeout(180_000);
     const place = fc.constantFrom("/a", "/b", "/a/c", "/b/d");
     const key = fc.constantFrom("writeReplicas", "ttl");

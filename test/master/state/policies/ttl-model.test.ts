@@ -141,8 +141,8 @@ class Model {
   }
 }
 
-describe("times to live", () => {
-  it("end what a plain model says, and nothing while the clock is not trusted", async () => {
+describe("TTLs", () => {
+  it("match a reference model and expire nothing while the clock is untrusted", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -33,8 +33,8 @@ function begin(): Machine {
   return machine;
 }
 
-describe("a time to live", () => {
-  it("ends what was not changed for so long, and nothing a second earlier", () => {
+describe("a TTL", () => {
+  it("expires unchanged files exactly on time", () => {
     const machine = begin();
     set(machine, "/a", { seconds: 100, action: "delete" });
     machine.create("/a/x");
@@ -77,7 +77,7 @@ describe("a time to live", () => {
     assert.equal(machine.done(expire(machine, "/a", "x")).id, 0);
   });
 
-  it("counts from when a file came to where it is, though it has the time of what it was copied from", () => {
+  it("counts from a file's arrival, even with a preserved mtime", () => {
     const machine = begin();
     for (const path of ["/home", "/home/moved", "/a/store"]) machine.mkdir(path);
     machine.create("/home/moved/x");
@@ -103,7 +103,7 @@ describe("a time to live", () => {
     assert.deepEqual(ended(), [1, 1, 1, 1]);
   });
 
-  it("that deletes ends where another store is mounted, unless it is said there", () => {
+  it("does not delete across a mount point unless set there", () => {
     const machine = begin();
     set(machine, "/a", { seconds: 1, action: "delete" });
     const at = { parent: machine.at("/a").id, name: "papers" };
@@ -117,7 +117,7 @@ describe("a time to live", () => {
     assert.equal(machine.done(expire(machine, "/a/papers", "x")).id, 1);
   });
 
-  it("leaves what is being written, and directories that are not empty, or of which something is said", () => {
+  it("skips open files and directories that are nonempty or have policies", () => {
     const machine = begin();
     const session = machine.openSession();
     machine.create("/a/x", { lease: true }, session);
@@ -133,7 +133,7 @@ describe("a time to live", () => {
     assert.equal(machine.exists("/a/empty"), false);
   });
 
-  it("leaves empty directories that somebody was given, who might not be able to make them again", () => {
+  it("keeps empty directories that their owner might be unable to recreate", () => {
     const machine = begin();
     set(machine, "/a", { seconds: 1, action: "delete" });
     for (const path of ["/a/ann", "/a/ann/own"]) machine.mkdir(path);
@@ -146,7 +146,7 @@ describe("a time to live", () => {
     assert.equal(machine.done(expire(machine, "/a", "ann")).id, 0);
   });
 
-  it("that deletes is neither outdone nor taken away by who owns what is below", () => {
+  it("that deletes cannot be overridden by owners of descendants", () => {
     const machine = begin();
     const ann = { uid: 1000, gid: 1000, groups: [] };
     const inode = machine.mkdir("/a/ann").inode;
@@ -161,7 +161,7 @@ describe("a time to live", () => {
     machine.done(outdo);
   });
 
-  it("takes a file from its store as an unlink does", () => {
+  it("deletes from the UFS as unlink does", () => {
     const machine = begin();
     const session = machine.openSession();
     const holders = [machine.worker("w")];
@@ -175,7 +175,7 @@ describe("a time to live", () => {
     assert.deepEqual(op!.tombstone, { directory: machine.at("/a").id, name: "x" });
   });
 
-  it("deletes nothing while wall time has moved further than the cluster's own, until that is accepted", () => {
+  it("deletes nothing after a wall clock jump until it is accepted", () => {
     const machine = begin();
     set(machine, "/a", { seconds: 100, action: "delete" });
     machine.create("/a/x");
@@ -198,7 +198,7 @@ describe("a time to live", () => {
     machine.refused("Unavailable", expire(machine, "/a", "x"));
   });
 
-  it("goes on where small differences are taken in one by one", () => {
+  it("tolerates gradual clock drift", () => {
     const machine = begin();
     set(machine, "/a", { seconds: 1, action: "delete" });
     machine.create("/a/x");
@@ -209,7 +209,7 @@ describe("a time to live", () => {
     assert.equal(machine.done(expire(machine, "/a", "x")).id, 1);
   });
 
-  it("has nothing deleted before somebody looked at the clock, in the trash, or too much at once", () => {
+  it("deletes nothing before a clock check, in the trash, or in oversized batches", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     set(machine, "/a", { seconds: 1, action: "delete" });
@@ -225,7 +225,7 @@ describe("a time to live", () => {
     machine.refused("NotDirectory", { ...late, directory: machine.at("/b").id } as Command);
   });
 
-  it("ends exactly what a plain look at all files says, whatever is set, moved and changed meanwhile", function () {
+  it("matches a full scan under random changes", function () {
     this.timeout(60_000);
     const directory = fc.constantFrom("/a", "/b", "/a/c");
     const file = fc.constantFrom("x", "y");

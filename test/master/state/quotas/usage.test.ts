@@ -46,7 +46,7 @@ function renameCommand(machine: Machine, from: string, to: string): Command {
 }
 
 describe("the usage of directories", () => {
-  it("lets a file shrink that comes to count above a quota since the tree of its first name went", () => {
+  it("lets a file shrink after losing its primary link put it over a quota", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     machine.mkdir("/d");
@@ -74,7 +74,7 @@ describe("the usage of directories", () => {
     assert.equal(usageOf(machine, "/a/b").bytes, 250);
   });
 
-  it("counts more bytes than a number holds, and is exact again when they are gone", () => {
+  it("survives totals beyond the safe integer range", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/a/b");
@@ -89,7 +89,7 @@ describe("the usage of directories", () => {
     assert.deepEqual([usageOf(machine, "/").bytes, usageOf(machine, "/b").bytes], [21, 14]);
   });
 
-  it("counts a file with several names once, where its first name is", () => {
+  it("counts a hard-linked file once, at its primary link", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const holders = [machine.worker("w")];
@@ -104,7 +104,7 @@ describe("the usage of directories", () => {
     assert.equal(usageOf(machine, "/b").bytes, 40);
   });
 
-  it("charges to nobody what is open and has no name", () => {
+  it("excludes open, unlinked files", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const made = machine.create("/x", { lease: true }, session);
@@ -113,7 +113,7 @@ describe("the usage of directories", () => {
     assert.equal(usageOf(machine, "/").bytes, 0);
   });
 
-  it("moves the whole total of a tree that is deleted to the trash at once, and forgets it as it is reaped", () => {
+  it("moves a deleted tree's total to the trash until reaped", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const holders = [machine.worker("w")];
@@ -132,7 +132,7 @@ describe("the usage of directories", () => {
     assert.deepEqual([inTrash().bytes, inTrash().files, inTrash().directories], [0, 0, 1]);
   });
 
-  it("says that it is not complete while names in a store are not known", () => {
+  it("is incomplete while UFS entries are not loaded", () => {
     const machine = Machine.make();
     const mounted = { uri: "file:///m", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...mounted });
@@ -233,7 +233,7 @@ describe("commands of one entry", () => {
     );
   });
 
-  it("leave no charge behind when they are taken back together", () => {
+  it("leave no usage after a rollback", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     const before = machine.state.entries("inode/");
@@ -248,10 +248,10 @@ describe("commands of one entry", () => {
   });
 });
 
-describe("the count of what was made before", () => {});
+describe("usage of existing files", () => {});
 
 describe("a quota", () => {
-  it("holds for a directory with the id of one that was taken back", () => {
+  it("applies to a directory whose id was reused after a rollback", () => {
     const machine = Machine.make();
     machine.mkdir("/q");
     limit(machine, "/q", { inodes: 2 });
@@ -269,7 +269,7 @@ describe("a quota", () => {
     );
   });
 
-  it("takes exactly what it allows, and names itself to what is more", () => {
+  it("allows exactly its limit and is named in the error", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     const { inode } = machine.create("/a/x");
@@ -282,7 +282,7 @@ describe("a quota", () => {
     assert.equal(more, 'the quota of "/a" is 2 inodes, 2 are used, 1 more were requested');
   });
 
-  it("refuses what leads beyond any number", () => {
+  it("rejects numeric overflow", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     const limitBytes = Number.MAX_SAFE_INTEGER;
@@ -305,7 +305,7 @@ describe("a quota", () => {
     assert.throws(() => machine.write("/a/y", 1, { holders, session }), /QuotaExceeded/);
   });
 
-  it("is nested: the one above refuses what the one below would take", () => {
+  it("applies even if a nested quota allows more", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/a/b");
@@ -316,7 +316,7 @@ describe("a quota", () => {
     assert.match(detail, /^the quota of "\/a" is 50 bytes/);
   });
 
-  it("refuses what is moved in and does not fit, takes what moves within, and gives back what moves out", () => {
+  it("checks inbound moves, allows internal ones and credits outbound ones", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/a/d");
@@ -334,7 +334,7 @@ describe("a quota", () => {
     assert.equal(usageOf(machine, "/a").bytes, 60);
   });
 
-  it("that is set below what is there lets it shrink and move within, and nothing else in", () => {
+  it("below current usage allows only shrinking and internal moves", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/a/d");
@@ -347,7 +347,7 @@ describe("a quota", () => {
     machine.refused("QuotaExceeded", createCommand(machine.at("/a").id, "y"));
   });
 
-  it("counts what earlier commands of the same entry did, those taken back excepted", () => {
+  it("counts earlier commands of the entry unless rolled back", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     limit(machine, "/a", { inodes: 2 });
@@ -373,7 +373,7 @@ describe("a quota", () => {
     assert.ok(machine.exists("/a/x"));
   });
 
-  it("never refuses to take a name away, though the file counts where its next name is then", () => {
+  it("never rejects an unlink that shifts usage to another link", () => {
     const machine = Machine.make();
     machine.mkdir("/a");
     machine.mkdir("/b");
@@ -384,7 +384,7 @@ describe("a quota", () => {
     assert.equal(usageOf(machine, "/b").files, 1);
   });
 
-  it("counts what a store has, and never refuses it", () => {
+  it("counts files loaded from the UFS but never rejects them", () => {
     const machine = Machine.make();
     const mounted = { uri: "file:///m", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...mounted });

@@ -57,7 +57,7 @@ describe("exactly once", () => {
     assert.deepEqual(applied.replayed, [false, true]);
   });
 
-  it("keeps a refusal as the answer, even when the cause is gone", () => {
+  it("replays an error even after its cause is gone", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const request = requestOf([{ kind: "rmdir", parent: rootInodeId, name: "a" }], {
@@ -70,7 +70,7 @@ describe("exactly once", () => {
     assert.ok(machine.exists("/a"));
   });
 
-  it("keeps a refusal with a code of another version as it was written, also when its row is written again", () => {
+  it("preserves an unknown error code when its row is rewritten", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const refusal = { kind: "refuseCommand", code: "OfALaterVersion", detail: "why" } as const;
@@ -144,7 +144,7 @@ describe("exactly once", () => {
     assert.ok(machine.exists("/far"));
   });
 
-  it("prunes a hostile acknowledgement in bounded time and keeps the own answer", () => {
+  it("handles a hostile acknowledgement in bounded time and keeps its response", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const request = requestOf([create("a")], {
@@ -156,7 +156,7 @@ describe("exactly once", () => {
     assert.deepEqual(machine.apply(request).replayed, [true]);
   });
 
-  it("undoes an atomic request at its first refusal, and says which command it was", () => {
+  it("rolls back an atomic request at the first error and identifies the command", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const hash = () =>
@@ -199,7 +199,7 @@ describe("exactly once", () => {
     assert.equal(new Set(ids).size, 3);
   });
 
-  it("refuses requests beyond the places of an entry without executing them", () => {
+  it("rejects requests beyond an entry's capacity without executing them", () => {
     const machine = Machine.make();
     machine.isChecked = false;
     const many = Array.from({ length: 1024 }, (_, i) => create(`f${String(i)}`));
@@ -210,7 +210,7 @@ describe("exactly once", () => {
     assert.ok(!machine.exists("/one more"));
   });
 
-  it("lets no client propose what only the leader may", () => {
+  it("rejects leader-only commands from clients", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     machine.refused("NotPermitted", { kind: "workerLost", worker: 1 as never }, session);

@@ -119,7 +119,7 @@ function rangeOf({ from, length }: { readonly from: number; readonly length: num
 }
 
 describe("locks on a file", () => {
-  it("are had, waited for and refused as those of a plain model", async () => {
+  it("are granted, queued and rejected as in a reference model", async () => {
     await followsModel(step, () => new Model());
   });
 });

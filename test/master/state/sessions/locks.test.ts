@@ -46,7 +46,7 @@ describe("Locks on files", () => {
   };
   const holders = () => locksOf(machine.state, file).held.map((each) => each.session);
 
-  it("go from who has them to who waits, in the order in which they came", () => {
+  it("are granted to waiters in arrival order", () => {
     machine.done(lock(), ann);
     machine.refused("Locked", lock(), bob);
     const first = wait(bob, { owner: "first", from: 5, to: 10 });
@@ -57,7 +57,7 @@ describe("Locks on files", () => {
     assert.deepEqual(endedBy(unlock(lock({ owner: "first" })), bob), [second, third]);
   });
 
-  it("go with their session, and with what it waited for", () => {
+  it("are released with their session, as are its waits", () => {
     machine.done(lock(), ann);
     machine.done(lock({ inode: other }), bob);
     const waits = [wait(bob), wait(ann, { owner: "q" })];
@@ -67,7 +67,7 @@ describe("Locks on files", () => {
     assert.equal(machine.state.entries("lock").length, 0);
   });
 
-  it("are refused to who would close a circle, over files and sessions", () => {
+  it("are rejected on deadlock across files and sessions", () => {
     const third = machine.create("/third").inode;
     machine.done(lock({ owner: "a" }), ann);
     machine.done(lock({ owner: "b", inode: other }), bob);
@@ -79,7 +79,7 @@ describe("Locks on files", () => {
     assert.ok(wait(bob, { owner: "d" }));
   });
 
-  it("are searched for circles with each file and session read once, however many wait for each other", () => {
+  it("are checked for deadlock with one read per file and session", () => {
     machine.isChecked = false;
     for (let i = 0; i < 60; i++) machine.done(lock({ owner: `o${i}`, from: i, to: i + 1 }), ann);
     for (let i = 1; i < 60; i++) wait(ann, { owner: `o${i}`, from: 0, to: i });
@@ -94,7 +94,7 @@ describe("Locks on files", () => {
     assert.ok(reads < 10, `${reads} reads`);
   });
 
-  it("come to who waits for the room that two more need, once there is some", () => {
+  it("that split a range wait until the lock limit allows it", () => {
     machine.isChecked = false;
     for (let i = 0; i < 1022; i++) machine.done(lock({ owner: `o${i}`, from: i, to: i + 1 }), ann);
     const shared = { isExclusive: false } as const;
@@ -105,7 +105,7 @@ describe("Locks on files", () => {
     assert.deepEqual(endedBy(unlock(lock({ owner: "o7", from: 7, to: 8 })), ann), [inside]);
   });
 
-  it("of flock(2) are let go before one of the other kind is taken, so that two can exchange theirs", () => {
+  it("from flock(2) are released before conversion", () => {
     const shared = { family: "flock", isExclusive: false } as const;
     const exclusive = { family: "flock", isExclusive: true } as const;
     machine.done(lock({ ...shared, owner: "x" }), ann);
@@ -123,7 +123,7 @@ describe("Locks on files", () => {
     machine.done(lock({ owner: "p" }), bob);
   });
 
-  it("are not given to who waits no more, and stay with who got one just before", () => {
+  it("are not granted after a cancelled wait, but stay if already granted", () => {
     machine.done(lock(), ann);
     const late = wait(bob, { owner: "late" })!;
     const gone = wait(bob, { owner: "gone" })!;
@@ -135,7 +135,7 @@ describe("Locks on files", () => {
     assert.deepEqual(holders(), [bob]);
   });
 
-  it("are handed over once somebody makes room who came later, and gets less than he had", () => {
+  it("are granted when a later waiter downgrades", () => {
     machine.done(lock({ owner: "a", from: 0, to: 10 }), ann);
     machine.done(lock({ owner: "b", from: 10, to: 20 }), ann);
     machine.done(lock({ owner: "c", from: 20, to: 30 }), bob);
@@ -146,7 +146,7 @@ describe("Locks on files", () => {
     assert.equal(machine.state.read(session, sessionKey(ann))?.waits, undefined);
   });
 
-  it("are so many on one file and no more, whether they are asked for, waited for or cut in two", () => {
+  it("are limited per file, including waits and splits", () => {
     machine.isChecked = false;
     const all = Array.from({ length: maxHeld - 1 }, (_, i) => {
       return lock({ owner: "p", from: 2 * i, to: 2 * i + 1 });
@@ -163,7 +163,7 @@ describe("Locks on files", () => {
     assert.deepEqual(endedBy(unlock(all[0]!), ann), [waits[1]]);
   });
 
-  it("are for who may read or write the file", () => {
+  it("require read or write permission", () => {
     const private_ = machine.create("/private", { mode: 0o600 }).inode;
     const stranger = { uid: 7, gid: 7, groups: [] };
     const refused = machine.runAs(stranger, lock({ inode: private_ }), ann);

@@ -71,7 +71,7 @@ class Model {
 }
 
 describe("sessions", () => {
-  it("live as long as those of a plain model, as they are opened, touched and closed", async () => {
+  it("expire as in a reference model", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -78,8 +78,8 @@ class Model {
   }
 }
 
-describe("removals of files from a store", () => {
-  it("end as those of a plain set, in whatever groups and how often they are told of", async () => {
+describe("UFS deletes", () => {
+  it("match a reference set despite batched and duplicate completions", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -69,7 +69,7 @@ function tree(): Machine {
 }
 
 describe("an operation on a tree", () => {
-  it("changes its root at once and all below in steps, and nothing beside", () => {
+  it("changes its root immediately and only its descendants in steps", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t").id, { mode: parseModeChange("u=rwX,go=") });
     assert.equal(machine.at("/t").mode, 0o700);
@@ -84,14 +84,14 @@ describe("an operation on a tree", () => {
     assert.deepEqual({ state, done, failed }, { state: "done", done: 8, failed: 0 });
   });
 
-  it("of a file is over at once", () => {
+  it("finishes immediately for a single file", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t/1").id, { uid: 7, gid: 8 });
     assert.equal(treeOpOf(machine.state, id)?.state, "done");
     assert.deepEqual([machine.at("/t/1").uid, machine.at("/t/1").gid], [7, 8]);
   });
 
-  it("leaves the mode of symbolic links alone, and gives them their owner", () => {
+  it("changes the owner of symbolic links but not their mode", () => {
     const machine = tree();
     const link = machine.create("/t/link", { fileKind: "symlink", target: "1", mode: 0o777 });
     const id = start(machine, machine.at("/t").id, { mode: parseModeChange("700"), uid: 9 });
@@ -100,7 +100,7 @@ describe("an operation on a tree", () => {
     assert.deepEqual({ mode, uid }, { mode: 0o777, uid: 9 });
   });
 
-  it("does not touch symbolic links, which may be another user's, for a mode alone", () => {
+  it("skips symbolic links for a chmod", () => {
     const machine = Machine.make();
     const ann = { uid: 1, gid: 10, groups: [] };
     machine.mkdir("/t", { uid: 1, gid: 10 });
@@ -113,7 +113,7 @@ describe("an operation on a tree", () => {
     assert.deepEqual(machine.inode(link.inode).ctime, link.ctime);
   });
 
-  it("takes a step once, and none of a leader that does not know where it stands", () => {
+  it("ignores duplicate and stale steps", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t").id, { uid: 9 });
     const step = stepOf(machine, id, 1);
@@ -127,7 +127,7 @@ describe("an operation on a tree", () => {
     });
   });
 
-  it("counts what could not be done, says the first few, and goes on", () => {
+  it("counts failures, reports the first few, and continues", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t").id, { uid: 9 });
     const [{ directory, after } = assert.fail()] = openOf(machine);
@@ -144,7 +144,7 @@ describe("an operation on a tree", () => {
     ]);
   });
 
-  it("ends with the tree that was removed meanwhile", () => {
+  it("ends if the tree is removed", () => {
     const machine = tree();
     const id = start(machine, machine.at("/t").id, { uid: 9 });
     machine.done(stepOf(machine, id));
@@ -179,7 +179,7 @@ describe("an operation on a tree", () => {
     machine.refused("Busy", { kind: "startTreeOp", inode: machine.at("/t").id, change });
   });
 
-  it("refuses what changes nothing, what is no mode, and what is not there", () => {
+  it("rejects empty changes, invalid modes and missing inodes", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
     const refused = (change: Partial<TreeChange>, inodeId = inode) =>
@@ -192,7 +192,7 @@ describe("an operation on a tree", () => {
     assert.deepEqual(codes, ["InvalidArgument", "InvalidArgument", "NotFound"]);
   });
 
-  it("meets every inode of a tree that nobody changes, however its steps are cut", () => {
+  it("visits every inode of a static tree with any step size", () => {
     fc.assert(
       fc.property(
         fc.array(fc.tuple(fc.nat(30), fc.boolean()), { minLength: 1, maxLength: 40 }),
@@ -222,7 +222,7 @@ describe("an operation on a tree", () => {
     );
   });
 
-  it("looks into directories that its caller may read and search, or that are his", () => {
+  it("enters directories that the caller owns or can read and search", () => {
     const machine = Machine.make();
     const ann = { uid: 1, gid: 10, groups: [] };
     const own = { uid: 1, gid: 10 };
@@ -253,7 +253,7 @@ describe("an operation on a tree", () => {
   });
 });
 
-describe("a job on the bytes of files", () => {
+describe("a data job", () => {
   const jobOf = (overrides: Partial<DataJob> = {}): DataJob => ({
     ...{ what: "load", pattern: undefined, bytesPerSecond: undefined, ...overrides },
   });
@@ -261,7 +261,7 @@ describe("a job on the bytes of files", () => {
     ...{ matched: 0, matchedBytes: 0, done: 0, movedBytes: 0, failed: 0, failures: [] },
   };
 
-  it("changes nothing itself, opens directories, and adds up what the leader tells of files", () => {
+  it("only opens directories and totals the leader's reports", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
     const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
@@ -291,7 +291,7 @@ describe("a job on the bytes of files", () => {
     assert.deepEqual(treeOpRow.failures, [{ path: "/t/1", code: "NoSpace", detail: "too large" }]);
   });
 
-  it("counts bytes of files that are told later, each once", () => {
+  it("counts bytes reported later exactly once", () => {
     const machine = tree();
     const inode = machine.at("/t/1").id;
     const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
@@ -315,7 +315,7 @@ describe("a job on the bytes of files", () => {
     assert.deepEqual([state, matchedBytes, movedBytes], ["done", 100, 100]);
   });
 
-  it("makes as many copies as there are workers for, and no more", () => {
+  it("limits replicas to the number of workers", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
     machine.worker("u");
@@ -328,7 +328,7 @@ describe("a job on the bytes of files", () => {
     machine.done(start(1));
   });
 
-  it("tells how long the rest takes, as long as all below is known", () => {
+  it("estimates the remaining time if the tree is fully loaded", () => {
     const machine = Machine.make();
     machine.mkdir("/t");
     const holders = [machine.worker("w")];
@@ -349,7 +349,7 @@ describe("a job on the bytes of files", () => {
     assert.equal(leftMs(), undefined);
   });
 
-  it("tells of a migration how long the bytes take that have not gone yet", () => {
+  it("estimates a migration's remaining time from unmoved bytes", () => {
     const machine = Machine.make();
     const inode = machine.mkdir("/t").inode;
     const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
@@ -365,7 +365,7 @@ describe("a job on the bytes of files", () => {
     assert.deepEqual([leftMs, totalBytes], [180_000, 400]);
   });
 
-  it("looks only where who asks may, and refuses what it cannot be about", () => {
+  it("honors permissions and rejects invalid targets", () => {
     const machine = Machine.make();
     const ann = { uid: 1, gid: 10, groups: [] };
     machine.mkdir("/t", { mode: 0o755 });

@@ -315,7 +315,7 @@ function end({ open, onTheWay, policy: of }: Work): void {
 }
 
 describe("work on trees", () => {
-  it("comes to what a plain model says, several at once, cancelled, refused or told twice", async () => {
+  it("matches a reference model under concurrency, cancellation, failures and duplicates", async () => {
     await followsModel(step, () => new Model());
   });
 });

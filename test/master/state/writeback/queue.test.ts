@@ -74,8 +74,8 @@ function mountAt(machine: Machine, name: string, of: { readOnly?: boolean } = {}
   }).status!.inode;
 }
 
-describe("what is written", () => {
-  it("is queued for the store when its lease ends, by its write type", () => {
+describe("written data", () => {
+  it("is queued by write type when its lease ends", () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -92,7 +92,7 @@ describe("what is written", () => {
     assert.equal(machine.at("/MUST_CACHE").persistence, "none");
   });
 
-  it("goes on in the store under its own write id, when it was written at once", async () => {
+  it("keeps its write id when persisted from a single write", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -109,7 +109,7 @@ describe("what is written", () => {
     assert.deepEqual(await garbageBefore(machine.state, 9999, 9), [], "cached copies are valid");
   });
 
-  it("gets a new write id in the store when it was written in pieces, and the pieces become garbage", async () => {
+  it("gets a new write id when persisted from pieces, which become garbage", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -127,7 +127,7 @@ describe("what is written", () => {
     assert.ok(source!.writeId !== cut.writeId, "its last block is longer where it is cached");
   });
 
-  it("never goes on under a write id that is still written", () => {
+  it("is never persisted under an open write id", () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -143,7 +143,7 @@ describe("what is written", () => {
     assert.deepEqual(writeback(machine), ["persist a v3"]);
   });
 
-  it("A7: of a version that moved on stays where it is, and what it still shares with the store is found there", async () => {
+  it("A7: survives the persist of an older version and shares its bytes in the UFS", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -182,7 +182,7 @@ describe("what is written", () => {
     );
   });
 
-  it("is in the store by an entry that looks at no extent, however many name the object before", async () => {
+  it("is marked persisted without reading any extent", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -220,7 +220,7 @@ describe("what is written", () => {
     assert.deepEqual(ids, new Set([writeId, source.writeId]), "a former object is read");
   });
 
-  it("A7: and deleted before it was persisted is never brought back", () => {
+  it("A7: never reappears if deleted before it was persisted", () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -235,7 +235,7 @@ describe("what is written", () => {
     assert.ok(!machine.exists("/a"));
   });
 
-  it("is queued again after the store gave up, when it is written again", () => {
+  it("is requeued by a new write after a permanent failure", () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -248,7 +248,7 @@ describe("what is written", () => {
     assert.deepEqual(writeback(machine), ["persist a v2"]);
   });
 
-  it("makes the directories above it that the store does not have", () => {
+  it("creates missing parent directories in the UFS", () => {
     const machine = Machine.make();
     machine.mkdir("/d", { writeType: "MUST_CACHE" });
     machine.mkdir("/d/e", { writeType: "MUST_CACHE" });
@@ -264,8 +264,8 @@ describe("what is written", () => {
   });
 });
 
-describe("side effects", () => {
-  it("follow names: directories, links, attributes, renames, removals", () => {
+describe("write-back operations", () => {
+  it("mirror directories, links, attributes, renames and removals", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     machine.create("/d/s", { fileKind: "symlink", target: "t" });
@@ -296,7 +296,7 @@ describe("side effects", () => {
     assert.deepEqual(writeback(machine), []);
   });
 
-  it("leave what the store never had alone", () => {
+  it("skip files that were never persisted", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a", { writeType: "MUST_CACHE" });
     machine.create("/p", { fileKind: "fifo" });
@@ -308,7 +308,7 @@ describe("side effects", () => {
     assert.deepEqual(writeback(machine), []);
   });
 
-  it("delete what a rename replaced, if the store has nothing to move there", () => {
+  it("delete a rename's target if the source is unpersisted", () => {
     const machine = Machine.make();
     machine.create("/old");
     machine.settle();
@@ -323,7 +323,7 @@ describe("side effects", () => {
     assert.deepEqual(writeback(machine), ["rename b c"]);
   });
 
-  it("move the object to the next name when the first of several goes", () => {
+  it("move the object to the next link when the primary link is removed", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -336,7 +336,7 @@ describe("side effects", () => {
     assert.equal(ufsPathOf(machine.state, machine.inode(inode)), "c");
   });
 
-  it("give new attributes to what the store has under every name", () => {
+  it("apply attributes to every persisted link", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/a");
     machine.done({ kind: "link", inode, parent: rootInodeId, name: "b" });
@@ -350,7 +350,7 @@ describe("side effects", () => {
     assert.equal(machine.inode(inode).source!.fingerprint, "one");
   });
 
-  it("are queued for what differs alone, and for a bounded number of names in an entry", () => {
+  it("are queued only for changes, for a bounded number of links per entry", () => {
     const machine = Machine.make();
     machine.isChecked = false;
     const directory = machine.mkdir("/d").inode;
@@ -385,7 +385,7 @@ describe("side effects", () => {
     assert.ok(machine.pending().length <= 201, "a file is changed once, whatever its names");
   });
 
-  it("are queued for a mode and an owner that are known already, which others may have changed there", () => {
+  it("are queued for an unchanged mode or owner, which may differ in the UFS", () => {
     const machine = Machine.make();
     const { inode, mode, uid } = machine.create("/a");
     const set = (of: { mode?: number; uid?: number }) => {
@@ -411,7 +411,7 @@ describe("side effects", () => {
     assert.deepEqual(queued(), []);
   });
 
-  it("tell where the store has what was moved here and not there yet", () => {
+  it("give the UFS path of a file with a pending rename", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     machine.create("/d/a");
@@ -426,7 +426,7 @@ describe("side effects", () => {
     );
   });
 
-  it("A7: write what is left of a file's names when the tree of its first one was deleted, and know it afterwards", () => {
+  it("A7: persist the remaining links after the primary link's tree is deleted", () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     machine.mkdir("/d");
@@ -442,7 +442,7 @@ describe("side effects", () => {
     assert.deepEqual([file.persistence, file.source!.fingerprint], ["persisted", "known"]);
   });
 
-  it("write a further name of a symbolic link", () => {
+  it("persist a hard link to a symbolic link", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/s", { fileKind: "symlink", target: "t" });
     machine.settle();
@@ -455,7 +455,7 @@ describe("side effects", () => {
     assert.equal(machine.at("/s").persistence, "persisted");
   });
 
-  it("tell why a store does not take a file, until it is written again", () => {
+  it("report a file's UFS error until it is rewritten", () => {
     const machine = Machine.make();
     const session = machine.openSession();
     const holders = [machine.worker("w")];
@@ -470,7 +470,7 @@ describe("side effects", () => {
     assert.equal(refusal(), undefined);
   });
 
-  describe("where the store refuses a further name", () => {
+  describe("when the UFS rejects a hard link", () => {
     const refuse = (machine: Machine, path: string) => {
       const op = machine.pending().find(({ action }) => "path" in action && action.path === path)!;
       const why = { error: "too long", attempts: 5, code: "NameTooLong" } as const;
@@ -489,7 +489,7 @@ describe("side effects", () => {
     }
     const deletion = { kind: "deleteTree", parent: rootInodeId, name: "d" } as const;
 
-    it("remove no tree as a whole, so that the object goes to the name that is left", () => {
+    it("remove trees entry by entry, so the object moves to the remaining link", () => {
       const { machine } = make();
       machine.refused("NotEmpty", deletion);
       machine.done(unlinkCommand(machine.at("/d").id, "a"));
@@ -497,7 +497,7 @@ describe("side effects", () => {
       assert.deepEqual(writeback(machine), ["rename d/a b", "delete d"]);
     });
 
-    it("take no store along that was mounted in a tree while it was removed in steps", () => {
+    it("spare a UFS mounted in a tree during its removal", () => {
       const { machine } = make();
       machine.mkdir("/d/sub");
       machine.mkdir("/d/sub/deep");
@@ -514,7 +514,7 @@ describe("side effects", () => {
       assert.ok(machine.exists("/d/sub/deep/m"));
     });
 
-    it("write the file under the next name that it gets instead, and look for nothing to move", () => {
+    it("upload the file under its next name instead of renaming", () => {
       const { machine } = make();
       machine.done(renameIn(rootInodeId, "b", "c"));
       assert.deepEqual(writeback(machine), ["delete b", "persist c v1"]);
@@ -529,7 +529,7 @@ describe("side effects", () => {
     });
   });
 
-  it("move an object to no name in a tree that was deleted: it goes with its last other name", () => {
+  it("never move an object into a deleted tree", () => {
     const machine = Machine.make();
     machine.mkdir("/d");
     const { inode } = machine.create("/a");
@@ -540,7 +540,7 @@ describe("side effects", () => {
     assert.deepEqual(writeback(machine), ["delete d/b", "delete d", "delete a"]);
   });
 
-  it("take over what tells an object apart after a rename or new times", () => {
+  it("update the fingerprint after a rename or timestamp change", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
@@ -553,7 +553,7 @@ describe("side effects", () => {
     assert.equal(machine.at("/m/z").source!.fingerprint, "250-5-9-1-8", "somebody else wrote it");
   });
 
-  it("say with setuid and setgid of a file whose rights these give", () => {
+  it("send the owner with setuid and the group with setgid", () => {
     const machine = Machine.make();
     machine.done(pageOf(mountAt(machine, "m"), [entryOf("x", { uid: 5, gid: 6 })]));
     const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
@@ -570,7 +570,7 @@ describe("side effects", () => {
     ]);
   });
 
-  it("A14: never take the object of somebody else for the known one when attributes change", () => {
+  it("A14: never adopt an external object on an attribute change", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
@@ -593,7 +593,7 @@ describe("side effects", () => {
     assert.equal(machine.at("/m/x").version, 2, "the next listing finds it");
   });
 
-  it("that change attributes make no new version of a file which a listing meets before their end", () => {
+  it("create no new version when an attribute change races with a listing", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     const shows = (fingerprint: string) =>
@@ -616,7 +616,7 @@ describe("side effects", () => {
     assert.equal(machine.at("/m/x").version, 2, "another file is another content");
   });
 
-  it("that were given up hide no change from listings", () => {
+  it("hide no changes from listings after failing permanently", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x", { fingerprint: "250-5-9-1-7" })]));
@@ -640,7 +640,7 @@ describe("side effects", () => {
 });
 
 describe("loading", () => {
-  it("shows a store's names, in pages, and never changes what was known before", () => {
+  it("adds UFS entries in pages without changing known ones", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(
@@ -702,7 +702,7 @@ describe("loading", () => {
     assert.ok(!machine.exists("/m/a"));
   });
 
-  it("brings back a name that was made again and deleted again only after both", () => {
+  it("allows a twice-deleted name back only after both deletes finish", () => {
     const machine = Machine.make();
     machine.create("/a");
     machine.settle();
@@ -719,7 +719,7 @@ describe("loading", () => {
     assert.ok(machine.exists("/a"), "somebody else made it in the store");
   });
 
-  it("leaves a name alone as long as any side effect on it is pending, whichever ends first", () => {
+  it("skips a name while any write-back operation on it is pending", () => {
     const machine = Machine.make();
     const link = (inode: InodeId, name: string) =>
       machine.done({ kind: "link", inode, parent: rootInodeId, name });
@@ -760,7 +760,7 @@ describe("loading", () => {
     machine.done(pageOf(id, [entryOf("x")], { listedAtIndex: machine.index }));
   });
 
-  it("decides nothing by names that are not known yet", () => {
+  it("makes no decisions from unloaded names", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     const create = createCommand(root, "a");
@@ -779,7 +779,7 @@ describe("loading", () => {
     machine.refused("Stale", rmdir);
   });
 
-  it("makes a name that the store was found not to have, though others are not known yet", () => {
+  it("allows creating a name known to be absent in a partly loaded directory", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     const create = createCommand(root, "a");
@@ -799,7 +799,7 @@ describe("loading", () => {
     assert.ok(machine.exists("/m/a") && machine.exists("/m/b"));
   });
 
-  it("knows what was made here from birth", () => {
+  it("treats new directories as loaded", () => {
     const machine = Machine.make();
     assert.ok(machine.mkdir("/d").loaded);
     assert.ok(machine.mkdir("/d/e").loaded);
@@ -832,7 +832,7 @@ describe("mounts", () => {
     assert.deepEqual(writeback(machine), ["persist a v1"], "mount points are in no store");
   });
 
-  it("refuse an address of no store, with what would be right", () => {
+  it("reject an invalid UFS address with a hint", () => {
     const machine = Machine.make();
     const refused = (uri: string, why: RegExp) =>
       assert.match(machine.refused("InvalidArgument", { ...mountCommand, uri }), why);
@@ -861,7 +861,7 @@ describe("mounts", () => {
     assert.equal(mountsOf(machine.state).length, 1);
   });
 
-  it("go only after their changes are in the store, and leave the store as it is", () => {
+  it("unmount only after write-back and leave the UFS intact", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");
     machine.done(pageOf(root, [entryOf("x")]));
@@ -891,8 +891,8 @@ const mountCommand = {
   options: {},
 };
 
-describe("what a store refuses", () => {
-  it("stays with its tombstone, so that nothing deleted comes back, until somebody decides", () => {
+describe("an operation rejected by the UFS", () => {
+  it("keeps its tombstone until an operator resolves it", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     machine.done(unlinkCommand(rootInodeId, "x"));
@@ -911,7 +911,7 @@ describe("what a store refuses", () => {
     assert.ok(machine.exists("/x"), "the store has it, and nobody wants it gone any more");
   });
 
-  it("leaves a file un-persisted with its holders, and makes way for its next version and its end", async () => {
+  it("leaves the file dirty and does not block its next version or deletion", async () => {
     const machine = Machine.make();
     const holders = [machine.worker("w")];
     const session = machine.openSession();
@@ -936,7 +936,7 @@ describe("what a store refuses", () => {
     assert.ok(machine.pending().every(({ failed }) => failed === undefined));
   });
 
-  it("is tried again with the attributes of now, not those that were refused", () => {
+  it("is retried with current attributes", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     const { id: inode } = machine.at("/x");
@@ -953,7 +953,7 @@ describe("what a store refuses", () => {
     assert.deepEqual(modes, [0o700, 0o700]);
   });
 
-  it("is decided on by the superuser alone", () => {
+  it("can be resolved only by the superuser", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     machine.done(renameIn(rootInodeId, "x", "y"));
@@ -967,8 +967,8 @@ describe("what a store refuses", () => {
   });
 });
 
-describe("the object of a file without a name", () => {
-  it("is known to be removed, lies aside while it is held, and goes when the file is reaped", () => {
+describe("an unlinked file's UFS object", () => {
+  it("is moved aside while held and deleted when the file is reaped", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     const inode = machine.at("/x").id;
@@ -991,7 +991,7 @@ describe("the object of a file without a name", () => {
     assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
   });
 
-  it("goes with the rename that replaces it, and with nothing if the file was reaped before", () => {
+  it("is removed by the replacing rename, even if the file was already reaped", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x"), entryOf("y")]));
     const replaced = machine.at("/y").id;
@@ -1006,7 +1006,7 @@ describe("the object of a file without a name", () => {
     assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(replaced)}`]);
   });
 
-  it("does not lie aside for ever when the answer was lost that told of it, and the file was reaped since", () => {
+  it("does not leak if the response was lost and the file was reaped", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     const inode = machine.at("/x").id;

@@ -190,7 +190,7 @@ class World {
   }
 }
 
-describe("a move that a store refuses", () => {
+describe("a rename rejected by the UFS", () => {
   it("can be discarded, and nothing is lost by it, whatever was queued behind it", function () {
     this.timeout(120_000);
     fc.assert(
@@ -244,7 +244,7 @@ describe("a move that a store refuses", () => {
     assert.deepEqual([...world.store.objects].sort(), world.shown().sort());
   });
 
-  it("of a further name leaves there what the file is by now", () => {
+  it("of a hard link ends with the file's current content", () => {
     const world = new World(1);
     const { machine } = world;
     const { id: inode, size } = machine.at("/a");

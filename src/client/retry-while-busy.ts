@@ -1,4 +1,5 @@
 /** Retries operations blocked by another session's write lease or by an unfinished truncation. */
+import { backoffMs } from "../lib/backoff.ts";
 import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode } from "../lib/errors.ts";
 
@@ -14,7 +15,8 @@ export async function untilFree<T>(
   attempt: () => Promise<T>,
 ): Promise<T> {
   const endMs = clock.monotonicMs() + operationTimeoutMs;
-  for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(pauseMs * 2, longestPauseMs)) {
+  for (let retries = 0; ; retries++) {
+    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
     try {
       return await attempt();
     } catch (error) {

@@ -8,11 +8,11 @@
  * 2. `read`, `list` and `rename` see all earlier writes, durable or not.
  * 3. A buffer may be reused once `write` resolves. Only one write per directory is in flight.
  */
-import { constants, type FileHandle } from "node:fs/promises";
+import { constants } from "node:fs/promises";
 import { mkdir, open, readdir, readFile, rename, rm, statfs } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { lockDirectory } from "./directory-lock.ts";
-import { syncDirectory, syncParents } from "./sync-directory.ts";
+import { syncPath, syncParents, writeAll } from "../lib/os/file-io.ts";
 import { WriteThread } from "./write-thread.ts";
 
 /** Writes frames to a segment file. `write` resolves when the bytes are durable. */
@@ -67,7 +67,7 @@ export async function openJournalFiles(path: string): Promise<JournalFiles> {
     },
     rename: (from, to) => rename(at(from), at(to)),
     remove: (name) => rm(at(name), { force: true }),
-    syncDirectory: () => syncDirectory(directory),
+    syncDirectory: () => syncPath(directory),
     freeBytes: async () => {
       const { bavail, bsize } = await statfs(directory);
       return bavail * bsize;
@@ -103,14 +103,6 @@ export function readJournalFiles(directory: string): ReadableFiles {
     list: () => readdir(directory),
     read: (name) => readFile(join(directory, name)),
   };
-}
-
-async function writeAll(file: FileHandle, bytes: Uint8Array, position: number): Promise<void> {
-  let written = 0;
-  while (written < bytes.length) {
-    const rest = bytes.length - written;
-    written += (await file.write(bytes, written, rest, position + written)).bytesWritten;
-  }
 }
 
 const zeros = Buffer.alloc(1024 * 1024);

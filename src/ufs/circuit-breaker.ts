@@ -5,6 +5,7 @@
  *
  * Invariant: at most one probe is in flight, and none while the UFS is healthy.
  */
+import { backoffMs } from "../lib/backoff.ts";
 import type { Clock } from "../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../lib/errors.ts";
 
@@ -93,7 +94,7 @@ export class CircuitBreaker {
   #planProbe(): void {
     if (this.#closed) return;
     this.#cancelProbe = this.#clock.after(this.#pauseMs, () => {
-      this.#pauseMs = Math.min(2 * this.#pauseMs, longestProbeMs);
+      this.#pauseMs = backoffMs(1, this.#pauseMs, longestProbeMs);
       this.#probe().then(
         () => this.answered(),
         (error: unknown) => {

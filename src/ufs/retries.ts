@@ -5,6 +5,8 @@
  * a throttling UFS is not mistaken for an unreachable one.
  */
 
+import { backoffMs } from "../lib/backoff.ts";
+
 /** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
 export const requestConcurrency = { concurrency: 16 } as const;
 
@@ -61,7 +63,7 @@ export class Retries {
     const attempts = error.error?.name === "TimeoutError" ? maxTimeoutAttempts : maxAttempts;
     if (kind === undefined || count >= attempts)
       return Promise.reject(new Error("No retries left"));
-    const longest = Math.min(kind.firstPauseMs * 2 ** (count - 1), kind.longestPauseMs);
+    const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);
     const drawnMs = drawn(longest, this.#random());
     const askedMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
     const pauseMs = Math.max(drawnMs, askedMs);

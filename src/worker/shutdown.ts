@@ -1,4 +1,5 @@
 /** Gets a stopping worker's dirty data out of memory: to the UFS, to disk, or to another worker. */
+import pMap from "p-map";
 import { sleepOn, systemClock } from "../lib/clock.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -86,15 +87,12 @@ async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promi
   const dirty = [...blockStore.blockFiles].filter(isDirty);
   // Memory first: the system writes back the others even if this process is killed.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
-  const queue = dirty.values();
-  const work = async () => {
-    for (const blockFile of queue) {
-      if (!isDirty(blockFile) || blockFile.directory.hangs) continue;
-      await writers.sync(blockFile.id, 0, { toDisk: true }).catch((err: unknown) => {
-        logger.debug({ err, blockFile: blockFile.key }, "cannot put a block file on a disk tier");
-      });
-    }
+  const sync = async (blockFile: BlockFile) => {
+    if (!isDirty(blockFile) || blockFile.directory.hangs) return;
+    await writers.sync(blockFile.id, 0, { toDisk: true }).catch((err: unknown) => {
+      logger.debug({ err, blockFile: blockFile.key }, "cannot put a block file on a disk tier");
+    });
   };
-  await Promise.all(Array.from({ length: syncConcurrency }, work));
+  await pMap(dirty, sync, { concurrency: syncConcurrency });
   return dirty.filter((blockFile) => isDirty(blockFile) && !blockFile.directory.persistent);
 }

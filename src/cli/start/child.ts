@@ -8,6 +8,7 @@
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, openSync, readSync } from "node:fs";
+import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
@@ -161,7 +162,7 @@ export class SupervisedChild {
     removePidFile(this.#layout.run, this.name);
     if (!this.#wanted) return;
     this.#failures = performance.now() - startedMs > stableAfterMs ? 1 : this.#failures + 1;
-    const delayMs = Math.min(longestBackoffMs, firstBackoffMs * 2 ** (this.#failures - 1));
+    const delayMs = backoffMs(this.#failures - 1, firstBackoffMs, longestBackoffMs);
     this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${String(delayMs)} ms`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {

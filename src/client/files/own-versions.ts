@@ -1,12 +1,12 @@
 /** Tracks consecutive file versions created by this client, across which its caches stay valid. */
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
 const maxFiles = 100_000;
 
 export class OwnVersions {
   /** For each file, the latest range (from, to] of versions created only by this client. */
-  readonly #runs = new Map<InodeId, { readonly from: number; readonly to: number }>();
+  readonly #runs = lru<InodeId, { readonly from: number; readonly to: number }>(maxFiles);
 
   /** Records that this client created version `to`; `from` is the last version it knew. */
   made(inode: InodeId, { from, to }: { from: number; to: number }): void {
@@ -16,7 +16,6 @@ export class OwnVersions {
     // Other clients created the versions in between.
     if (to !== from + 1) return;
     this.#runs.set(inode, { from: run?.to === from ? run.from : from, to });
-    dropOldest(this.#runs, maxFiles);
   }
 
   /** Returns whether this client created all versions in (from, to]. */

@@ -13,7 +13,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
@@ -49,9 +49,9 @@ export interface Mark {
 
 export class MetadataCache implements ChangeListener {
   readonly #clock: Clock;
-  readonly #statuses: RecentMap<InodeId, CacheEntry<FileStatus>>;
+  readonly #statuses: Lru<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
-  readonly #names: RecentMap<string, CacheEntry<InodeId | undefined>>;
+  readonly #names: Lru<string, CacheEntry<InodeId | undefined>>;
   /** Last changes of inodes, and this client's own changes of names (`parent/name`). */
   readonly #changed: LastChanges<InodeId | string>;
   /** When each inode's links, and each directory's entries, last changed. */
@@ -64,8 +64,8 @@ export class MetadataCache implements ChangeListener {
 
   constructor(clock: Clock, capacity = 100_000) {
     this.#clock = clock;
-    this.#statuses = new RecentMap(capacity);
-    this.#names = new RecentMap(capacity);
+    this.#statuses = lru(capacity);
+    this.#names = lru(capacity);
     this.#changed = new LastChanges(capacity);
     this.#renamed = new LastChanges(capacity);
     this.#relisted = new LastChanges(capacity);
@@ -210,7 +210,7 @@ export class MetadataCache implements ChangeListener {
     if (entry !== undefined && entry.index < index) this.#names.delete(key);
   }
 
-  #fresh<K, T>(map: RecentMap<K, CacheEntry<T>>, key: K): CacheEntry<T> | undefined {
+  #fresh<K extends {}, T>(map: Lru<K, CacheEntry<T>>, key: K): CacheEntry<T> | undefined {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();

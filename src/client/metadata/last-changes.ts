@@ -1,5 +1,5 @@
 /** Tracks when keys last changed: exactly for recent changes, as an upper bound for the rest. */
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { type Lru, lru } from "../../lib/collections/lru.ts";
 
 export interface ChangeTime {
   /** Log index of the change. */
@@ -8,21 +8,21 @@ export interface ChangeTime {
   readonly heard: number;
 }
 
-export class LastChanges<K> {
-  readonly #known: RecentMap<K, ChangeTime>;
+export class LastChanges<K extends {}> {
+  readonly #known: Lru<K, ChangeTime>;
   /** Changes up to this time may have been evicted. */
   #floor: ChangeTime = { index: 0, heard: 0 };
 
   constructor(capacity: number) {
-    this.#known = new RecentMap(capacity, (at) => this.#forgot(at));
+    this.#known = lru(capacity, (at) => this.#forgot(at));
   }
 
   of(key: K): ChangeTime {
-    return this.#known.get(key) ?? this.#floor;
+    return this.#known.peek(key) ?? this.#floor;
   }
 
   note(key: K, { index, heard }: ChangeTime): void {
-    const known = this.#known.get(key)?.index ?? 0;
+    const known = this.#known.peek(key)?.index ?? 0;
     this.#known.set(key, { index: Math.max(known, index), heard });
   }
 

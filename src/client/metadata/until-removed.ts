@@ -1,5 +1,6 @@
 /** Waits for a tree removal that the masters perform in steps. */
 import { setTimeout as sleep } from "node:timers/promises";
+import { backoffMs } from "../../lib/backoff.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -19,7 +20,8 @@ export async function untilRemoved(
   operation: string,
   metadata: Pick<InodeMetadata, "read">,
 ): Promise<number | undefined> {
-  for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
+  for (let retries = 0; ; retries++) {
+    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
     const { treeOps, appliedIndex } = await metadata.read(masterApi.treeOps, {});
     const treeOp = treeOps.find((each) => each.id === id);
     if (treeOp === undefined) return undefined;

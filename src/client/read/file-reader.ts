@@ -8,6 +8,7 @@
  *    version. If the old version's blocks are gone, a read fails with `Stale`, unless nothing was
  *    read yet.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import { readLayout, sourceOf } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
@@ -207,7 +208,7 @@ export class FileReader {
       } catch (error) {
         if (!isRetryable(error) || this.#closed) throw error;
         if (clock.monotonicMs() >= endMs) throw error;
-        if (attempt > 0) await sleep(Math.min(20 * 2 ** attempt, 500));
+        if (attempt > 0) await sleep(backoffMs(attempt, 20, 500));
         const askedMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);
         // Time spent waiting for recovery does not count toward the read timeout.

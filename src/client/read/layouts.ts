@@ -1,6 +1,6 @@
 /** Fetches and caches file layouts (block locations): one version per inode, in fixed windows. */
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -58,11 +58,11 @@ export class Layouts {
   readonly #cache: MetadataCache;
   readonly #operationTimeoutMs: number;
   readonly #recoveryWaitMs: number;
-  readonly #known: Map<InodeId, Known>;
+  readonly #known: Lru<InodeId, Known>;
   #blockSizeBytes: number | undefined;
 
   /** Pass `known` to share the cache of another instance. */
-  constructor(options: LayoutsOptions, known = new Map<InodeId, Known>()) {
+  constructor(options: LayoutsOptions, known = lru<InodeId, Known>(capacity)) {
     this.#options = options;
     this.#known = known;
     this.#masters = options.masters;
@@ -211,11 +211,9 @@ export class Layouts {
   #keep(inode: InodeId, window: number, layout: FileLayout): void {
     const { version } = layout.status;
     let known = this.#known.get(inode);
-    this.#known.delete(inode);
     if (known?.version !== version) known = { version, windows: new Map() };
     known.windows.set(window, layout);
     this.#known.set(inode, known);
-    dropOldest(this.#known, capacity);
   }
 }
 

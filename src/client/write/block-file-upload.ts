@@ -9,6 +9,7 @@
  *    holders fail the commit.
  * 3. Data on workers is discarded only if its commit is certain never to be applied.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import type { BlockFileWriter } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -407,7 +408,7 @@ export class BlockFileUpload {
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
-    await sleep(Math.min(20 * 2 ** attempt, 1000));
+    await sleep(backoffMs(attempt, 20, 1000));
     // A block file that never opened is empty, so its write id can be reused.
     if (old === undefined && !this.#isWriteIdSpent) return;
     if (old !== undefined) {

@@ -1,4 +1,5 @@
 /** Back-pressure: how long a writer waits for workers that are full. */
+import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -45,6 +46,6 @@ export class SpaceWait {
       throw new WeirError("NoSpace", message, { cause });
     }
     // Without jitter, competing writers would each get a part of the space, and none enough.
-    await sleep((0.5 + Math.random()) * Math.min(firstPauseMs * 2 ** this.#pauses++, maxPauseMs));
+    await sleep((0.5 + Math.random()) * backoffMs(this.#pauses++, firstPauseMs, maxPauseMs));
   }
 }

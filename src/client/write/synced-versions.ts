@@ -1,13 +1,13 @@
 /**
  * Remembers the file versions that this client recently synced in full, to skip repeated fsyncs.
  */
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
 const maxFiles = 10_000;
 
 export class SyncedVersions {
-  readonly #versions = new Map<InodeId, number>();
+  readonly #versions = lru<InodeId, number>(maxFiles);
 
   has(inode: InodeId, version: number): boolean {
     return this.#versions.get(inode) === version;
@@ -19,8 +19,6 @@ export class SyncedVersions {
   }
 
   note(inode: InodeId, version: number): void {
-    this.#versions.delete(inode);
     this.#versions.set(inode, version);
-    dropOldest(this.#versions, maxFiles);
   }
 }

@@ -1,4 +1,5 @@
 /** Waits for write-back of a file to the UFS. */
+import { backoffMs } from "../../lib/backoff.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -36,7 +37,8 @@ export async function untilPersisted(
   const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
   let wanted = options.version;
-  for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(pauseMs * 2, longestPauseMs)) {
+  for (let retries = 0; ; retries++) {
+    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
     const now = await options.progress(inode).catch(ifGone);
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;

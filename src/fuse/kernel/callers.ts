@@ -6,7 +6,7 @@
  */
 import { readFileSync } from "node:fs";
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { Header } from "./protocol/requests.ts";
 
@@ -17,8 +17,10 @@ const maxCallers = 256;
 export class Callers {
   readonly #operations: PosixOperations;
   readonly #clock: Clock;
-  readonly #threads = new Map<string, { readonly by: PosixOperations; readonly untilMs: number }>();
-  readonly #callers = new Map<string, PosixOperations>();
+  readonly #threads = lru<string, { readonly by: PosixOperations; readonly untilMs: number }>(
+    maxThreads,
+  );
+  readonly #callers = lru<string, PosixOperations>(maxCallers);
 
   constructor(operations: PosixOperations, clock: Clock) {
     this.#operations = operations;
@@ -35,10 +37,7 @@ export class Callers {
     const caller = `${uid} ${gid} ${groups.join()}`;
     const by = this.#callers.get(caller) ?? this.#operations.as({ uid, gid, groups });
     this.#callers.set(caller, by);
-    this.#threads.delete(thread);
     this.#threads.set(thread, { by, untilMs: nowMs + groupsMs });
-    dropOldest(this.#callers, maxCallers);
-    dropOldest(this.#threads, maxThreads);
     return by;
   }
 }

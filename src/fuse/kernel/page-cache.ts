@@ -11,7 +11,7 @@
  * 4. An open under invariant 2 keeps pages that are being written, and the first open after a
  *    writer under invariant 3 drops none. See read-order.ts for how a drop races with a write.
  */
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { openFlag } from "./protocol/structures.ts";
@@ -37,11 +37,11 @@ export interface Use {
 }
 
 export class PageCache {
-  readonly #cached = new Map<InodeId, number>();
+  readonly #cached = lru<InodeId, number>(maxFiles);
   /**
    * Files written under invariant 3 and not reopened. A needless drop could race with an append.
    */
-  readonly #pageless = new Map<InodeId, true>();
+  readonly #pageless = lru<InodeId, true>(maxFiles);
   readonly #files = new Map<number, OpenFile>();
   /** Inode → its handles. */
   readonly #open = new Map<InodeId, Set<number>>();
@@ -89,9 +89,7 @@ export class PageCache {
     const isWritten = others.some((each) => each.writes === "cached");
     if (isBeside) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
     const isKept = isPageless || this.has(status);
-    this.#cached.delete(inode);
     this.#cached.set(inode, version);
-    dropOldest(this.#cached, maxFiles);
     return isKept ? openFlag.keepCache : 0;
   }
 
@@ -129,7 +127,6 @@ export class PageCache {
     const wrotePast = file.writes === "past" || file.writes === "beside";
     if (wrotePast) this.forget(file.inode);
     if (file.isAlone) this.#pageless.set(file.inode, true);
-    dropOldest(this.#pageless, maxFiles);
     return wrotePast && open.size > 0;
   }
 

@@ -12,7 +12,7 @@
  */
 import type { LocalFile } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -57,11 +57,14 @@ export interface PassthroughOptions {
 
 export class Passthrough {
   readonly #options: PassthroughOptions;
-  readonly #current = new Map<InodeId, Generation>();
+  readonly #current = lru<InodeId, Generation>(maxInodes, (_, inode) => {
+    this.#generations.delete(inode);
+    this.#options.onNewNode(inode);
+  });
   readonly #backings = new Map<string, Backing>();
   readonly #byHandle = new Map<number, Backing>();
   /** Files that programs lock. They avoid passthrough, since lock holders must see new writes. */
-  readonly #locked = new Map<InodeId, true>();
+  readonly #locked = lru<InodeId, true>(maxInodes);
   readonly #generations: SavedTable<number, InodeId>;
   #isRefused = false;
 
@@ -158,7 +161,6 @@ export class Passthrough {
    */
   onLocked(handle: number, { inode, version }: FileStatus): void {
     this.#locked.set(inode, true);
-    dropOldest(this.#locked, maxInodes);
     const backing = this.#byHandle.get(handle);
     if (backing === undefined || backing.local.version === version) return;
     const text = `Cannot read inode ${String(inode)} under a lock: it was written to since it was opened, open it again`;
@@ -208,13 +210,8 @@ export class Passthrough {
 
   #nextGeneration({ inode, generation }: Node): void {
     const atMs = this.#options.clock.monotonicMs();
-    this.#current.delete(inode);
     this.#current.set(inode, { generation: (generation + 1) % generations, atMs });
     this.#generations.set(inode, this.generationOf(inode));
-    dropOldest(this.#current, maxInodes, (each) => {
-      this.#generations.delete(each);
-      this.#options.onNewNode(each);
-    });
     this.#options.onNewNode(inode);
   }
 

@@ -6,6 +6,7 @@
  */
 import { constants } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
+import pMap from "p-map";
 import type { HandleState } from "../../client/file-system.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
@@ -63,18 +64,14 @@ export class SavedHandles {
     failed: readonly number[],
     onReopened: (handle: number, saved: SavedHandle) => void,
   ): Promise<void> {
-    const remaining = this.#table.inherited.entries();
-    const reopenRemaining = async () => {
-      for (const [handle, saved] of remaining) {
-        const { node, caller, flags, state, hasLocked = false } = saved;
-        const by = caller === undefined ? this.#operations : this.#operations.as(caller);
-        const resumed = { ...state, hasLocked, isDirty: state.isDirty || failed.includes(handle) };
-        if (await by.reopen(handle, { inode: node.inode, flags, resumed }))
-          onReopened(handle, saved);
-        this.#refresh(handle);
-      }
+    const reopen = async ([handle, saved]: [number, SavedHandle]) => {
+      const { node, caller, flags, state, hasLocked = false } = saved;
+      const by = caller === undefined ? this.#operations : this.#operations.as(caller);
+      const resumed = { ...state, hasLocked, isDirty: state.isDirty || failed.includes(handle) };
+      if (await by.reopen(handle, { inode: node.inode, flags, resumed })) onReopened(handle, saved);
+      this.#refresh(handle);
     };
-    await Promise.all(Array.from({ length: reopenConcurrency }, reopenRemaining));
+    await pMap(this.#table.inherited, reopen, { concurrency: reopenConcurrency });
   }
 
   /** Serves a request and saves its effect on its handle. */

@@ -62,7 +62,7 @@ export class SortedIds<Id extends number> {
 }
 
 /** Returns the first index in [0, length] at which `isBefore` no longer holds. */
-function bisect(length: number, isBefore: (index: number) => boolean): number {
+export function bisect(length: number, isBefore: (index: number) => boolean): number {
   let from = 0;
   for (let to = length; from < to; ) {
     const middle = (from + to) >>> 1;

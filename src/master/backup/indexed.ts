@@ -1,5 +1,6 @@
 /** Reads key ranges from a backup file, using an in-memory index of its chunks. */
 import { open } from "node:fs/promises";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { BackupHeader } from "../../rpc/protocol/backup-items.ts";
 import type { KeyRange, KeyValue } from "../metastore/types.ts";
@@ -63,11 +64,5 @@ async function* rowsOf(
 
 /** Returns the index of the last chunk whose first key is at most `key`, or -1. */
 function lastUpTo(parts: readonly Part[], key: string): number {
-  let [low, high] = [0, parts.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (parts[middle]!.first <= key) low = middle + 1;
-    else high = middle;
-  }
-  return low - 1;
+  return bisect(parts.length, (at) => parts[at]!.first <= key) - 1;
 }

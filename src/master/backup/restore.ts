@@ -24,7 +24,7 @@ import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { encode } from "../../lib/codec/schema.ts";
 import { openJournal } from "../../journal/journal.ts";
-import { syncDirectory, syncParents } from "../../journal/sync-directory.ts";
+import { syncPath, syncParents } from "../../lib/os/file-io.ts";
 import { encodeConfiguration } from "../../raft/configuration-codec.ts";
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload } from "../../rpc/protocol/commands.ts";
@@ -93,15 +93,15 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
   try {
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
-    await syncDirectory(dataDir);
+    await syncPath(dataDir);
     const seeded = await seedState(partial, backup, member, options.logger);
     await seedJournal(partial, { ...options, clusterId, member, ...seeded });
     for (const part of restoredParts) {
       await rename(join(partial, part), join(dataDir, part));
-      await syncDirectory(dataDir);
+      await syncPath(dataDir);
     }
     await rm(partial, { recursive: true });
-    await syncDirectory(dataDir);
+    await syncPath(dataDir);
     const { index, sessions } = seeded;
     return { backup, clusterId, nodeId: member.nodeId, index, sessions };
   } catch (thrown) {
@@ -116,9 +116,9 @@ async function removeRestored(dataDir: string): Promise<void> {
   for (const part of [...restoredParts].reverse()) {
     await rm(join(dataDir, part), { recursive: true, force: true });
   }
-  await syncDirectory(dataDir);
+  await syncPath(dataDir);
   await rm(join(dataDir, restoringName), { recursive: true, force: true });
-  await syncDirectory(dataDir);
+  await syncPath(dataDir);
 }
 
 /** @throws WeirError `Corrupt` if the directory contains an incomplete restore */

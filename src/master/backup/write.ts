@@ -8,7 +8,7 @@ import { dirname } from "node:path";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { frameHeader } from "../../lib/codec/framing.ts";
 import { encode } from "../../lib/codec/schema.ts";
-import { syncDirectory } from "../../journal/sync-directory.ts";
+import { syncPath } from "../../lib/os/file-io.ts";
 import {
   type BackupEnd,
   type BackupHeader,
@@ -39,7 +39,7 @@ export async function writeBackup(
   try {
     const written = await writePartial(partial, items);
     await rename(partial, path);
-    await syncDirectory(dirname(path));
+    await syncPath(dirname(path));
     return { path, ...written };
   } catch (thrown) {
     await rm(partial, { force: true });

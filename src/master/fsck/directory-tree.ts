@@ -4,6 +4,7 @@
  *
  * Invariant: directories are added in id order.
  */
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
 const initialCapacity = 1024;
@@ -89,12 +90,7 @@ export class DirectoryTree {
 
   /** Returns the array index of a directory, or -1. */
   #indexOf(id: InodeId): number {
-    let [low, high] = [0, this.#count];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if (this.#ids[middle]! < id) low = middle + 1;
-      else high = middle;
-    }
+    const low = bisect(this.#count, (at) => this.#ids[at]! < id);
     return low < this.#count && this.#ids[low] === id ? low : -1;
   }
 }

@@ -1,4 +1,5 @@
 /** Runs a rate-limited fsck over a row source and resolves the paths of its findings. */
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -215,11 +216,5 @@ export function checkRows(
 
 /** Returns the index of the first row whose key is at least `key`. */
 function lowerBound(sorted: readonly KeyValue[], key: string): number {
-  let [low, high] = [0, sorted.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (sorted[middle]![0] < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return bisect(sorted.length, (at) => sorted[at]![0] < key);
 }

@@ -7,6 +7,7 @@
  * 2. A file stays queued while it has a sparse block file that cannot be emptied yet. Collection
  *    waits if the block file is still being written, and backs off if its holders are unavailable.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
@@ -101,7 +102,7 @@ export class BlockFileCollector {
       if (leaderTerm.signal.aborted) throw thrown;
       const { message } = toWeirError(thrown, operation(inode));
       logger.info({ inode, error: message }, "block file garbage collection postponed");
-      const pauseMs = Math.min(initialBackoffMs * 2 ** progress.failures++, maxBackoffMs);
+      const pauseMs = backoffMs(progress.failures++, initialBackoffMs, maxBackoffMs);
       progress.pass = undefined;
       progress.notBeforeMs = clock.monotonicMs() + pauseMs;
     }

@@ -7,6 +7,7 @@
  * 2. Failed compactions are retried with backoff. A range that was modified concurrently is retried
  *    after the ranges that follow it.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
@@ -106,7 +107,7 @@ export class Compactor {
   }
 
   #backOff(progress: Progress): void {
-    const pauseMs = Math.min(initialBackoffMs * 2 ** progress.failures, maxBackoffMs);
+    const pauseMs = backoffMs(progress.failures, initialBackoffMs, maxBackoffMs);
     progress.failures++;
     progress.notBeforeMs = this.#options.clock.monotonicMs() + pauseMs;
   }

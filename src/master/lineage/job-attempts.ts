@@ -9,6 +9,7 @@
  *    and the state machine rejects its late result.
  * 3. Deleting or invalidating a lineage also cancels its running attempt on the worker.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -166,7 +167,8 @@ export class JobAttempts {
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const logged = log !== "" ? { log } : {};
     const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
-    for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
+    for (let retries = 0; ; retries++) {
+      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const committed = await propose({ kind: "commitAttempt", ...attempt });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");

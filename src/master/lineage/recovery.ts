@@ -10,6 +10,7 @@
  * 4. Waiters see only permanent errors. Losing workers or replicas does not end a wait. When the
  *    leader term ends, waiters are redirected to the next leader.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
@@ -263,7 +264,7 @@ export class RecoveryService {
       // Recheck immediately after a first success. Back off if the outputs keep getting lost.
       if (!isDone || wasDone) {
         await abortable(this.#pause(pauseMs), waiting, operation);
-        pauseMs = Math.min(2 * pauseMs, longestPauseMs);
+        pauseMs = backoffMs(1, pauseMs, longestPauseMs);
       }
       wasDone = isDone;
     }
@@ -342,7 +343,8 @@ export class RecoveryService {
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
     let avoid: WorkerId | undefined;
-    for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
+    for (let retries = 0; ; retries++) {
+      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const record = this.#lineage(id);
       if (record.state === "failed") throw this.#failedBefore(record);
       const slot =
@@ -444,7 +446,8 @@ export class RecoveryService {
 
   /** Proposes a command, retrying with backoff while the leader is busy. */
   async #propose(command: Command): Promise<CommandResult> {
-    for (let pauseMs = 50; ; pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
+    for (let retries = 0; ; retries++) {
+      const pauseMs = backoffMs(retries, 50, longestPauseMs);
       try {
         return (await this.#options.propose([command]))[0]!;
       } catch (thrown) {

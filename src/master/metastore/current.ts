@@ -2,8 +2,9 @@
  * Manages the `CURRENT` file, which names the active `state-<number>` database directory. A
  * snapshot is installed in a new directory and activated by atomically replacing the file.
  */
-import { mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { mkdir, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { syncParents, syncPath } from "../../lib/os/file-io.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 const pointerName = "CURRENT";
@@ -13,13 +14,7 @@ const databaseName = /^state-(\d+)$/;
 /** Returns the active database's name ("state-1" in a new directory) and deletes all others. */
 export async function currentDatabase(directory: string): Promise<string> {
   const firstCreated = await mkdir(directory, { recursive: true });
-  if (firstCreated !== undefined) {
-    let at = directory;
-    do {
-      at = dirname(at);
-      await syncDirectory(at);
-    } while (at !== dirname(firstCreated));
-  }
+  if (firstCreated !== undefined) await syncParents(directory, firstCreated);
   const names = await readdir(directory);
   const others = names.filter((name) => databaseName.test(name));
   if (!names.includes(pointerName)) {
@@ -29,7 +24,7 @@ export async function currentDatabase(directory: string): Promise<string> {
     }
     // Create the directory before the pointer, so that a dangling pointer always means data loss.
     await mkdir(join(directory, firstName), { recursive: true });
-    await syncDirectory(directory);
+    await syncPath(directory);
     await pointTo(directory, firstName);
     return firstName;
   }
@@ -52,13 +47,7 @@ export async function pointTo(directory: string, name: string): Promise<void> {
   const temporary = join(directory, `${pointerName}.tmp`);
   await writeFile(temporary, `${name}\n`, { flush: true });
   await rename(temporary, join(directory, pointerName));
-  await syncDirectory(directory);
-}
-
-/** Makes a directory's entries durable. */
-export async function syncDirectory(directory: string): Promise<void> {
-  const handle = await open(directory, "r");
-  await handle.sync().finally(() => handle.close());
+  await syncPath(directory);
 }
 
 function corruptError(directory: string, reason: string): WeirError {

@@ -7,6 +7,7 @@
  * 2. A partial pin (`since` or `limit`) serves only the exact query that it was loaded for.
  */
 import assert from "node:assert/strict";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { bytesOf } from "./cache/cell.ts";
 import type { Generation } from "./cache/generation.ts";
 import { changesIn, lastLiving, Merge } from "./cache/merge.ts";
@@ -76,13 +77,7 @@ export class PinnedRanges {
 
   /** Returns the number of pins in `#asOnDisk` that start before the key. */
   #countBefore(key: string): number {
-    let [low, high] = [0, this.#asOnDisk.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if (this.#asOnDisk[middle]!.rows[0]![0] < key) low = middle + 1;
-      else high = middle;
-    }
-    return low;
+    return bisect(this.#asOnDisk.length, (at) => this.#asOnDisk[at]!.rows[0]![0] < key);
   }
 
   /** Returns a prefetched on-disk value after a cache miss. Undefined means unknown, not absent. */
@@ -170,14 +165,7 @@ function lastBefore(
 
 /** Returns the index of the first row whose key is not less than `key`. */
 function lowerBound(rows: readonly KeyValue[], key: string): number {
-  let low = 0;
-  let high = rows.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (rows[middle]![0] < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return bisect(rows.length, (at) => rows[at]![0] < key);
 }
 
 function nameOf({ from, to, since = "", limit = 0 }: ScanRange): string {

@@ -10,6 +10,7 @@
  * 5. Waking subscribers takes at most a few milliseconds per event loop iteration. Subscribers that
  *    are woken later receive larger batches.
  */
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
 import { RateLimitedCalls } from "../../lib/turns.ts";
 import type { Changes } from "../state/core/context.ts";
@@ -140,14 +141,7 @@ export class ChangeFeed {
 
   /** Returns the ring position of the first entry after `index`, or the length if there is none. */
   #firstAfter(index: number): number {
-    let low = 0;
-    let high = this.#length;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if (this.#at(middle).index > index) high = middle;
-      else low = middle + 1;
-    }
-    return low;
+    return bisect(this.#length, (at) => this.#at(at).index <= index);
   }
 
   #at(position: number): RingEntry {

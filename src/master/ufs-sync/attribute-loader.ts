@@ -5,7 +5,7 @@
 import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
@@ -59,7 +59,7 @@ export class AttributeLoader {
   readonly #inFlight = new Map<InodeId, Promise<void>>();
   readonly #queues = new Map<MountId, MountQueue>();
   /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
-  readonly #scans = new RecentMap<InodeId, { next: InodeId; count: number }>(rememberedScans);
+  readonly #scans = lru<InodeId, { next: InodeId; count: number }>(rememberedScans);
 
   constructor(options: AttributeLoaderOptions) {
     this.#options = options;

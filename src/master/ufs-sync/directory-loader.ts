@@ -8,10 +8,11 @@
  * 3. In a directory larger than one page, a single name is looked up without a full listing.
  * 4. Metadata that is already loaded stays available while the UFS is unreachable.
  */
+import pMap from "p-map";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
@@ -75,20 +76,18 @@ export class DirectoryLoader {
   readonly #ahead: { readonly directories: number; readonly names: number };
   readonly #flights = new Map<InodeId, Flight>();
   /** Resume points of partly loaded directories. Lookups in them query single names. */
-  readonly #large = new RecentMap<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
+  readonly #large = lru<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
     cacheCapacity,
   );
   /** Cluster time of the last UFS lookup of each individually queried name. */
-  readonly #asked = new RecentMap<string, number>(cacheCapacity);
+  readonly #asked = lru<string, number>(cacheCapacity);
   /** Number of attempted creations in each unloaded directory. */
-  readonly #creations = new RecentMap<InodeId, number>(cacheCapacity);
+  readonly #creations = lru<InodeId, number>(cacheCapacity);
   readonly #askedNow = new Map<string, Promise<void>>();
   /** Results of recently completed syncs. */
-  readonly #done = new RecentMap<InodeId, { startedAtMs: number; counts: SyncCounts }>(
-    cacheCapacity,
-  );
+  readonly #done = lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(cacheCapacity);
   /** Monotonic end of the backoff for directories that failed to sync. */
-  readonly #backoffUntilMs = new RecentMap<InodeId, number>(cacheCapacity);
+  readonly #backoffUntilMs = lru<InodeId, number>(cacheCapacity);
   /** Directories whose running sync has outlasted `syncWaitMs`: later readers do not wait. */
   readonly #overdue = new Set<InodeId>();
   #isPrefetching = false;
@@ -420,17 +419,15 @@ export class DirectoryLoader {
     let level = await this.#unloadedBelow(top);
     while (level.length > 0 && directories > 0 && names > 0 && !signal.aborted) {
       const below: InodeId[] = [];
-      const lane = async () => {
-        for (let next = level.shift(); next !== undefined; next = level.shift()) {
-          if (directories === 0 || names <= 0 || signal.aborted) return;
-          directories--;
-          const flight = this.#startOrJoin(next, false);
-          await flight.ended.catch(() => undefined);
-          names -= flight.counts.names;
-          below.push(...(await this.#unloadedBelow(next)));
-        }
+      const load = async (next: InodeId) => {
+        if (directories === 0 || names <= 0 || signal.aborted) return;
+        directories--;
+        const flight = this.#startOrJoin(next, false);
+        await flight.ended.catch(() => undefined);
+        names -= flight.counts.names;
+        below.push(...(await this.#unloadedBelow(next)));
       };
-      await Promise.all(Array.from({ length: prefetchConcurrency }, lane));
+      await pMap(level, load, { concurrency: prefetchConcurrency });
       level = below;
     }
   }

@@ -8,6 +8,7 @@
  *    disappeared is emptied bottom-up and is never removed while it has entries.
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
 import { mayBeElsewhere } from "../../lib/escaped-names.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
@@ -150,7 +151,7 @@ export class DirectorySync {
         `Cannot load directory ${String(directory)}: concurrent changes through Weir keep invalidating the UFS listing; retry later`,
       );
     }
-    await sleep(Math.min(20 * 2 ** retries, 1000), signal);
+    await sleep(backoffMs(retries, 20, 1000), signal);
   }
 
   /** Proposes the differences in a listing's name range. Returns true if the listing is stale. */

@@ -9,7 +9,7 @@ import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import { isValidName } from "../state/namespace/links.ts";
@@ -50,7 +50,7 @@ export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | und
 export class Revalidation {
   readonly #options: RevalidationOptions;
   /** Monotonic time of each file's last check at open. */
-  readonly #openedMs = new RecentMap<InodeId, number>(10_000);
+  readonly #openedMs = lru<InodeId, number>(10_000);
   readonly #backoffUntilMs = new Map<MountId, number>();
 
   constructor(options: RevalidationOptions) {

@@ -11,7 +11,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { RecentMap } from "../../lib/collections/recent-map.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, writebackOp } from "../state/core/model.ts";
@@ -50,7 +50,7 @@ export interface WritebackDelayOptions {
 
 export class WritebackDelay {
   readonly #options: WritebackDelayOptions;
-  readonly #bursts = new RecentMap<InodeId, Burst>(maxRememberedFiles);
+  readonly #bursts = lru<InodeId, Burst>(maxRememberedFiles);
   readonly #delays = new Map<InodeId, Delay>();
 
   constructor(options: WritebackDelayOptions) {

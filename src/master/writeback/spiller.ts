@@ -6,7 +6,7 @@
  * when write-back or reclamation is about to free the block file anyway.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
@@ -51,7 +51,7 @@ export class Spiller {
   readonly #options: SpillerOptions;
   readonly #walks = new Map<WorkerId, RangeWalk>();
   /** When block files were first expected to be freed without spilling, by name. */
-  readonly #deferredAtMs = new Map<string, number>();
+  readonly #deferredAtMs = lru<string, number>(maxDeferred);
   /** Block files to spill, as of the latest step. */
   readonly #queues = new Map<MountId, BlockFileName[]>();
   readonly #uploaderCounts = new Map<MountId, number>();
@@ -160,7 +160,6 @@ export class Spiller {
     const nowMs = this.#options.clock.monotonicMs();
     const sinceMs = this.#deferredAtMs.get(key) ?? nowMs;
     this.#deferredAtMs.set(key, sinceMs);
-    dropOldest(this.#deferredAtMs, maxDeferred);
     return nowMs < sinceMs + deferMs;
   }
 

@@ -1,4 +1,5 @@
 /** An outgoing connection for Raft messages that reconnects with exponential backoff. */
+import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -145,7 +146,7 @@ export class Link {
       this.#cancelRetry = undefined;
       void this.#open();
     });
-    this.#retryMs = Math.min(longestRetryMs, this.#retryMs * 2);
+    this.#retryMs = backoffMs(1, this.#retryMs, longestRetryMs);
   }
 }
 

@@ -6,6 +6,7 @@
  */
 import { type FileHandle, mkdir, open, rm } from "node:fs/promises";
 import { dirname } from "node:path";
+import { writeAll } from "../../lib/os/file-io.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 
@@ -100,12 +101,5 @@ export class SnapshotSpool {
       "Corrupt",
       `Cannot read the snapshot that came in from "${this.#path}": it is damaged at byte ${at}`,
     );
-  }
-}
-
-async function writeAll(file: FileHandle, bytes: Uint8Array, at: number): Promise<void> {
-  for (let written = 0; written < bytes.length; ) {
-    const rest = bytes.length - written;
-    written += (await file.write(bytes, written, rest, at + written)).bytesWritten;
   }
 }

@@ -5,6 +5,7 @@
  * A frozen or unreachable master does not close its connections. After about 300 ms of silence the
  * other masters are probed. Pending calls fail over only if one of them reports a new leader.
  */
+import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -184,7 +185,7 @@ export class MasterConnection {
             outcome: mayBeApplied ? "unknown" : "notApplied",
           });
         }
-        pauseMs = Math.min(pauseMs * 2, longestPauseMs);
+        pauseMs = backoffMs(1, pauseMs, longestPauseMs);
       }
 
       tried = this.#targets.current;

@@ -52,7 +52,6 @@ export type WriteType = Infer<typeof writeType>;
 
 /** A file's state in the UFS: write-back not requested, queued, or done for `version`. */
 export const persistence = word("none", "pending", "persisted");
-export type Persistence = Infer<typeof persistence>;
 
 /** Identity of the process that makes a call. An absent caller means the superuser. */
 export const caller = struct({
@@ -344,14 +343,6 @@ export const extent = struct({
   offset: unsigned(),
 });
 export type Extent = Infer<typeof extent>;
-
-/** A block: bytes [blockIndex × blockSize, …) of the block file `<inode>.<writeId>`. */
-export const blockId = struct({
-  inode: unsigned<InodeId>(),
-  writeId: unsigned<WriteId>(),
-  blockIndex: unsigned(),
-});
-export type BlockId = Infer<typeof blockId>;
 
 /** A UFS object, at the version that was listed or written. */
 export const ufsObject = struct({

@@ -3,6 +3,7 @@ import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { writeAll } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
@@ -100,7 +101,8 @@ export async function replaceFile(
         assertLength(offset + chunk.length, options.size, operation);
       }
       if (!isHole(chunk)) {
-        offset += await writeFully(handle, chunk, offset);
+        await writeAll(handle, chunk, offset);
+        offset += chunk.length;
         continue;
       }
       offset += chunk.length;
@@ -170,15 +172,6 @@ function isHole(chunk: Uint8Array): boolean {
   if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
   // Check that every byte equals its predecessor.
   return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;
-}
-
-async function writeFully(handle: FileHandle, chunk: Uint8Array, offset: number): Promise<number> {
-  let written = 0;
-  while (written < chunk.length) {
-    const rest = chunk.length - written;
-    written += (await handle.write(chunk, written, rest, offset + written)).bytesWritten;
-  }
-  return written;
 }
 
 function defined(attributes: UfsAttributes | undefined): UfsAttributes {

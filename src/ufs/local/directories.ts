@@ -2,8 +2,8 @@
  * Runs operations inside open directories of a local UFS, so that symbolic links cannot escape the
  * root (anchor.ts). System errors become WeirErrors prefixed with `operation`.
  */
-import { constants } from "node:fs";
-import { lstat, mkdir, open } from "node:fs/promises";
+import { lstat, mkdir } from "node:fs/promises";
+import { syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError } from "../../lib/errors.ts";
 import { type Anchor, openAnchor } from "./anchor.ts";
 import { needPermit } from "../errors.ts";
@@ -105,10 +105,5 @@ export class LocalDirectories {
 
 /** Makes changes to a directory's entries durable. */
 export async function syncDirectory(anchor: Anchor): Promise<void> {
-  const handle = await open(anchor.self, constants.O_RDONLY | constants.O_DIRECTORY);
-  try {
-    await handle.sync();
-  } finally {
-    await handle.close();
-  }
+  await syncPath(anchor.self);
 }

@@ -11,6 +11,7 @@
  * Listing a million names takes five scans, plus one for each concurrent change.
  */
 import { lstat, opendir, unlink } from "node:fs/promises";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { isExchangePath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
@@ -188,12 +189,5 @@ async function removeAbandoned(path: Buffer): Promise<void> {
 
 /** Returns the index of the first name greater than `after`, by binary search. */
 function upperBound(names: readonly string[], after: string): number {
-  let low = 0;
-  let high = names.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (names[middle]! <= after) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return bisect(names.length, (at) => names[at]! <= after);
 }

@@ -2,10 +2,10 @@
  * Repairs corrupt parts of a block in place from other replicas. The new bytes must match the
  * stored checksums, so readers never see the content change.
  */
+import { writeAll } from "../../lib/os/file-io.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { checkBlock, fill } from "../storage/block-reader.ts";
 import { type BlockFile, crcUnitBytes, unitIsIntact } from "../storage/block-file.ts";
-import { writeFully } from "../storage/data-files.ts";
 
 /** Reads a range of the block file from other replicas. May return fewer bytes. */
 export type ReadOthers = (range: {
@@ -44,7 +44,7 @@ export async function repair(
             `Cannot repair block ${blockIndex} of "${key}": other replicas fail the checksum at ${offset}`,
           );
         }
-        await trackErrors(writeFully(file, unit, position + offset));
+        await trackErrors(writeAll(file, unit, position + offset));
       }
     }
     if (directory.persistent) await trackErrors(file.datasync());

@@ -6,7 +6,7 @@
  *    Scattered small reads fetch only the requested bytes.
  * 2. The read history is bounded.
  */
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 
 /** Blocks up to this size are always loaded, because latency dominates their read time. */
 const smallBlockBytes = 1024 * 1024;
@@ -35,7 +35,7 @@ interface Demand {
 }
 
 export class BlockDemand {
-  readonly #blocks = new Map<string, Demand>();
+  readonly #blocks = lru<string, Demand>(rememberedBlocks);
 
   /** Records a cache miss. Returns true, and clears its history, if the block should be loaded. */
   isWorthwhile(name: string, { offset, length, blockLength }: Asked): boolean {
@@ -53,7 +53,6 @@ export class BlockDemand {
     latest.push({ start: offset, end, run });
     if (latest.length > rememberedReads) latest.shift();
     this.#blocks.set(name, demand);
-    dropOldest(this.#blocks, rememberedBlocks);
     return false;
   }
 }

@@ -1,7 +1,7 @@
 /** Reads files by layout on a worker: from the local replica, then the UFS, then other workers. */
 import { hole, type Layout, readLayout, sourceOf } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
@@ -119,7 +119,7 @@ export async function* readRangeOf(
       locations: segment.locations.filter((worker) => worker !== own),
     })),
   };
-  const units = new Map<string, Uint8Array>();
+  const units = lru<string, Uint8Array>(unitsHeld);
   /** The error of the latest local or UFS read. */
   let failure: unknown;
   const here = (request: BlockRead) =>
@@ -149,7 +149,6 @@ export async function* readRangeOf(
         unit = await here(wanted);
         if (unit === undefined) return undefined;
         units.set(name, unit);
-        dropOldest(units, unitsHeld);
       }
       const piece = unit.subarray(offset - start, offset - start + length);
       return piece.length === 0 ? undefined : piece;

@@ -17,7 +17,7 @@ import { areEqual, type BlockFile, encodeSidecar } from "./block-file.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
-import { syncPath } from "../sync-path.ts";
+import { syncPath, writeAll } from "../../lib/os/file-io.ts";
 
 /** Size of the copy buffer. */
 const copiedBytes = 1024 * 1024;
@@ -181,21 +181,9 @@ export async function copyRange(
     const piece = buffer.subarray(0, to - at);
     await read(source, piece, at);
     checksums.add(piece.subarray(0, Math.max(0, from + counted - at)));
-    if (!piece.equals(zeros.subarray(0, piece.length))) await writeFully(target, piece, at);
+    if (!piece.equals(zeros.subarray(0, piece.length))) await writeAll(target, piece, at);
   }
   return checksums.info();
-}
-
-/** Writes all of `bytes`, continuing after short writes. */
-export async function writeFully(
-  file: Pick<TierFile, "write">,
-  bytes: Uint8Array,
-  position: number,
-): Promise<void> {
-  for (let at = 0; at < bytes.length; ) {
-    const { bytesWritten } = await file.write(bytes, at, bytes.length - at, position + at);
-    at += bytesWritten;
-  }
 }
 
 /** Writes all `pieces`, with a single writev if possible, and returns their total length. */
@@ -209,7 +197,7 @@ export async function writeAllFully(
   for (const piece of pieces) {
     const written = Math.min(left, piece.length);
     left -= written;
-    await writeFully(file, piece.subarray(written), position + length + written);
+    await writeAll(file, piece.subarray(written), position + length + written);
     length += piece.length;
   }
   return length;

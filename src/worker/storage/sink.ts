@@ -7,6 +7,7 @@
  * 3. Readers see exactly the flushed data.
  * 4. If a client may still have the file open, the next writer continues in a copy.
  */
+import { writeAll } from "../../lib/os/file-io.ts";
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import {
   type BlockFileId,
@@ -18,7 +19,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { BlockFile } from "./block-file.ts";
-import { syncData, writeFully } from "./data-files.ts";
+import { syncData } from "./data-files.ts";
 import { copyToOwnFile } from "./private-copy.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
@@ -356,7 +357,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   /** Writes a chunk. If the disk is full, releases its reservation and returns false. */
   async #tryWrite(chunk: Uint8Array): Promise<boolean> {
     try {
-      await writeFully(this.#file, chunk, this.#length);
+      await writeAll(this.#file, chunk, this.#length);
       return true;
     } catch (error) {
       this.#blockStore.shrink(this.#blockFile, chunk.length);

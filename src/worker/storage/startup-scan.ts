@@ -8,6 +8,7 @@
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
 import { join } from "node:path";
+import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownTurn } from "../../lib/turns.ts";
@@ -92,13 +93,11 @@ export class BlockFileScan {
     // Block files on hung disks remain in `left`.
     const open = this.#homes.filter(({ directory }) => !directory.hangs);
     const keys = open.flatMap(({ left }) => [...left.keys()]).values();
-    const work = async (): Promise<void> => {
-      for (const key of keys) {
-        if (this.#stopped) return;
-        await this.look(key).catch(() => undefined);
-      }
+    const look = async (key: string) => {
+      if (this.#stopped) return;
+      await this.look(key).catch(() => undefined);
     };
-    await Promise.all(Array.from({ length: parallel }, work));
+    await pMap(keys, look, { concurrency: parallel });
     await Promise.allSettled(this.#inFlight.values());
     return !this.#stopped;
   }

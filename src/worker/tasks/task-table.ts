@@ -10,7 +10,7 @@
  * 3. A redelivered write-back task gets its cached result, since task and result may have crossed.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { dropOldest } from "../../lib/collections/drop-oldest.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import {
@@ -57,7 +57,7 @@ export class WorkerTasks {
   /** Running copy tasks. A cancelled one still finishes its current block. */
   readonly #copyTasks = new Map<CopyTask, Running>();
   /** Results delivered in the current term. */
-  readonly #answered = new Map<number, TaskResult>();
+  readonly #answered = lru<number, TaskResult>(maxCachedResults);
   readonly #lease: WritebackLease;
   #term = 0;
 
@@ -144,7 +144,6 @@ export class WorkerTasks {
       if (isJob(running)) this.#jobs.leave(running);
       if (!["ufsDone", "staged", "failed"].includes(result.kind)) continue;
       this.#answered.set(result.taskId, result);
-      dropOldest(this.#answered, maxCachedResults);
     }
   }
 

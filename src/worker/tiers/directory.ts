@@ -17,7 +17,7 @@ import { DiskCalls, type DiskLimits, usualDiskLimits } from "../../lib/os/disk-c
 import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
 import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
-import { syncPath } from "../sync-path.ts";
+import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;

@@ -10,7 +10,7 @@ import type { BlockFile } from "../storage/block-file.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
 import type { Tier } from "./tiers.ts";
-import { syncPath } from "../sync-path.ts";
+import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Saves the identity of a worker without a disk tier. */
 export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Promise<void> {

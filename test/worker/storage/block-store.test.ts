@@ -3,12 +3,12 @@ import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { readdir, readFile, stat, statfs, truncate, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { writeAll } from "../../../src/lib/os/file-io.ts";
 import { type BlockFileId, blockFileName } from "../../../src/blocks/types.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import { writeFully } from "../../../src/worker/storage/data-files.ts";
 import { ChangeReader } from "../../../src/worker/heartbeat/change-log.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
@@ -271,7 +271,7 @@ describe("block store", () => {
       },
     };
     const bytes = randomBytes(1000);
-    await writeFully(file, bytes, 10);
+    await writeAll(file, bytes, 10);
     assert.ok(target.subarray(10).equals(bytes));
   });
 

@@ -1,5 +1,6 @@
 /** `weir fs getfattr|setfattr|getfacl|setfacl`: extended attributes and ACLs. */
 import type { Command } from "commander";
+import { fromText } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { AccessLists } from "../../../client/metadata/acls.ts";
 import type { WeirClient } from "../../../client/client.ts";
@@ -34,7 +35,7 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
         attempt({ verb: "read the attributes of", subjects: [path] }, async () => {
           const at = parsePath(path);
           const names =
-            options.name === undefined ? await client.listXattrs(at) : [bytesOf(options.name)];
+            options.name === undefined ? await client.listXattrs(at) : [fromText(options.name)];
           const values: [string, Uint8Array][] = [];
           for (const name of names) values.push([name, await client.getXattr(at, name)]);
           const base64 = (value: Uint8Array) => Buffer.from(value).toString("base64");
@@ -67,16 +68,12 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
               );
             }
             const at = parsePath(path);
-            if (remove !== undefined) await client.removeXattr(at, bytesOf(remove));
-            else await client.setXattr(at, bytesOf(name!), valueOf(value));
+            if (remove !== undefined) await client.removeXattr(at, fromText(remove));
+            else await client.setXattr(at, fromText(name!), valueOf(value));
             answer(output, { path, name: name ?? remove }, () => "");
           }),
         ),
     );
-}
-
-function bytesOf(name: string): string {
-  return Buffer.from(name, "utf8").toString("latin1");
 }
 
 /** Formats a value like getfattr(1): as text if it is printable, otherwise as base64. */

@@ -42,7 +42,7 @@ export async function getFile(
   const target = await openLocal(local, status.mode & 0o777);
   try {
     for await (const chunk of client.readFile(path)) {
-      await writeAll(target, chunk);
+      await target.writeFile(chunk);
       bytes += chunk.length;
     }
   } finally {
@@ -186,13 +186,6 @@ async function openLocal(local: string | Buffer, mode: number) {
     return await open(local, "w", mode);
   } catch (error) {
     throw toWeirError(error, `Cannot write "${local.toString()}"`);
-  }
-}
-
-async function writeAll(file: Awaited<ReturnType<typeof open>>, data: Uint8Array): Promise<void> {
-  let written = 0;
-  while (written < data.length) {
-    written += (await file.write(data, written, data.length - written)).bytesWritten;
   }
 }
 

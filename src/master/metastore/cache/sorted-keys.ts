@@ -7,6 +7,7 @@
  * 1. A piece holds the keys from its `low` up to the next piece's `low`. The first `low` is "".
  * 2. Keys are returned only from pieces that are sorted and free of duplicates.
  */
+import { bisect } from "../../../lib/collections/sorted-ids.ts";
 const maxInLeaf = 512;
 /** Number of keys sampled to choose a pivot. */
 const sampleLength = 31;
@@ -188,11 +189,5 @@ function distinct(sorted: string[]): string[] {
 
 /** Returns the index of the first key that is not less than `key`. */
 function lowerBound(keys: readonly string[], key: string): number {
-  let [low, high] = [0, keys.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (keys[middle]! < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return bisect(keys.length, (at) => keys[at]! < key);
 }

@@ -8,8 +8,8 @@
 import { type FileHandle, mkdir, open, readdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
+import { syncPath } from "../../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
-import { syncDirectory } from "../current.ts";
 import { at, unreadable } from "../leveldb/check.ts";
 
 const tableName = /^\d+\.(ldb|sst)$/;
@@ -172,7 +172,7 @@ export async function writeCheckpoint(
   } finally {
     await last?.handle.close();
   }
-  await syncDirectory(directory);
+  await syncPath(directory);
 }
 
 function isDatabaseFile(name: string): boolean {

@@ -5,10 +5,11 @@
 import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { syncPath } from "../../../lib/os/file-io.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { runningRelease, startThread } from "../../../lib/os/threads.ts";
 import { writeCheckpoint } from "./checkpoint.ts";
-import { currentDatabase, nextDatabase, pointTo, syncDirectory } from "../current.ts";
+import { currentDatabase, nextDatabase, pointTo } from "../current.ts";
 import { Database, type DatabaseOptions } from "../database.ts";
 import { hashRow, StateHash } from "../state-hash.ts";
 import type { KeyValue } from "../types.ts";
@@ -110,8 +111,8 @@ async function createDatabase(
       throw new WeirError("Corrupt", `Cannot install a snapshot of index ${index}: ${detail}`);
     }
     await database.batch().write({ index, term, hash });
-    await syncDirectory(path);
-    await syncDirectory(dirname(path));
+    await syncPath(path);
+    await syncPath(dirname(path));
     return { database, sum };
   } catch (thrown) {
     await database.close();

@@ -123,10 +123,6 @@ function flatInodeKey(inode: number): string {
     low & 0xff,
   );
 }
-/** Rows of the inodes with ids [from, to). */
-export function inodeRange(from: InodeId, to: InodeId): KeyRange {
-  return { from: inodeKey(from), to: inodeKey(to) };
-}
 export function isInodeKey(key: string): boolean {
   return key.startsWith("inode/");
 }

@@ -1,0 +1,16 @@
+import { LRUCache } from "lru-cache";
+
+export type Lru<K extends {}, V extends {}> = LRUCache<K, V>;
+
+/** Returns an LRU cache of `capacity` entries. `onEvict` is not called for deletes or updates. */
+export function lru<K extends {}, V extends {}>(
+  capacity: number,
+  onEvict?: (value: V, key: K) => void,
+): Lru<K, V> {
+  // Unlike `max`, `maxSize` does not allocate the whole capacity in advance.
+  const limit = { maxSize: capacity, sizeCalculation: () => 1 };
+  const disposeAfter = (value: V, key: K, reason: LRUCache.DisposeReason) => {
+    if (reason === "evict") onEvict?.(value, key);
+  };
+  return new LRUCache<K, V>(onEvict === undefined ? limit : { ...limit, disposeAfter });
+}

@@ -1,5 +1,5 @@
 /** User-facing mount options and their conversion to master commands. */
-import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Of } from "../../rpc/protocol/commands.ts";
 
 export interface MountOptions {
   /** Reject all modifications under the mount. Default: false. */
@@ -51,9 +51,7 @@ export interface LayerChange {
   readonly unset?: readonly string[];
 }
 
-type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
-
-type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
+type Fields = Omit<Of<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
   const { readOnly = false, options = {} } = mountOptions;
@@ -78,9 +76,7 @@ function rightsOf({ shared, owner, overlap }: MountOptions): Partial<Fields> {
   };
 }
 
-export function changeFields(
-  changes: MountChanges,
-): Omit<CommandOf<"updateMount">, "kind" | "mount"> {
+export function changeFields(changes: MountChanges): Omit<Of<"updateMount">, "kind" | "mount"> {
   const { readOnly, shared, overlap, set = {}, unset = [], layers } = changes;
   const fields = { readOnly, shared, overlap, set, unset };
   if (layers === undefined) return fields;

@@ -7,12 +7,8 @@
  * 2. A file stays queued while it has a sparse block file that cannot be emptied yet. Collection
  *    waits if the block file is still being written, and backs off if its holders are unavailable.
  */
-import { backoffMs } from "../../lib/backoff.ts";
-import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
@@ -20,64 +16,55 @@ import { isWorthALook } from "../state/content/block-file-gc.ts";
 import { sparseKey } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
-import { type BlockFileRewriter, makeBlockFile } from "./rewriter.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import {
+  type BlockFileRewriter,
+  makeBlockFile,
+  backOff,
+  commit,
+  type Retry,
+  rewriteQueued,
+} from "./rewriter.ts";
 import { inodesNeedingGc } from "../reads/listings.ts";
 import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
 
-const intervalMs = 1000;
-/** Limits on files examined per step, and on consecutive block files written for one file. */
-const filesPerStep = 100;
+/** Limit on consecutive block files written for one file. */
 const blockFilesPerTurn = 20;
 /** Maximum passes over the same block files. Concurrent writes can split extents mid-copy. */
 const maxRounds = 8;
 /** How long to wait for a pending write-back, whose UFS may be unavailable. */
 const persistMs = 600_000;
-const initialBackoffMs = 1000;
-const maxBackoffMs = 60_000;
 
 export interface BlockFileCollectorOptions extends BlockFileRewriter {
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Returns the layout of a virtual file that concatenates these extents. */
   readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 /** Garbage collection state of one file. */
-interface Progress {
+interface Progress extends Retry {
   /** The running pass over the file's extents. Each step writes one block file. */
   pass?: AsyncGenerator<void, void> | undefined;
   /** A sparse block file still being written, and the file's dead bytes when it was found. */
   written?: { readonly writeId: WriteId; readonly deadBytes: number };
   /** The version being written back, and the deadline for waiting on it. */
   persisting?: { readonly version: number; readonly untilMs: number } | undefined;
-  failures: number;
-  notBeforeMs: number;
 }
 
 export class BlockFileCollector {
   readonly #options: BlockFileCollectorOptions;
   readonly #progress = new Map<InodeId, Progress>();
-  #after: InodeId | undefined;
 
   constructor(options: BlockFileCollectorOptions) {
     this.#options = options;
-    void repeatWhileLeading(options, {
+    rewriteQueued(options, {
       operation: "Cannot scan for block files to garbage-collect",
-      pauseMs: intervalMs,
-      step: () => this.#step(),
+      list: (page) => {
+        for (const inode of this.#progress.keys()) {
+          if (options.reader.get(sparseKey(inode)) === undefined) this.#progress.delete(inode);
+        }
+        return inodesNeedingGc(options.reader, page);
+      },
+      rewrite: (inode) => this.#collect(inode, this.#progressOf(inode)),
     });
-  }
-
-  async #step(): Promise<void> {
-    const { reader } = this.#options;
-    for (const inode of this.#progress.keys()) {
-      if (reader.get(sparseKey(inode)) === undefined) this.#progress.delete(inode);
-    }
-    const inodes = await inodesNeedingGc(reader, { after: this.#after, limit: filesPerStep });
-    this.#after = inodes.length < filesPerStep ? undefined : inodes.at(-1);
-    for (const inode of inodes) await this.#collect(inode, this.#progressOf(inode));
   }
 
   #progressOf(inode: InodeId): Progress {
@@ -102,9 +89,8 @@ export class BlockFileCollector {
       if (leaderTerm.signal.aborted) throw thrown;
       const { message } = toWeirError(thrown, operation(inode));
       logger.info({ inode, error: message }, "block file garbage collection postponed");
-      const pauseMs = backoffMs(progress.failures++, initialBackoffMs, maxBackoffMs);
       progress.pass = undefined;
-      progress.notBeforeMs = clock.monotonicMs() + pauseMs;
+      backOff(this.#options, progress);
     }
   }
 
@@ -172,9 +158,8 @@ export class BlockFileCollector {
     }
   }
 
-  async #propose(command: Extract<Command, { inode: InodeId }>) {
-    const [result] = await this.#options.propose([command], this.#options.leaderTerm.signal);
-    return unwrap(result!, operation(command.inode));
+  #propose(command: Extract<Command, { inode: InodeId }>) {
+    return commit(this.#options, command, operation(command.inode));
   }
 }
 

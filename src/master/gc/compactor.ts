@@ -7,42 +7,36 @@
  * 2. Failed compactions are retried with backoff. A range that was modified concurrently is retried
  *    after the ranges that follow it.
  */
-import { backoffMs } from "../../lib/backoff.ts";
-import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { replaceLimit } from "../state/content/extent-rows.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, isOpen } from "../state/core/queries.ts";
 import { nextRange, type Range } from "./compaction-range.ts";
-import { type BlockFileRewriter, makeBlockFile } from "./rewriter.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import {
+  type BlockFileRewriter,
+  makeBlockFile,
+  backOff,
+  commit,
+  type Retry,
+  rewriteQueued,
+} from "./rewriter.ts";
 import { inodesToCompact } from "../reads/listings.ts";
 
-const intervalMs = 1000;
-/** Limits on files examined per step, and on consecutive ranges compacted for one file. */
-const filesPerStep = 100;
+/** Limit on consecutive ranges compacted for one file. */
 const rangesPerTurn = 20;
 /** Lower bound for `Progress.limit`. */
 const minExtents = 50;
 /** How long to wait for a write to finish if the file will be persisted afterwards. */
 const writeEndMs = 30_000;
-const initialBackoffMs = 1000;
-const maxBackoffMs = 60_000;
 
 export interface CompactorOptions extends BlockFileRewriter {
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly layoutOf: (inode: InodeId, offset: number, length: number) => Promise<FileLayout>;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 /** Compaction state of one file. */
-interface Progress {
+interface Progress extends Retry {
   readonly sinceMs: number;
   /** Ranges before this offset have been compacted or skipped. */
   doneTo: number;
@@ -50,43 +44,33 @@ interface Progress {
   isRestLeft: boolean;
   /** Maximum extents per range. Halved after conflicts, to fit between frequently written areas. */
   limit: number;
-  failures: number;
-  notBeforeMs: number;
 }
 
 export class Compactor {
   readonly #options: CompactorOptions;
   readonly #progress = new Map<InodeId, Progress>();
-  #after: InodeId | undefined;
 
   constructor(options: CompactorOptions) {
     this.#options = options;
-    void repeatWhileLeading(options, {
+    rewriteQueued(options, {
       operation: "Cannot look for files to compact",
-      pauseMs: intervalMs,
-      step: () => this.#step(),
+      list: (page) => inodesToCompact(options.reader, page),
+      rewrite: (inode) => this.#compactFile(inode, this.#progressOf(inode)),
     });
   }
 
-  /** Compacts a bounded number of ranges for each file in the next page of the queue. */
-  async #step(): Promise<void> {
-    const { reader, clock, leaderTerm, logger } = this.#options;
-    const page = { after: this.#after, limit: filesPerStep };
-    const inodes = await inodesToCompact(reader, page);
-    this.#after = inodes.length < filesPerStep ? undefined : inodes[inodes.length - 1];
-    for (const inode of inodes) {
-      const progress = this.#progressOf(inode);
-      if (clock.monotonicMs() < progress.notBeforeMs) continue;
-      try {
-        for (let ranges = 0; ranges < rangesPerTurn; ranges++) {
-          if (!(await this.#compactNextRange(inode, progress))) break;
-        }
-      } catch (thrown) {
-        if (leaderTerm.signal.aborted) throw thrown;
-        const { message } = toWeirError(thrown, "Cannot compact a file");
-        logger.info({ inode, error: message }, "file compaction postponed");
-        this.#backOff(progress);
+  async #compactFile(inode: InodeId, progress: Progress): Promise<void> {
+    const { clock, leaderTerm, logger } = this.#options;
+    if (clock.monotonicMs() < progress.notBeforeMs) return;
+    try {
+      for (let ranges = 0; ranges < rangesPerTurn; ranges++) {
+        if (!(await this.#compactNextRange(inode, progress))) break;
       }
+    } catch (thrown) {
+      if (leaderTerm.signal.aborted) throw thrown;
+      const { message } = toWeirError(thrown, "Cannot compact a file");
+      logger.info({ inode, error: message }, "file compaction postponed");
+      backOff(this.#options, progress);
     }
   }
 
@@ -106,12 +90,6 @@ export class Compactor {
     return begun;
   }
 
-  #backOff(progress: Progress): void {
-    const pauseMs = backoffMs(progress.failures, initialBackoffMs, maxBackoffMs);
-    progress.failures++;
-    progress.notBeforeMs = this.#options.clock.monotonicMs() + pauseMs;
-  }
-
   /** Compacts one range of a file. Returns true if the caller should continue with the next. */
   async #compactNextRange(inode: InodeId, progress: Progress): Promise<boolean> {
     const { reader } = this.#options;
@@ -123,7 +101,7 @@ export class Compactor {
       return false;
     }
     if (this.#shouldWait(node, progress)) {
-      this.#backOff(progress);
+      backOff(this.#options, progress);
       return false;
     }
     const { blockSizeBytes } = clusterOf(reader)!;
@@ -133,14 +111,14 @@ export class Compactor {
       progress.doneTo = 0;
       progress.isRestLeft = false;
       progress.limit = Math.max(Math.floor(progress.limit / 2), minExtents);
-      this.#backOff(progress);
+      backOff(this.#options, progress);
       return false;
     }
     if (range === undefined) {
       // If the file changed during the scan, scan it again after a backoff.
       if (!(await this.#end(inode, undefined, node.version))) {
         progress.doneTo = 0;
-        this.#backOff(progress);
+        backOff(this.#options, progress);
       }
       return false;
     }
@@ -165,7 +143,11 @@ export class Compactor {
     const { reader, layoutOf, leaderTerm, logger } = this.#options;
     const operation = `Cannot compact inode ${inode}`;
     const { from, to } = range;
-    const started = await this.#propose({ kind: "startCompaction", inode, from, to }, operation);
+    const started = await commit(
+      this.#options,
+      { kind: "startCompaction", inode, from, to },
+      operation,
+    );
     const writeId = started.writeId!;
     try {
       const layout = await layoutOf(inode, from, to - from);
@@ -173,7 +155,7 @@ export class Compactor {
       if (inodeOf(reader, inode)?.persistOp !== undefined) {
         throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }
-      await this.#propose({ kind: "compactContent", inode, writeId, holders }, operation);
+      await commit(this.#options, { kind: "compactContent", inode, writeId, holders }, operation);
       logger.debug({ inode, from, to, extents: range.extentCount }, "extents compacted");
       return true;
     } catch (error) {
@@ -193,11 +175,6 @@ export class Compactor {
     const isEnded = result?.ok === true;
     if (writeId === undefined && isEnded) this.#progress.delete(inode);
     return isEnded;
-  }
-
-  async #propose(command: Command, operation: string) {
-    const [result] = await this.#options.propose([command], this.#options.leaderTerm.signal);
-    return unwrap(result!, operation);
   }
 }
 

@@ -1,11 +1,16 @@
 /**
- * Asks a worker to copy file data into a new block file, for compaction and garbage collection.
+ * Steps shared by compaction and garbage collection, which copy file data into new block files.
  *
  * Invariant: the new block file is used only if it has as many holders as its sources.
  */
-import { timeoutSignal } from "../../lib/clock.ts";
+import { backoffMs } from "../../lib/backoff.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { timeoutSignal, type Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { ByteRange } from "../state/content/extents.ts";
@@ -16,6 +21,7 @@ import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { diskNeed, hasDiskTier } from "../replication/disk-replicas.ts";
 
 const taskTimeoutMs = 120_000;
+const filesPerStep = 100;
 
 export interface BlockFileRewriter {
   readonly reader: StateReader;
@@ -23,6 +29,42 @@ export interface BlockFileRewriter {
   /** Returns the reachable workers. */
   readonly workers: () => readonly WorkerId[];
   readonly leaderTerm: LeaderTerm;
+  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+export interface Retry {
+  failures: number;
+  notBeforeMs: number;
+}
+
+interface RewriteQueue {
+  readonly operation: string;
+  readonly list: (page: { after: InodeId | undefined; limit: number }) => Promise<InodeId[]>;
+  readonly rewrite: (inode: InodeId) => Promise<void>;
+}
+
+/** Serves the queued files round-robin, one at a time, until the leader term ends. */
+export function rewriteQueued(rewriter: BlockFileRewriter, queue: RewriteQueue): void {
+  let after: InodeId | undefined;
+  const step = async () => {
+    const inodes = await queue.list({ after, limit: filesPerStep });
+    after = inodes.length < filesPerStep ? undefined : inodes.at(-1);
+    for (const inode of inodes) await queue.rewrite(inode);
+  };
+  void repeatWhileLeading(rewriter, { operation: queue.operation, pauseMs: 1000, step });
+}
+
+/** Postpones a file's next attempt by one second to one minute. */
+export function backOff({ clock }: BlockFileRewriter, retry: Retry): void {
+  retry.notBeforeMs = clock.monotonicMs() + backoffMs(retry.failures++, 1000, 60_000);
+}
+
+/** Proposes one command and returns its result. Throws if the command is refused. */
+export async function commit(rewriter: BlockFileRewriter, command: Command, operation: string) {
+  const [result] = await rewriter.propose([command], rewriter.leaderTerm.signal);
+  return unwrap(result!, operation);
 }
 
 /**

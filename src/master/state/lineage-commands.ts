@@ -9,7 +9,7 @@
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Of } from "../../rpc/protocol/commands.ts";
 import { validateJob } from "../../rpc/protocol/job-validation.ts";
 import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
 import { retireInode, setHolders } from "./content/block-files.ts";
@@ -37,8 +37,6 @@ import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./core/queri
 import { needStorableName } from "./writeback/ufs-limits.ts";
 import { finishStaging, stagingOf } from "./writeback/staging.ts";
 import { withoutLineage } from "./without-lineage.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Number of attempts retained in a lineage's history. */
 const keptAttempts = 8;

@@ -8,7 +8,7 @@
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Of } from "../../rpc/protocol/commands.ts";
 import { maxKept } from "../../rpc/protocol/leader-commands.ts";
 import { setHolders } from "./content/block-files.ts";
 import { type Context, refuse, takeId } from "./core/context.ts";
@@ -23,8 +23,6 @@ import {
   workerOf,
   workersOf,
 } from "./core/queries.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Bounded because the UUID is part of a key. */
 const maxUuidLength = 255;

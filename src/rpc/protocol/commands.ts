@@ -43,3 +43,6 @@ export const entryPayload = struct({
   requests: list(request),
 });
 export type EntryPayload = Infer<typeof entryPayload>;
+
+/** The command of kind `K`. */
+export type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;

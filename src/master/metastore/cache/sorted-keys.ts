@@ -8,6 +8,7 @@
  * 2. Keys are returned only from pieces that are sorted and free of duplicates.
  */
 import { bisect } from "../../../lib/collections/sorted-ids.ts";
+
 const maxInLeaf = 512;
 /** Number of keys sampled to choose a pivot. */
 const sampleLength = 31;

@@ -9,7 +9,7 @@ import {
   modeOfAcl,
 } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxXattrNameBytes, maxXattrValueBytes } from "../../../rpc/posix/xattr.ts";
 import {
   type Context,
@@ -26,8 +26,6 @@ import { xattrOf } from "../core/queries.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { xattrRefusal } from "./xattr-permissions.ts";
 import { putXattr } from "./xattrs.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Returns the inode after checking that the caller may change the attribute. */
 function requireChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {

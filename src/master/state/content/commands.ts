@@ -1,7 +1,7 @@
 /** Commands on file content: leases, commits, truncation, holds and persistence. */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater, laterOf } from "../../../rpc/posix/relatime.ts";
 import { holdInode, needHolders, needStaying, retireInode, setHolders } from "./block-files.ts";
@@ -35,8 +35,6 @@ import {
   queueMake,
   ufsMayHold,
 } from "../writeback/queue.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Grants the write lease. Returns the status and the `writeId` that the session may commit. */
 export function lease(context: Context, command: Of<"lease">): CommandResult {

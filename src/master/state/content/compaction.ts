@@ -11,7 +11,7 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { needHolders, needStaying, setHolders } from "./block-files.ts";
 import { type Context, needInode, patchInode, patchUnseen, refuse } from "../core/context.ts";
@@ -21,7 +21,6 @@ import { compactKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { blockFileOf, shownSource } from "../core/queries.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Compaction = Inode["compaction"];
 type Running = NonNullable<NonNullable<Compaction>["running"]>;
 

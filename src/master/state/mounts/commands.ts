@@ -13,7 +13,7 @@ import {
   type WritebackOpId,
 } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
   type Context,
   makeInode,
@@ -80,8 +80,6 @@ import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { chmodList } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: Of<"bootstrap">): CommandResult {

@@ -2,12 +2,10 @@
  * Updates, validates and compares the UFS settings of mounts and union layers. Pure: both the state
  * machine and the leader's checks before a proposal use it.
  */
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
 import { validateUfsAddress, validateWriteLayer, isInside, placeOfStore } from "./ufs-address.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** The UFS settings of a mount. */
 export type Stores = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;

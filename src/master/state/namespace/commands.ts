@@ -1,7 +1,7 @@
 /** Namespace and attribute commands with POSIX semantics. See also access/permissions.ts. */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { setGroupId } from "../../../rpc/posix/access.ts";
 import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
@@ -69,8 +69,6 @@ import {
 import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
 import { timesOf } from "./times.ts";
 import { chmodList, putNewRights, rightsOfNew } from "../access/xattrs.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Returns a successful result with the inode's current status. */
 export function shown(context: Context, id: InodeId, writeId?: WriteId): CommandResult {

@@ -3,15 +3,13 @@
  * specifies; see the table in test/master/state/namespace/times.test.ts.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
 import { isLater, lagsBehind, minus } from "../../../rpc/posix/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Upper bound on the delay between a write and its commit. */
 const seenMs = 60_000;

@@ -1,6 +1,6 @@
 /** Commands that set and clear path policies. */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
   noPolicy,
   type PathPolicy,
@@ -16,8 +16,6 @@ import { shown } from "../namespace/commands.ts";
 import { bitsOf, ownPolicy } from "./path-policies.ts";
 import { needOwner, needSuperuser } from "../access/permissions.ts";
 import { noteIntervals } from "../mounts/sync-interval.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Keys that affect other users and so need the superuser, as does a TTL that deletes. */
 const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);

@@ -8,7 +8,7 @@
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, needDirectory, refuse, takeId } from "../core/context.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
@@ -17,8 +17,6 @@ import { validateMigrationLayers } from "./migration-layers.ts";
 import { needSuperuser } from "../access/permissions.ts";
 import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 export const maxDataPolicies = 256;
 const longestName = 64;

@@ -9,7 +9,7 @@
  * 2. Nothing is removed while the clock is not trusted.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../../rpc/protocol/leader-commands.ts";
 import { type Context, needDirectory, needWritableMount, refuse } from "../core/context.ts";
 import { isMarkedImmutable } from "./immutable.ts";
@@ -22,8 +22,6 @@ import { ownPolicy } from "./path-policies.ts";
 import { needSuperuser } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
 import { isClockTrusted } from "./ttl.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Removes the named files and empty directories that have expired. Returns the count in `id`. */
 export function expire(context: Context, command: Of<"expire">): CommandResult {

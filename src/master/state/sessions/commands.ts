@@ -4,7 +4,7 @@
  */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { releaseHold } from "../content/commands.ts";
 import type { Context } from "../core/context.ts";
 import { abandonDraft } from "../writeback/drafts.ts";
@@ -24,8 +24,6 @@ import { type Session, session } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Maximum number of leases, holds, locked files and responses that one `closeSession` clears. */
 export const closeStepLimit = 1000;

@@ -12,7 +12,7 @@
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
   type FileLock,
   isInWay,
@@ -35,8 +35,6 @@ import {
   session as sessionRecord,
 } from "../core/model.ts";
 import { may, sessionOf, statusOf } from "../core/queries.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Limit per file, because every lock and unlock scans all held locks and waiters. */
 export const maxHeld = 1024;

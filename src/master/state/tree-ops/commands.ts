@@ -14,7 +14,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isOwner, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
@@ -28,8 +28,6 @@ import { edgeOf, inodeOf, isStaying, may, treeOpOf, workersOf } from "../core/qu
 import { beginTreeOp, stopTreeOp, TreeProgress } from "./progress.ts";
 import { stepRemoval } from "./removal.ts";
 import { maxWritebackOps } from "../writeback/queue.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
 export function startTreeOp(context: Context, command: Of<"startTreeOp">): CommandResult {

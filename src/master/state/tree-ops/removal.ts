@@ -11,7 +11,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isKeptBySticky, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { type Context, needWritable, Refusal, refuse } from "../core/context.ts";
 import { hasImmutablePaths } from "../policies/immutable.ts";
@@ -24,7 +24,6 @@ import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "../core/qu
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 type Removal = Extract<TreeWork, { kind: "remove" }>;
 
 /** Removes a tree. Returns the `id` of a tree operation if the removal continues in steps. */

@@ -10,7 +10,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
@@ -41,8 +41,6 @@ import {
   writeFurtherName,
 } from "./queue.ts";
 import { isOfFurtherName, needOtherName } from "./hard-links.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);

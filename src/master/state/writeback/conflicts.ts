@@ -8,7 +8,7 @@
  */
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -34,8 +34,6 @@ import {
   writebackOpOf,
 } from "../core/queries.ts";
 import { queueMake, queuePersist, takeOut, writeFurtherName } from "./queue.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Beyond this a path may be near the limit of its UFS, so a conflict name must not lengthen it. */
 const longPathBytes = 700;

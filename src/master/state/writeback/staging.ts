@@ -11,15 +11,13 @@
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import { isStagingPath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { markStaged } from "../content/block-files.ts";
 import { type Context, needInode, needWritableMount, refuse } from "../core/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
 import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queries.ts";
-
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** Returns the staging object that exists, or may exist, for a block file. */
 export function stagingOf(

@@ -210,7 +210,10 @@ export class MetadataCache implements ChangeListener {
     if (entry !== undefined && entry.index < index) this.#names.delete(key);
   }
 
-  #fresh<K extends {}, T>(map: Lru<K, CacheEntry<T>>, key: K): CacheEntry<T> | undefined {
+  #fresh<K extends string | number, T>(
+    map: Lru<K, CacheEntry<T>>,
+    key: K,
+  ): CacheEntry<T> | undefined {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();

@@ -8,7 +8,7 @@ export interface ChangeTime {
   readonly heard: number;
 }
 
-export class LastChanges<K extends {}> {
+export class LastChanges<K extends string | number> {
   readonly #known: Lru<K, ChangeTime>;
   /** Changes up to this time may have been evicted. */
   #floor: ChangeTime = { index: 0, heard: 0 };

@@ -1,9 +1,9 @@
 import { LRUCache } from "lru-cache";
 
-export type Lru<K extends {}, V extends {}> = LRUCache<K, V>;
+export type Lru<K extends string | number, V extends NonNullable<unknown>> = LRUCache<K, V>;
 
 /** Returns an LRU cache of `capacity` entries. `onEvict` is not called for deletes or updates. */
-export function lru<K extends {}, V extends {}>(
+export function lru<K extends string | number, V extends NonNullable<unknown>>(
   capacity: number,
   onEvict?: (value: V, key: K) => void,
 ): Lru<K, V> {

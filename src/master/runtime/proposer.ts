@@ -12,7 +12,6 @@
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, maxCommandsPerEntry, type Position, type SessionId } from "../../lib/ids.ts";
-import { PassingMap } from "../../lib/collections/passing-map.ts";
 import { encode } from "../../lib/codec/schema.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
@@ -62,7 +61,7 @@ export class Proposer {
   /** Requests received since the last Raft iteration. */
   #arrived: Waiting[] = [];
   /** Pending entries by log index. */
-  readonly #undecided = new PassingMap<number, Undecided>();
+  readonly #undecided = new Map<number, Undecided>();
   /** Requests held during a leadership transfer: redirected if it succeeds, else proposed. */
   #held: Waiting[] = [];
   #lastClusterTimeMs = 0;

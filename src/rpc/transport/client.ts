@@ -13,7 +13,6 @@ import { connect } from "node:net";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { PassingMap } from "../../lib/collections/passing-map.ts";
 import { FrameConnection } from "./connection.ts";
 import type { Method, StreamMethod } from "./method.ts";
 import {
@@ -292,7 +291,7 @@ function cancelled(method: string, outcome: "notApplied" | "unknown"): WeirError
 class Link {
   readonly address: string;
   readonly #connection: FrameConnection;
-  readonly #pending = new PassingMap<number, Pending>();
+  readonly #pending = new Map<number, Pending>();
   readonly #deadlines = new DeadlineSweep<Pending>({
     open: () => this.#pending.values(),
     deadlineMs: (pending) => pending.endMs,

@@ -4,14 +4,11 @@ import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { startMaster } from "./server.ts";
-import { collectAlone, collectSeldom } from "./runtime/gc-tuning.ts";
 
 const operation = "Cannot continue as a master";
 const dieAsMaster = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
-  collectAlone();
-  collectSeldom();
   const { values } = parseArgs({
     options: { config: { type: "string" }, name: { type: "string" } },
   });

@@ -9,7 +9,6 @@ import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { openJournal } from "../../src/journal/journal.ts";
 import { applyEntry } from "../../src/master/state/machine.ts";
-import { NewNames } from "../../src/master/state/namespace/new-names.ts";
 import { clockOf } from "../../src/master/state/core/queries.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import type { Index, Term } from "../../src/raft/types.ts";
@@ -32,13 +31,12 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
   const { dataDir, files, filesPerDirectory, nameOf } = filling;
   const shared = { clock: systemClock, logger: silentLogger };
   const metastore = await openMetastore({ ...shared, directory: join(dataDir, "state") });
-  const newNames = new NewNames();
   const term = metastore.flushedTerm;
   const apply = async (commands: readonly Command[]): Promise<(InodeId | undefined)[]> => {
     if (metastore.full) await metastore.flush();
     const index = metastore.appliedIndex + 1;
     const entry = { ...clockOf(metastore), requests: [requestOf(commands)] };
-    const [results] = applyEntry(metastore, index, entry, newNames).results;
+    const [results] = applyEntry(metastore, index, entry).results;
     metastore.applied(index, term);
     return results!.map((result) => {
       if (!result.ok) throw new WeirError("Internal", `Cannot make a file: ${result.detail}`);

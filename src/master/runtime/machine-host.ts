@@ -6,7 +6,6 @@
  * 1. Entries are applied in order, exactly once. Every kind of entry advances the applied index.
  * 2. No other code changes the replicated state.
  */
-import { randomInt } from "node:crypto";
 import { decode } from "../../lib/codec/schema.ts";
 import { RateLimitedCalls } from "../../lib/turns.ts";
 import type { Entry } from "../../raft/types.ts";
@@ -14,7 +13,6 @@ import type { StateMachineHost } from "../../raft/host/node.ts";
 import type { HeldSnapshot, SnapshotMeta } from "../../raft/host/node-options.ts";
 import { type EntryPayload, entryPayload } from "../../rpc/protocol/commands.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../state/machine.ts";
-import { NewNames } from "../state/namespace/new-names.ts";
 import { configurationKey } from "../state/core/keys.ts";
 import { storedConfiguration } from "../state/core/model.ts";
 import { RowsAhead } from "../state/prefetch.ts";
@@ -34,7 +32,6 @@ export class MachineHost implements StateMachineHost {
   readonly #metastore: Metastore;
   readonly #onApplied: (event: AppliedEvent) => void;
   readonly #onInstalled: (index: number) => void;
-  #newNames = new NewNames(randomInt(2 ** 32));
   #appliedTerm: number;
   /** Callers waiting for an index to be applied. */
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
@@ -131,8 +128,6 @@ export class MachineHost implements StateMachineHost {
     { index, term, hash, isFiles }: SnapshotMeta,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<void> {
-    // The name filter describes the old state. No entry is applied during the installation.
-    this.#newNames = new NewNames(randomInt(2 ** 32));
     if (isFiles === true) await this.#metastore.installFiles(index, term, chunks, hash);
     else await this.#metastore.install(index, term, rowsOf(chunks), hash);
     this.#appliedTerm = term;
@@ -141,7 +136,7 @@ export class MachineHost implements StateMachineHost {
   }
 
   #applyCommand({ index, term }: Entry, payload: EntryPayload): AppliedEvent {
-    const applied = applyEntry(this.#metastore, index, payload, this.#newNames);
+    const applied = applyEntry(this.#metastore, index, payload);
     this.#metastore.applied(index, term);
     this.#appliedTerm = term;
     return { index, term, payload, applied };

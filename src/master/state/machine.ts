@@ -56,7 +56,6 @@ import { loadPage } from "./mounts/load-commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
 import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace/commands.ts";
-import { NewNames } from "./namespace/new-names.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
 import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
@@ -104,15 +103,11 @@ export interface AppliedEntry {
   readonly events: readonly StateEvent[];
 }
 
-/**
- * Applies the entry at `index`. The ranges from `rangesOf` must be loaded. `newNames` is a cache
- * that must have been built only from entries applied to this state.
- */
+/** Applies the entry at `index`. The ranges from `rangesOf` must be loaded. */
 export function applyEntry(
   state: TransactionalState,
   index: number,
   entry: EntryPayload,
-  newNames = new NewNames(),
 ): AppliedEntry {
   const clock = advanceClock(state, entry);
   const notes = new ChangeNotes();
@@ -121,7 +116,7 @@ export function applyEntry(
   const outcomes: Outcome[] = [];
   let place = 0;
   for (const request of entry.requests) {
-    outcomes.push(serve({ state, index, clock, notes, newNames, usage, depths, place }, request));
+    outcomes.push(serve({ state, index, clock, notes, usage, depths, place }, request));
     place += request.commands.length;
   }
   usage.write();
@@ -156,7 +151,6 @@ interface RequestScope {
   readonly index: number;
   readonly clock: StateClock;
   readonly notes: ChangeNotes;
-  readonly newNames: NewNames;
   readonly usage: UsageLedger;
   readonly depths: Depths;
   /** Index of the request's first command within the entry. */
@@ -257,7 +251,6 @@ function contextOf(scope: RequestScope, request: Request, i: number): Context {
     wallTime: scope.clock.wallTime,
     blockSizeBytes: clusterOf(scope.state)?.blockSizeBytes ?? 0,
     notes: scope.notes,
-    newNames: scope.newNames,
     usage: scope.usage,
     depths: scope.depths,
   };

@@ -13,7 +13,6 @@ import {
 } from "../../../src/lib/ids.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
-import { NewNames } from "../../../src/master/state/namespace/new-names.ts";
 import {
   edgeRange,
   inodeAtEnd,
@@ -67,8 +66,6 @@ export class Machine {
   readonly entries: EntryPayload[] = [];
   /** The result of each entry. */
   readonly applied: AppliedEntry[] = [];
-  /** Tracks names in new directories. Undefined disables tracking. */
-  newNames: NewNames | undefined = new NewNames();
   clusterTimeMs = 1000;
   /** Whether invariants are checked after each entry; they take time that grows with the state. */
   isChecked = true;
@@ -105,7 +102,7 @@ export class Machine {
     const ranges = rangesOf(received, this.state);
     // In-memory loads are synchronous, but scans of unloaded ranges still fail.
     void this.state.load(ranges);
-    const applied = applyEntry(this.state, this.index, received, this.newNames);
+    const applied = applyEntry(this.state, this.index, received);
     this.applied.push(applied);
     this.state.release(ranges);
     this.state.applied(this.index, 1);

@@ -31,7 +31,6 @@ import {
   policyRowKey,
 } from "./keys.ts";
 import { count, type Inode, inode, type Mount, mount, storedId, type Link } from "./model.ts";
-import type { NewNames } from "../namespace/new-names.ts";
 import { countsOf, ownPolicy, type PolicyCounts } from "../policies/path-policies.ts";
 import { inodeCount, inodeOf, mountOf, nextId } from "./queries.ts";
 import type { UsageLedger } from "../quotas/usage-ledger.ts";
@@ -225,7 +224,6 @@ export interface Context {
   readonly wallTime: Timestamp;
   readonly blockSizeBytes: number;
   readonly notes: ChangeNotes;
-  readonly newNames: NewNames;
   readonly usage: UsageLedger;
   readonly depths: Depths;
 }
@@ -386,7 +384,6 @@ export function makeInode(
   };
   const created = inode.with(empty, patch);
   context.state.add(inode, inodeKey(id), created);
-  if (isDirectory) context.newNames.begin(id);
   context.notes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) + 1);
   if (created.link !== undefined) context.usage.made(created, created.link.parent);

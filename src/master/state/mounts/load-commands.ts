@@ -23,7 +23,6 @@ import { currentReplicas, hasDiverged, unwrittenName } from "../writeback/hard-l
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import {
   addEdge,
-  edgeIfAny,
   forgetDirectory,
   forgetFileLink,
   isValidName,
@@ -96,7 +95,7 @@ function hasArrival({ state }: Context, { directory, mount }: Place, name: strin
 function mergeEntry(context: Context, at: Place, entry: UfsEntry): void {
   const { directory } = at;
   if (hasTombstone(context, at, entry.name)) return;
-  const existing = edgeIfAny(context, directory.id, entry.name);
+  const existing = edgeOf(context.state, directory.id, entry.name);
   if (existing === undefined) {
     addEntry(context, directory, entry);
     return;

@@ -23,7 +23,6 @@ import {
   addEdge,
   addLink,
   dropFileLink,
-  edgeIfAny,
   forgetDirectory,
   forgetFileLink,
   maxLinks,
@@ -54,7 +53,7 @@ import {
 } from "../access/permissions.ts";
 import { needPrivate } from "../mounts/private-mounts.ts";
 import { defaultsBelow, leasedStatusOf } from "../policies/path-policies.ts";
-import { ancestorsOf, firstLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
+import { edgeOf, ancestorsOf, firstLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
 import { needStorableName } from "../writeback/ufs-limits.ts";
 import {
   persistByWriteType,
@@ -94,7 +93,7 @@ function requireInTree(context: Context, directory: InodeId): void {
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
 export function create(context: Context, command: Of<"create">): CommandResult {
   needValidName(command.name);
-  const existing = edgeIfAny(context, command.parent, command.name);
+  const existing = edgeOf(context.state, command.parent, command.name);
   if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
     needSearch(context, inodeOf(context.state, command.parent)!);
     return openExisting(context, existing.child, existing.kind, command.lease);
@@ -286,7 +285,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   const from: Link = { parent: sourceParent.id, name: command.sourceName };
   const to: Link = { parent: targetParent.id, name: command.targetName };
   let source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
-  const targetEdge = edgeIfAny(context, to.parent, to.name);
+  const targetEdge = edgeOf(context.state, to.parent, to.name);
   if (targetEdge === undefined) needKnown(context, targetParent, to.name);
   if (targetEdge === undefined && exchanges) refuse("NotFound", `"${to.name}" does not exist`);
   if (source.mountPoint) refuse("Busy", "the source is a mount point");

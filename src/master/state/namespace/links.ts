@@ -61,11 +61,6 @@ export function needUnreserved(name: string): void {
   refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
 }
 
-/** Looks up an entry that probably does not exist, consulting the negative filter first. */
-export function edgeIfAny(context: Context, parent: InodeId, name: string): Edge | undefined {
-  return context.newNames.isNew(parent, name) ? undefined : edgeOf(context.state, parent, name);
-}
-
 /** Returns the entry. Fails with `NotFound`, or `Stale` if the UFS has not been checked yet. */
 export function needEdge(context: Context, parent: Inode, name: string): Edge {
   const found = edgeOf(context.state, parent.id, name);
@@ -92,7 +87,7 @@ export function needKnown({ absent }: Context, directory: Inode, name: string): 
 export function needFree(context: Context, parent: Inode, name: string): void {
   needValidName(name);
   needUnreserved(name);
-  if (edgeIfAny(context, parent.id, name) !== undefined) {
+  if (edgeOf(context.state, parent.id, name) !== undefined) {
     refuse("AlreadyExists", `"${name}" exists already`);
   }
   needKnown(context, parent, name);
@@ -152,10 +147,8 @@ export function addEdge(context: Context, child: Inode, link: Link): void {
   context.notes.link(link.parent, child.id);
 }
 
-function putEdge({ state, newNames }: Context, { id, kind }: Inode, { parent, name }: Link): void {
-  const key = edgeKey(parent, name);
-  if (newNames.enter(parent, name)) state.add(edge, key, { child: id, kind });
-  else state.write(edge, key, { child: id, kind });
+function putEdge({ state }: Context, { id, kind }: Inode, { parent, name }: Link): void {
+  state.write(edge, edgeKey(parent, name), { child: id, kind });
 }
 
 /** Removes a link and sets `nlink` if given. The caller queues any UFS change. */

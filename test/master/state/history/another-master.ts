@@ -2,7 +2,6 @@
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
-import { NewNames } from "../../../../src/master/state/namespace/new-names.ts";
 import { RowsAhead } from "../../../../src/master/state/prefetch.ts";
 import type { Metastore } from "../../../../src/master/metastore/types.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
@@ -30,7 +29,6 @@ export async function follow<Store extends Metastore>(
   random: Random,
 ): Promise<void> {
   let store = await open();
-  let newNames = new NewNames();
   while (store.appliedIndex < machine.index) {
     const index = store.appliedIndex + 1;
     const entry = machine.entries[index - 1]!;
@@ -39,7 +37,7 @@ export async function follow<Store extends Metastore>(
     const ranges = rangesOf(entry, store);
     await store.load(ranges);
     for (const keys of ahead.following(store)) await store.readAhead(keys);
-    const again = applyEntry(store, index, entry, newNames);
+    const again = applyEntry(store, index, entry);
     store.release(ranges);
     store.applied(index, 1);
     assert.deepEqual(shown(again), shown(machine.applied[index - 1]!), `entry ${String(index)}`);
@@ -47,7 +45,6 @@ export async function follow<Store extends Metastore>(
     if (chance < 4) await store.flush();
     if (chance === 4) {
       store = await crash(store);
-      newNames = new NewNames();
     } else if (chance === 5) {
       const snapshot = await store.snapshot();
       const { index: at, term, hash } = snapshot;
@@ -58,7 +55,6 @@ export async function follow<Store extends Metastore>(
       await snapshot.close();
       await store.close();
       store = next;
-      newNames = new NewNames();
     }
   }
   assert.equal(store.hash(), machine.state.hash());

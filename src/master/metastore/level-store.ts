@@ -11,7 +11,6 @@
  * the latest contents, and includes every dirty row.
  */
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { resolve as resolvePath } from "node:path";
 import type { Clock } from "../../lib/clock.ts";
@@ -133,7 +132,7 @@ class LevelMetastore implements Metastore {
     this.#name = name;
     this.#database = database;
     this.#overlay = new Overlay(database.place);
-    this.#rows = new RowTable(options.cacheBytes, randomInt(2 ** 32));
+    this.#rows = new RowTable(options.cacheBytes);
     const onFlushed = (generation: Generation, evictable: readonly string[]) => {
       this.#flushed(generation, evictable);
     };

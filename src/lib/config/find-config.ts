@@ -29,7 +29,7 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
-      "Hint: start one here (weir start), or name its file: --config FILE or $WEIR_CONFIG",
+      "Hint: start one here (weir start), or name its file: $WEIR_CONFIG or --config FILE",
   );
 }
 

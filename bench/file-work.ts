@@ -56,9 +56,9 @@ export interface Work extends Share {
 function untilFirstBytes(share: Share, { withOpen }: { readonly withOpen: boolean }): number[] {
   const times: number[] = [];
   each(share, (i) => {
-    const askedMs = performance.now();
+    const requestedAtMs = performance.now();
     withFile(fileIn(share, i), "r", (file) => {
-      const fromMs = withOpen ? askedMs : performance.now();
+      const fromMs = withOpen ? requestedAtMs : performance.now();
       fill(file, small, 0);
       times.push(performance.now() - fromMs);
     });

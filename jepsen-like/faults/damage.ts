@@ -14,7 +14,7 @@ const maxDamaged = 16;
 export function damageStrikes(victims: Victims) {
   const { masters, workers, directory } = victims.cluster;
   /** Kills a master and damages one of its files. It must end with a word on that, or else be allowed to go on. */
-  const damageMaster = async (files: RegExp, random: Random, { mayGoOn = false } = {}) => {
+  const damageMaster = async (files: RegExp, random: Random, { mayBeRunning = false } = {}) => {
     const master = one(masters, random);
     await kill(master);
     const paths = await filesIn(join(directory, master.name), files);
@@ -23,7 +23,7 @@ export function damageStrikes(victims: Victims) {
     master.start();
     const heal = async () => {
       if (await comesUp(master)) {
-        if (mayGoOn) return;
+        if (mayBeRunning) return;
         throw new Error(`${master.name} goes on with a damaged ${victim}`);
       }
       const isRefusal = (await master.gone()) === exitCodeOf.Corrupt;
@@ -37,7 +37,7 @@ export function damageStrikes(victims: Victims) {
 
     // A state without its last batches is an older one, from which the journal leads on: then it must come to equal the others.
     "damage-state": (random) =>
-      damageMaster(/^state.*(\.ldb|\.log|MANIFEST-\d+)$/, random, { mayGoOn: true }),
+      damageMaster(/^state.*(\.ldb|\.log|MANIFEST-\d+)$/, random, { mayBeRunning: true }),
 
     // A snapshot is a file only while it comes in, so the disk damages it as it is written. The next one must do.
     "damage-snapshot": async (random) => {

@@ -53,9 +53,10 @@ export const bankSpecification: Specification<string, BankInput, BankOutput> = {
       return output.kind === "coins" && output.coins.join() === held.join() ? state : undefined;
     }
     const { coin, from, to } = input;
-    const isThere = state[coin] === from;
-    if (output !== undefined && output.kind !== (isThere ? "done" : "refused")) return undefined;
-    return isThere ? state.slice(0, coin) + to + state.slice(coin + 1) : state;
+    const fitsBelowWatermark = state[coin] === from;
+    if (output !== undefined && output.kind !== (fitsBelowWatermark ? "done" : "refused"))
+      return undefined;
+    return fitsBelowWatermark ? state.slice(0, coin) + to + state.slice(coin + 1) : state;
   },
   keyOf: (state) => state,
 };

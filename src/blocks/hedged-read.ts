@@ -10,11 +10,11 @@ import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { BlockRead } from "./types.ts";
 
-export interface Place {
+export interface ReadSource {
   readonly worker: WorkerId;
   readonly ufs: BlockRead["ufs"];
   /** The worker had a replica according to the layout. Otherwise it must read the UFS. */
-  readonly isCopy: boolean;
+  readonly hasReplica: boolean;
 }
 
 /** The replica selection and hedging policy. */
@@ -26,7 +26,7 @@ export interface Replicas {
   /** Schedules `onLate` after the hedging delay. Returns a function that cancels it. */
   whenLate(onLate: () => void): () => void;
   /** Takes one hedged read from the budget. Returns false if the budget is exhausted. */
-  takeSecond(): boolean;
+  tryHedge(): boolean;
 }
 
 export interface ReplicaRead {
@@ -38,19 +38,19 @@ export interface ReplicaRead {
 /** `late`: another source was faster. `failed`: the worker is unhealthy, not just the replica. */
 export type End = "done" | "failed" | "late";
 
-export interface Asking {
-  readonly read: (place: Place, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+export interface HedgedReadOptions {
+  readonly read: (place: ReadSource, signal: AbortSignal) => AsyncIterable<Uint8Array>;
   readonly signal: AbortSignal;
   readonly replicas: Replicas | undefined;
   /** Called for each failed source. Throwing aborts the read. */
-  readonly onFailure: (place: Place, error: unknown) => void;
+  readonly onFailure: (place: ReadSource, error: unknown) => void;
 }
 
 type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: unknown };
 
 /** A read in flight from one source. */
 class Reading {
-  readonly place: Place;
+  readonly place: ReadSource;
   /** Never rejects. */
   readonly first: Promise<{ readonly reading: Reading; readonly came: First }>;
   readonly #chunks: AsyncIterator<Uint8Array>;
@@ -58,7 +58,7 @@ class Reading {
   readonly #outer: AbortSignal;
   readonly #noted: ReplicaRead | undefined;
 
-  constructor(place: Place, { read, signal, replicas }: Asking) {
+  constructor(place: ReadSource, { read, signal, replicas }: HedgedReadOptions) {
     this.place = place;
     this.#outer = signal;
     signal.addEventListener("abort", this.#onAbort, { once: true });
@@ -66,7 +66,7 @@ class Reading {
     this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
-        if (place.isCopy) this.#noted?.answered();
+        if (place.hasReplica) this.#noted?.answered();
         return { reading: this, came: { chunk } };
       },
       (error: unknown) => ({ reading: this, came: { error } }),
@@ -98,9 +98,9 @@ class Reading {
  * Yields chunks from one source until it ends or fails. Removes used sources from `places`, which
  * must not be empty.
  */
-export async function* readFirstAnswer(
-  places: Place[],
-  options: Asking,
+export async function* hedgedRead(
+  places: ReadSource[],
+  options: HedgedReadOptions,
 ): AsyncGenerator<Uint8Array, void, undefined> {
   const { replicas, onFailure } = options;
   const preferred = new Reading(places.shift()!, options);
@@ -110,7 +110,7 @@ export async function* readFirstAnswer(
   let notLate: (() => void) | undefined;
   try {
     let late: Promise<undefined> | undefined;
-    if (replicas !== undefined && places[0]?.isCopy === true) {
+    if (replicas !== undefined && places[0]?.hasReplica === true) {
       late = new Promise((resolve) => {
         notLate = replicas.whenLate(() => {
           resolve(undefined);
@@ -123,7 +123,7 @@ export async function* readFirstAnswer(
       const answer = await Promise.race(late === undefined ? answers : [...answers, late]);
       if (answer === undefined) {
         late = undefined;
-        if (replicas?.takeSecond() === true) asked.push(new Reading(places.shift()!, options));
+        if (replicas?.tryHedge() === true) asked.push(new Reading(places.shift()!, options));
         continue;
       }
       const { came } = answer;

@@ -5,7 +5,7 @@
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
-import { type Replicas, type Place, readFirstAnswer } from "./hedged-read.ts";
+import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "./types.ts";
 
 /** The subset of the RPC type `FileLayout` needed for reading. */
@@ -138,13 +138,13 @@ async function* readSegment(
   const source = sourceOf(layout, block);
   const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
   // A worker that has evicted its replica falls back to the UFS.
-  const places: Place[] = holders.map((worker) => ({ worker, ufs: source, isCopy: true }));
+  const places: ReadSource[] = holders.map((worker) => ({ worker, ufs: source, hasReplica: true }));
   if (source !== undefined) {
     for (const worker of sources.anyWorker()) {
-      if (!holders.includes(worker)) places.push({ worker, ufs: source, isCopy: false });
+      if (!holders.includes(worker)) places.push({ worker, ufs: source, hasReplica: false });
     }
   }
-  const read = (place: Place, signal: AbortSignal): AsyncIterable<Uint8Array> => {
+  const read = (place: ReadSource, signal: AbortSignal): AsyncIterable<Uint8Array> => {
     const request = {
       blockFile,
       blockIndex: block.blockIndex,
@@ -160,9 +160,9 @@ async function* readSegment(
   let failures: WeirError[] = [];
   for (let left = places; left.length > 0; ) {
     const before = at;
-    const damaged: Place[] = [];
+    const damaged: ReadSource[] = [];
     failures = [];
-    const onFailure = (place: Place, error: unknown): void => {
+    const onFailure = (place: ReadSource, error: unknown): void => {
       // Failover cannot help if the UFS object has changed.
       if (!(error instanceof WeirError) || sources.signal.aborted || hasCode(error, "Stale")) {
         throw error;
@@ -174,7 +174,7 @@ async function* readSegment(
     while (left.length > 0) {
       if (at >= range.to) return;
       signal.throwIfAborted();
-      for await (const chunk of readFirstAnswer(left, { read, signal, replicas, onFailure })) {
+      for await (const chunk of hedgedRead(left, { read, signal, replicas, onFailure })) {
         at += chunk.length;
         yield chunk;
       }

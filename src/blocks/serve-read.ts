@@ -1,7 +1,7 @@
 /** The sender of a block read, limited by the reader's credit. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { freePassing } from "../lib/passing-bytes.ts";
-import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
+import { partOf, bufferChecksumOf } from "../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message, ReadHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
@@ -31,26 +31,29 @@ export async function serveRead(
     }
     // Read only as much as can be sent, so that a stalled reader ties up no memory.
     const demand = async (): Promise<number> => {
-      stream.rests();
+      stream.stopIoTimeout();
       await window.has(Math.min(endOffset - offset, smallestChunkBytes));
-      stream.begins();
+      stream.startIoTimeout();
       return window.available;
     };
-    stream.begins();
+    stream.startIoTimeout();
     for await (const piece of service.read(request, stream.signal, demand)) {
-      stream.rests();
+      stream.stopIoTimeout();
       let at = 0;
       while (at < piece.length) {
         const max = Math.min(piece.length - at, stream.maxChunkBytes);
         const taken = await window.take(Math.min(max, smallestChunkBytes), max);
         const chunk = partOf(piece, at, at + taken);
         const last = offset + taken >= endOffset;
-        await stream.sendChunk({ kind: "chunk", offset, crc: sumOf(chunk), last }, chunk);
+        await stream.sendChunk(
+          { kind: "chunk", offset, crc: bufferChecksumOf(chunk), last },
+          chunk,
+        );
         at += taken;
         offset += taken;
       }
       freePassing(piece);
-      stream.begins();
+      stream.startIoTimeout();
     }
     if (offset !== endOffset) {
       throw new WeirError("Internal", `${operation}: it ends at ${offset}, expected ${endOffset}`);

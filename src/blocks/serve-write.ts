@@ -6,7 +6,11 @@
  */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import { rememberChunkChecksums, sumOf, chunkChecksumsOf } from "../lib/codec/chunk-checksums.ts";
+import {
+  rememberChunkChecksums,
+  bufferChecksumOf,
+  chunkChecksumsOf,
+} from "../lib/codec/chunk-checksums.ts";
 import type { CreditShare } from "./credit.ts";
 import type { Message, OpenHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
@@ -43,7 +47,7 @@ export async function serveWrite(
     wake?.();
   };
   const onAbort = (): void => {
-    write.letGoOfNext();
+    write.abortDownstream();
     // Release the credit now, because the current disk operation may hang forever.
     share.close();
     wake?.();
@@ -91,9 +95,9 @@ class ServedWrite {
 
   async open(): Promise<void> {
     const { blockFile, resumeAt, chain, silenceMs } = this.#request;
-    this.#stream.begins();
+    this.#stream.startIoTimeout();
     this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt });
-    this.#stream.rests();
+    this.#stream.stopIoTimeout();
     if (chain.length > 0) {
       const { signal } = this.#stream;
       await this.#withNext(async () => {
@@ -146,7 +150,7 @@ class ServedWrite {
   }
 
   /** Stops waiting for the next worker, which may be dead. */
-  letGoOfNext(): void {
+  abortDownstream(): void {
     void this.#next?.abort();
   }
 
@@ -160,7 +164,7 @@ class ServedWrite {
     }
     // The checksums verified here are reused for the disk and the next worker.
     rememberChunkChecksums(chunk, chunkChecksumsOf(chunk));
-    if (sumOf(chunk) !== header.crc) {
+    if (bufferChecksumOf(chunk) !== header.crc) {
       throw new WeirError(
         "Corrupt",
         `${this.operation}: ${chunk.length} bytes at ${header.offset} do not match their crc`,
@@ -182,9 +186,9 @@ class ServedWrite {
     there: (next: BlockFileWriter) => Promise<void>,
   ): Promise<void> {
     const next = this.#next;
-    this.#stream.begins();
+    this.#stream.startIoTimeout();
     const own = here().finally(() => {
-      this.#stream.rests();
+      this.#stream.stopIoTimeout();
     });
     await Promise.all([own, next === undefined ? undefined : this.#withNext(() => there(next))]);
   }

@@ -53,12 +53,12 @@ export class ServerStream {
   }
 
   /** Starts the timeout for a disk or UFS operation. */
-  begins(): void {
+  startIoTimeout(): void {
     this.#dueAt = performance.now() + this.#attemptTimeoutMs;
   }
 
   /** Stops the I/O timeout while waiting for the client or the network. */
-  rests(): void {
+  stopIoTimeout(): void {
     this.#dueAt = Number.POSITIVE_INFINITY;
   }
 

@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import { partOf, sumOf } from "../lib/codec/chunk-checksums.ts";
+import { partOf, bufferChecksumOf } from "../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "./client-stream.ts";
 import type { BlockConnection } from "./connection.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
@@ -120,7 +120,7 @@ class StreamWriter implements BlockFileWriter {
       const header = {
         kind: "chunk",
         offset: this.#length,
-        crc: sumOf(piece),
+        crc: bufferChecksumOf(piece),
         last: false,
       } as const;
       this.#length += taken;

@@ -3,7 +3,7 @@ import { WeirError } from "../lib/errors.ts";
 import {
   type Acl,
   type AclEntry,
-  aclFault,
+  validateAcl,
   type AclTag,
   aclTags,
   isNamed,
@@ -166,15 +166,15 @@ export function baseEntries(acl: Acl): Acl {
 function masked(entries: Acl, keepsMask: boolean): Acl {
   const bounded = entries.filter(({ tag }) => isNamed(tag) || tag === "groupObj");
   const needsMask = bounded.some(({ tag }) => isNamed(tag));
-  const hasMask = entries.some(({ tag }) => tag === "mask");
+  const hasWhiteout = entries.some(({ tag }) => tag === "mask");
   let all = entries;
-  if ((needsMask || hasMask) && !(keepsMask && hasMask)) {
+  if ((needsMask || hasWhiteout) && !(keepsMask && hasWhiteout)) {
     const permissions = bounded.reduce((sum, each) => sum | each.permissions, 0);
     all = [...entries.filter(({ tag }) => tag !== "mask"), { tag: "mask", permissions }];
   }
   const place = ({ tag, id }: AclEntry) => aclTags.indexOf(tag) * 2 ** 32 + (id ?? 0);
   const sorted = [...all].sort((a, b) => place(a) - place(b));
-  const fault = aclFault(sorted);
+  const fault = validateAcl(sorted);
   if (fault === undefined) return sorted;
   throw new WeirError("InvalidArgument", `Cannot build the access control list: ${fault}`);
 }

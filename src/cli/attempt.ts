@@ -24,7 +24,7 @@ export async function attempt<T>(operation: OperationName, use: () => Promise<T>
   try {
     return await use();
   } catch (error) {
-    throw inWordsOf(operation, error);
+    throw operationError(operation, error);
   }
 }
 
@@ -41,7 +41,7 @@ export function withPaths<T>(
 }
 
 /** Builds the error that `attempt` throws. Exported for tests. */
-export function inWordsOf(operation: OperationName, thrown: unknown): WeirError {
+export function operationError(operation: OperationName, thrown: unknown): WeirError {
   const subjects = operation.subjects.map((each) => Buffer.from(each, "utf8").toString("latin1"));
   const prefix = `Cannot ${operation.verb} ${subjects.map((each) => `"${each}"`).join(` ${operation.preposition ?? "and"} `)}`;
   const error = toWeirError(thrown, prefix);

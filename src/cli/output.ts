@@ -20,7 +20,7 @@ export function outputTo(
 }
 
 /** Prints a result as one line of JSON with --json, otherwise formatted by `text`. */
-export function answer<T>(output: Output, value: T, text: (value: T) => string): void {
+export function printResult<T>(output: Output, value: T, text: (value: T) => string): void {
   if (output.json) output.write(`${JSON.stringify(value)}\n`);
   else {
     const shown = text(value);

@@ -9,7 +9,7 @@ import { registerFsck } from "./commands/cluster/fsck.ts";
 import { registerFuse } from "./commands/fuse/fuse.ts";
 import { registerJournal } from "./commands/cluster/journal.ts";
 import { registerLineage } from "./commands/lineage/lineage.ts";
-import { registerParts } from "./commands/cluster/servers.ts";
+import { registerServers } from "./commands/cluster/servers.ts";
 import { registerWriteback } from "./commands/mounts/writeback.ts";
 import { registerPath } from "./commands/policy/path.ts";
 import { registerPolicy } from "./commands/policy/policy.ts";
@@ -37,7 +37,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerStop(program, context);
   registerDestroy(program, context);
   registerStatus(program, context);
-  registerParts(program, context);
+  registerServers(program, context);
   registerFuse(program, context);
   registerFs(program, context);
   registerWriteback(program, context);

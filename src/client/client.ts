@@ -10,7 +10,7 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
-import { type ClientOptions, type Connection, inNameOf, openConnection } from "./connection.ts";
+import { type ClientOptions, type Connection, connectionAs, openConnection } from "./connection.ts";
 import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
 import { Writeback } from "./admin/writeback.ts";
@@ -82,7 +82,7 @@ export class WeirClient {
 
   /** Returns a view that acts as `caller` (undefined: the superuser). Closing one closes all. */
   as(caller: Caller | undefined): WeirClient {
-    return new WeirClient(inNameOf(caller, this.#connection));
+    return new WeirClient(connectionAs(caller, this.#connection));
   }
 
   /** Lists the conditions that need an operator; see `listProblems`. */

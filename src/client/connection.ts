@@ -88,7 +88,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
 }
 
 /** Returns a view of the connection that acts as `caller`. Closing one closes all. */
-export function inNameOf(caller: Caller | undefined, connection: Connection): Connection {
+export function connectionAs(caller: Caller | undefined, connection: Connection): Connection {
   const masters = connection.masters.as(caller);
   const session = connection.session.through(masters);
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };

@@ -234,7 +234,7 @@ export class InodeClient implements FileSystem {
   }
 
   onLive(live: boolean): void {
-    this.#shared.isTold = live;
+    this.#shared.isFeedLive = live;
     this.#shared.lockOwners.wakeAll();
     this.#files.missed();
   }

@@ -10,7 +10,7 @@ const longestPauseMs = 200;
  * Returns the result of `attempt`, retrying with backoff on `LeaseConflict` and `Busy`.
  * @throws WeirError the last such error at the deadline; any other error immediately
  */
-export async function untilFree<T>(
+export async function retryWhileBusy<T>(
   { clock, operationTimeoutMs }: { readonly clock: Clock; readonly operationTimeoutMs: number },
   attempt: () => Promise<T>,
 ): Promise<T> {

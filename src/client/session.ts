@@ -17,7 +17,7 @@ import { type CommandResult, unwrap } from "../rpc/protocol/command-result.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { PostOpAttributes } from "../rpc/protocol/namespace.ts";
-import type { AnswerTime } from "./metadata/cache.ts";
+import type { ResponseFreshness } from "./metadata/cache.ts";
 
 /** Maximum span of outstanding sequence numbers. The masters keep 4,096 results. */
 const maxOutstanding = 2048;
@@ -43,10 +43,10 @@ interface OpenSession {
 }
 
 /**
- * The results of a request and the log position of its first command. `askedMs` is the time of the
- * first send, because a retry returns the original results.
+ * The results of a request and the log position of its first command. `requestedAtMs` is the time
+ * of the first send, because a retry returns the original results.
  */
-export interface Mutated extends AnswerTime {
+export interface Mutated extends ResponseFreshness {
   readonly position: Position;
   readonly results: readonly CommandResult[];
 }
@@ -56,7 +56,7 @@ export type PostOpAttributesListener = (
   params: {
     readonly commands: readonly ClientCommand[];
     readonly results: readonly CommandResult[];
-    readonly askedMs: number;
+    readonly requestedAtMs: number;
   },
 ) => void;
 
@@ -185,9 +185,9 @@ export class Session {
     command: ClientCommand,
     operation: string,
     options: { session?: SessionId | undefined } = {},
-  ): Promise<Extract<CommandResult, { ok: true }> & AnswerTime> {
-    const { results, index, askedMs } = await this.mutate([command], options);
-    return { ...unwrap(results[0]!, operation), index, askedMs };
+  ): Promise<Extract<CommandResult, { ok: true }> & ResponseFreshness> {
+    const { results, index, requestedAtMs } = await this.mutate([command], options);
+    return { ...unwrap(results[0]!, operation), index, requestedAtMs };
   }
 
   /** Returns the session id, opening a session if necessary. */
@@ -225,7 +225,7 @@ export class Session {
     atomic: boolean,
     endMs: number,
   ): Promise<Mutated> {
-    const askedMs = this.#clock.monotonicMs();
+    const requestedAtMs = this.#clock.monotonicMs();
     let mayBeApplied = false;
     for (;;) {
       const [lowest] = open.outstanding;
@@ -248,9 +248,13 @@ export class Session {
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
         open.lastHeardMs = this.#clock.monotonicMs();
         if (postOpAttributes !== undefined) {
-          this.#options.onPostOpAttributes?.(postOpAttributes, { commands, results, askedMs });
+          this.#options.onPostOpAttributes?.(postOpAttributes, {
+            commands,
+            results,
+            requestedAtMs,
+          });
         }
-        return { index: indexOfPosition(position), askedMs, position, results };
+        return { index: indexOfPosition(position), requestedAtMs, position, results };
       } catch (error) {
         if (!(error instanceof WeirError)) throw error;
         const retry =

@@ -63,7 +63,7 @@ export interface SharedParts {
   /** The clock for read deadlines. */
   readonly awakeClock: AwakeClock;
   /** The change feed is connected. */
-  isTold: boolean;
+  isFeedLive: boolean;
 }
 
 export function makeSharedParts(options: InodeClientOptions): SharedParts {
@@ -106,6 +106,6 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     readBytes: { local: 0, remote: 0 },
     atimes: new Atimes(clock, (command) => session.mutate([command])),
     awakeClock: new AwakeClock(clock),
-    isTold: false,
+    isFeedLive: false,
   };
 }

@@ -9,7 +9,7 @@ import { getSystemErrorName } from "node:util";
 import type { Clock } from "../lib/clock.ts";
 
 /** Access log fields in addition to the operation's name, result and duration. */
-export interface Told {
+export interface AccessDetails {
   readonly uid?: number;
   /** Id of the calling thread. */
   readonly pid?: number;
@@ -51,7 +51,7 @@ export class Activity {
   done(
     operation: string,
     { startedMs, errno, size }: { startedMs: number; errno: number; size: number },
-    details: () => Told,
+    details: () => AccessDetails,
   ): void {
     const ms = this.nowMs() - startedMs;
     const kind = this.#kinds.get(operation) ?? this.#enter(operation);

@@ -28,11 +28,11 @@ const inodes = {
 const statsBytes = 64 * 1024;
 
 /** Returns whether the inode is a control file. Their content must not be cached. */
-export function isOwnFile(inode: InodeId): boolean {
+export function isControlFile(inode: InodeId): boolean {
   return inode >= directoryInode;
 }
 
-export interface OwnFilesOptions {
+export interface ControlFilesOptions {
   readonly activity: Activity;
   /** Enables the access log. Requires a transport where every read bypasses the page cache. */
   readonly hasLog: boolean;
@@ -40,16 +40,16 @@ export interface OwnFilesOptions {
   readonly more: () => Readonly<Record<string, unknown>>;
 }
 
-export class OwnFiles extends DerivedFiles {
-  readonly #options: OwnFilesOptions;
+export class ControlFiles extends DerivedFiles {
+  readonly #options: ControlFilesOptions;
 
-  constructor(below: FileSystem, options: OwnFilesOptions) {
+  constructor(below: FileSystem, options: ControlFilesOptions) {
     super(below);
     this.#options = options;
   }
 
-  as(caller: Caller | undefined): OwnFiles {
-    return new OwnFiles(this.below.as(caller), this.#options);
+  as(caller: Caller | undefined): ControlFiles {
+    return new ControlFiles(this.below.as(caller), this.#options);
   }
 
   override async lookup(parent: InodeId, name: string): Promise<FileStatus> {
@@ -78,7 +78,7 @@ export class OwnFiles extends DerivedFiles {
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {
-    return isOwnFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
+    return isControlFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
   }
 
   override list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
@@ -92,7 +92,7 @@ export class OwnFiles extends DerivedFiles {
   }
 
   override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
-    if (!isOwnFile(inode)) return this.below.open(inode, options);
+    if (!isControlFile(inode)) return this.below.open(inode, options);
     if (options.write || options.truncate === true) throw readOnlyError();
     const { activity, more } = this.#options;
     if (inode === inodes.accesslog) {
@@ -112,21 +112,21 @@ export class OwnFiles extends DerivedFiles {
   }
 
   override async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
-    if (!isOwnFile(inode)) return this.below.getXattr(inode, name);
+    if (!isControlFile(inode)) return this.below.getXattr(inode, name);
     throw new WeirError("NoData", `Cannot read attribute "${name}": "${directoryName}" has none`);
   }
 
   override async listXattrs(inode: InodeId): Promise<readonly string[]> {
-    return isOwnFile(inode) ? [] : this.below.listXattrs(inode);
+    return isControlFile(inode) ? [] : this.below.listXattrs(inode);
   }
 
   override async statFs(inode: InodeId = rootInodeId): Promise<Capacity> {
-    return this.below.statFs(isOwnFile(inode) ? rootInodeId : inode);
+    return this.below.statFs(isControlFile(inode) ? rootInodeId : inode);
   }
 
   /** Rejects control files: all operations not overridden above modify or lock the inode. */
   protected override inward(inode: InodeId): InodeId {
-    if (isOwnFile(inode)) throw readOnlyError();
+    if (isControlFile(inode)) throw readOnlyError();
     return inode;
   }
 

@@ -53,7 +53,7 @@ export class HiddenFiles {
   }
 
   /** @throws WeirError `NotEmpty` if the directory contains a hidden file */
-  needNoneIn(directory: InodeId): void {
+  requireNoneIn(directory: InodeId): void {
     if ([...this.#files.values()].every((each) => each.directory !== directory)) return;
     const reason = "a file that was in it is still open";
     throw new WeirError("NotEmpty", `Cannot remove inode ${String(directory)}: ${reason}`);

@@ -345,7 +345,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     },
     rmdir: (path: string, reply: Reply) => {
       run("remove a directory", reply, async () => {
-        if (!hidden.isEmpty) hidden.needNoneIn((await statusAt(path)).inode);
+        if (!hidden.isEmpty) hidden.requireNoneIn((await statusAt(path)).inode);
         await operations.rmdir(await placeAt(path));
       });
     },
@@ -361,7 +361,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
           }
         }
         const replaced = hidden.isEmpty ? undefined : await found(operations.lookup(target));
-        if (replaced !== undefined) hidden.needNoneIn(replaced.inode);
+        if (replaced !== undefined) hidden.requireNoneIn(replaced.inode);
         await operations.rename(source, target);
       });
     },

@@ -12,12 +12,12 @@ import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
-import { complain, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
+import { printErrorLine, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
 import { intactDrafts } from "./kernel/saved-handles.ts";
 import { SavedState } from "./saved-state.ts";
 import { type RunningMount, startFuse } from "./server.ts";
-import { SessionNote } from "./session-file.ts";
-import { awaitTurn, crash, onHandOver, saveLine, tellSupervisor } from "./supervisor/link.ts";
+import { SessionFile } from "./session-file.ts";
+import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
 
 const operation = "Cannot run the mount";
@@ -61,7 +61,7 @@ async function main(): Promise<void> {
   const state = new SavedState(entries, saveLine);
   const savedSession = state.value<SessionTicket & { clientName: string }>("session");
   const { inherited } = savedSession;
-  const sessionFile = new SessionNote(config.fuse.mountPoint);
+  const sessionFile = new SessionFile(config.fuse.mountPoint);
   let connection: RunningMount["connection"] = undefined;
   onSession = (ticket) => {
     // Handles that lost locks with the last session must be saved as failed before it is forgotten.
@@ -99,7 +99,7 @@ async function main(): Promise<void> {
     });
   });
   const stop = async () => {
-    await tellSupervisor({ kind: "stopping" });
+    await notifySupervisor({ kind: "stopping" });
     await ending;
     ending = mounted.stop();
     await ending.finally(() => client.close());
@@ -111,7 +111,7 @@ async function main(): Promise<void> {
   const endBadly = (thrown: unknown) => {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");
-    complain(`${operation}: ${detail}`);
+    printErrorLine(`${operation}: ${detail}`);
     if (mounted.transport === "native") crash();
     else process.exit(exitCodeOf.Internal);
   };
@@ -129,7 +129,7 @@ async function main(): Promise<void> {
     });
   }
   const serving = { mountPoint, transport, device, pid: process.pid };
-  await tellSupervisor({ kind: "serving", serving });
+  await notifySupervisor({ kind: "serving", serving });
 }
 
 /**
@@ -140,18 +140,18 @@ async function handOver({ connection }: RunningMount, client: WeirClient): Promi
   try {
     requests = await connection!.drain();
   } catch (error) {
-    await tellSupervisor({ kind: "failed", message: toWeirError(error, operation).message });
+    await notifySupervisor({ kind: "failed", message: toWeirError(error, operation).message });
     return;
   }
   await client.inodes.close();
   connection!.save();
-  await tellSupervisor({ kind: "handedOver", requests });
+  await notifySupervisor({ kind: "handedOver", requests });
   process.exit(0);
 }
 
 // Without the supervisor, nothing would stop or replace this process.
 process.on("disconnect", crash);
 main().catch(async (thrown: unknown) => {
-  await tellSupervisor({ kind: "failed", message: toWeirError(thrown, operation).message });
+  await notifySupervisor({ kind: "failed", message: toWeirError(thrown, operation).message });
   die(thrown, operation);
 });

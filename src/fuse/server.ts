@@ -17,7 +17,7 @@ import {
   type KernelConnection,
   mountKernel,
   type Supervision,
-  whyNoKernel,
+  kernelUnavailableReason,
 } from "./kernel/mount.ts";
 import {
   checkFusermount,
@@ -30,7 +30,7 @@ import {
 import { viewOf } from "./mount-view.ts";
 import { isConnected, mountNative } from "./native.ts";
 import { PosixOperations } from "./operations.ts";
-import { OwnFiles } from "./control-files.ts";
+import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
 
 /** How long a stopping mount waits for the kernel to release open files. */
@@ -84,7 +84,7 @@ export async function startFuse(
       const reads = { localReadBytes: local, remoteReadBytes: remote };
       return { transport, openFiles: operations.openHandles, ...reads };
     };
-    const files = new OwnFiles(shown, { activity, hasLog: transport === "kernel", more });
+    const files = new ControlFiles(shown, { activity, hasLog: transport === "kernel", more });
     const owner = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
     const operations: PosixOperations = new PosixOperations(files, { readOnly, owner });
     return operations;
@@ -176,7 +176,7 @@ async function mount(
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
   const { transport: wanted, ...options } = config.fuse;
-  let reason = wanted === "native" ? "selected by fuse.transport" : whyNoKernel();
+  let reason = wanted === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
     try {
       const operations = operationsBy("kernel");

@@ -33,7 +33,7 @@ interface SessionRecord extends NamedSession, ProcessIdentity {
 /** Age at which a dead process's file is removed. Its session has long expired by then. */
 const expiryMs = 24 * 60 * 60 * 1000;
 
-export class SessionNote {
+export class SessionFile {
   readonly #directory: string;
   readonly #file: string;
 

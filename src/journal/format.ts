@@ -24,7 +24,7 @@ import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Entry, EntryKind, Index, NodeId, Term } from "../raft/types.ts";
 import type { JournalIdentity } from "./types.ts";
-import { needFormatVersion } from "../lib/codec/format-version.ts";
+import { requireFormatVersion } from "../lib/codec/format-version.ts";
 
 export const sectorBytes = 512;
 const frameHeaderBytes = 32;
@@ -110,7 +110,7 @@ export function decodeSegmentHeader(sector: Buffer): SegmentHeader | string {
   if (!sector.subarray(0, 8).equals(magic)) return "the segment's magic number is missing";
   const version = sector.readUInt16BE(8);
   if (sector.readUInt32BE(10) !== segmentCrcOf(sector)) return "segment header checksum mismatch";
-  needFormatVersion(version, "the journal");
+  requireFormatVersion(version, "the journal");
   return {
     version,
     salt: sector.readUInt32BE(14),

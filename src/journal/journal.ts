@@ -222,14 +222,14 @@ class FileJournal implements Journal {
     // The active segment cannot be deleted. On a full disk, roll over if all of it is obsolete.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
-    this.#segments.removeBehind(index);
+    this.#segments.removeSegmentsThrough(index);
   }
 
   async reset(baseIndex: Index, baseTerm: Term): Promise<void> {
     this.#lastIndex = baseIndex;
     this.#state = { ...this.#state, entries: [], baseIndex, baseTerm };
     await this.#enqueue([{ type: "reset", index: baseIndex, term: baseTerm }], "always");
-    this.#segments.removeBehind(0);
+    this.#segments.removeSegmentsThrough(0);
   }
 
   sizeBytes(): number {
@@ -307,7 +307,7 @@ class FileJournal implements Journal {
   async #write(group: readonly Job[]): Promise<void> {
     const records = group.length === 1 ? group[0]!.records : group.flatMap((job) => job.records);
     const { rolls } = group[0]!;
-    if (rolls === "always" || (rolls === "toFree" && this.#segments.isWorthLeaving)) {
+    if (rolls === "always" || (rolls === "toFree" && this.#segments.rollingFreesSpace)) {
       this.#track(records);
       await this.#segments.roll(this.#head(records), [], 0);
       this.#segments.forgetEntries();

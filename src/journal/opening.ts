@@ -1,7 +1,7 @@
 /** Recovers the segments of a journal and replays their records into the initial state. */
 import { join } from "node:path";
 import type { ReadableFiles } from "./files.ts";
-import { damage, recoverSegments } from "./recovery.ts";
+import { journalCorruptError, recoverSegments } from "./recovery.ts";
 import { Replay } from "./replay.ts";
 import type { Segment } from "./segments.ts";
 import type { JournalState } from "./types.ts";
@@ -44,7 +44,11 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
       for (const record of records) {
         const problem = replay.add(record);
         if (problem !== undefined) {
-          throw damage(join(files.directory, name), offset - header.startOffset, problem);
+          throw journalCorruptError(
+            join(files.directory, name),
+            offset - header.startOffset,
+            problem,
+          );
         }
         if (record.type === "entry") maxIndex = Math.max(maxIndex, record.entry.index);
       }
@@ -61,7 +65,7 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
   const state = replay.finish();
   if (typeof state === "string") {
     const first = sealed[0] ?? active!.segment;
-    throw damage(join(files.directory, first.name), 0, state);
+    throw journalCorruptError(join(files.directory, first.name), 0, state);
   }
   return { state, sealed, active, unused, frameCount };
 }

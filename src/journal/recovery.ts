@@ -80,7 +80,7 @@ export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<Rec
       checkFollowed(previous, segment);
       yield previous;
     } else if (segment.frames.length === 0 && segment.header.startOffset > 0) {
-      throw damage(
+      throw journalCorruptError(
         path,
         sectorBytes,
         "the segment is unused, and the segments before it are missing",
@@ -90,19 +90,27 @@ export async function* recoverSegments(files: ReadableFiles): AsyncGenerator<Rec
   }
   if (previous === undefined) return;
   if (previous.isNextAnnounced)
-    throw damage(previous.path, previous.header.sizeBytes, missing(previous.header));
+    throw journalCorruptError(previous.path, previous.header.sizeBytes, missing(previous.header));
   checkTail(previous);
   yield previous;
 }
 
 function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment {
   const header = decodeSegmentHeader(bytes.subarray(0, sectorBytes));
-  if (typeof header === "string") throw damage(path, 0, header);
+  if (typeof header === "string") throw journalCorruptError(path, 0, header);
   if (nameOfSegment(header.startOffset) !== name) {
-    throw damage(path, 0, `the header belongs to segment "${nameOfSegment(header.startOffset)}"`);
+    throw journalCorruptError(
+      path,
+      0,
+      `the header belongs to segment "${nameOfSegment(header.startOffset)}"`,
+    );
   }
   if (bytes.length !== header.sizeBytes) {
-    throw damage(path, bytes.length, `the file ends here, expected ${header.sizeBytes} bytes`);
+    throw journalCorruptError(
+      path,
+      bytes.length,
+      `the file ends here, expected ${header.sizeBytes} bytes`,
+    );
   }
   const frames: RecoveredFrame[] = [];
   let [at, lastAt, isNextAnnounced] = [sectorBytes, 0, false];
@@ -120,10 +128,14 @@ function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment 
   }
   const later = findFrame(bytes, at + sectorBytes, header);
   if (later !== undefined && !later.isInPlace) {
-    throw damage(path, later.at, `found a misplaced frame for journal offset ${later.offset}`);
+    throw journalCorruptError(
+      path,
+      later.at,
+      `found a misplaced frame for journal offset ${later.offset}`,
+    );
   }
   if (later !== undefined) {
-    throw damage(path, at, `data synced before byte ${later.at} is missing`);
+    throw journalCorruptError(path, at, `data synced before byte ${later.at} is missing`);
   }
   return {
     name,
@@ -142,14 +154,19 @@ function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment 
 function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   const { path, header, end } = segment;
   if (next.header.startOffset !== header.startOffset + header.sizeBytes) {
-    throw damage(next.path, 0, missing(header));
+    throw journalCorruptError(next.path, 0, missing(header));
   }
-  if (segment.frames.length === 0) throw damage(path, sectorBytes, "the first frame is missing");
+  if (segment.frames.length === 0)
+    throw journalCorruptError(path, sectorBytes, "the first frame is missing");
   const first = next.frames[0];
   if (first === undefined) {
     const isWritten = next.tornEnd > next.end;
     if (isWritten && (segment.invalid !== undefined || !segment.isNextAnnounced)) {
-      throw damage(path, end, `data synced before "${next.name}" was written is missing`);
+      throw journalCorruptError(
+        path,
+        end,
+        `data synced before "${next.name}" was written is missing`,
+      );
     }
     checkTail(segment);
     checkTail(next);
@@ -159,13 +176,13 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   if (previousEnd !== header.startOffset + end) {
     const expected = previousEnd - header.startOffset;
     const reason = segment.invalid?.reason ?? "the frames end here";
-    throw damage(path, end, `${reason}, expected frames up to byte ${expected}`);
+    throw journalCorruptError(path, end, `${reason}, expected frames up to byte ${expected}`);
   }
   if (previousSalt !== header.salt) {
-    throw damage(path, 0, `the segment is not the predecessor of "${next.name}"`);
+    throw journalCorruptError(path, 0, `the segment is not the predecessor of "${next.name}"`);
   }
   if (segment.tornEnd > end) {
-    throw damage(
+    throw journalCorruptError(
       path,
       end,
       `the frames end here, but data continues up to byte ${segment.tornEnd}`,
@@ -177,7 +194,11 @@ function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
 function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: number } {
   const link = segment.frames[0]!.records.find((record) => record.type === "link");
   if (link === undefined) {
-    throw damage(segment.path, sectorBytes, "the link to the previous segment is missing");
+    throw journalCorruptError(
+      segment.path,
+      sectorBytes,
+      "the link to the previous segment is missing",
+    );
   }
   return link;
 }
@@ -186,7 +207,7 @@ function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: n
 function checkTail(segment: ScannedSegment): void {
   const { path, end, invalid } = segment;
   if (invalid !== undefined && !invalid.torn) {
-    throw damage(path, end, `${invalid.reason}, and the write was not torn`);
+    throw journalCorruptError(path, end, `${invalid.reason}, and the write was not torn`);
   }
 }
 
@@ -195,7 +216,7 @@ function missing(header: SegmentHeader): string {
 }
 
 /** Creates a `Corrupt` error that gives the location and the two recovery options. */
-export function damage(path: string, offset: number, reason: string): WeirError {
+export function journalCorruptError(path: string, offset: number, reason: string): WeirError {
   return new WeirError(
     "Corrupt",
     `Cannot open the journal: "${path}" is damaged at byte ${offset}: ${reason}. To recover: ` +

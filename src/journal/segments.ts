@@ -117,7 +117,7 @@ export class Segments {
   }
 
   /** Whether rolling over and deleting the active segment would free disk space overall. */
-  get isWorthLeaving(): boolean {
+  get rollingFreesSpace(): boolean {
     return this.hasNext && (this.#active?.segment.header.sizeBytes ?? 0) > firstSegmentBytes;
   }
 
@@ -242,7 +242,7 @@ export class Segments {
   }
 
   /** Deletes sealed segments with no entry above `index`, oldest first, in the background. */
-  removeBehind(index: number): void {
+  removeSegmentsThrough(index: number): void {
     this.#removal = (this.#removal ?? Promise.resolve()).then(async () => {
       while (this.#sealed.length > 0 && this.#sealed[0]!.maxIndex <= index) {
         try {

@@ -14,7 +14,7 @@ const utf8 = new TextDecoder("utf-8", { fatal: true });
  * Returns whether a UFS may list a name out of order. That applies to escaped names, and to names
  * stored encoded because they are not UTF-8 (S3, HDFS) or contain ":" (HDFS).
  */
-export function mayBeElsewhere(name: string): boolean {
+export function mayListOutOfOrder(name: string): boolean {
   if (isEscaped(name) || name.includes(":")) return true;
   if (!/[\x80-\xff]/.test(name)) return false;
   try {

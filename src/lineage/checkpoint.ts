@@ -17,8 +17,8 @@ import {
   type Recovery,
   recoveryOf,
   recoveryTimeMs,
-  type UnstoredJob,
-  type UnstoredJobs,
+  type UnpersistedJob,
+  type UnpersistedJobs,
 } from "./recovery-time.ts";
 
 /** Outputs with more readers than this are hot. */
@@ -39,12 +39,12 @@ export interface Bound {
 }
 
 /** Returns a job's recovery time limit. Before its first run, its ancestors get half the bound. */
-function limitOf({ durationMs }: UnstoredJob, { maxMs }: Bound): number {
+function limitOf({ durationMs }: UnpersistedJob, { maxMs }: Bound): number {
   return durationMs === undefined ? maxMs / 2 : maxMs;
 }
 
 /** Returns whether a job's outputs will meet the bound, if it runs for less than half of it. */
-export function mayRun(jobs: UnstoredJobs, id: LineageId, bound: Bound): boolean {
+export function mayRun(jobs: UnpersistedJobs, id: LineageId, bound: Bound): boolean {
   const job = jobs.get(id);
   if (job === undefined) return true;
   return recoveryTimeMs(recoveryOf(jobs, id), bound.slots) <= limitOf(job, bound);
@@ -62,7 +62,7 @@ interface Cut {
  * leave half the bound for later jobs, then the whole bound, and otherwise the fastest recovery.
  */
 export function cheapestCut(
-  jobs: UnstoredJobs,
+  jobs: UnpersistedJobs,
   lineage: LineageId,
   { maxMs, slots }: Bound,
   isStored: (id: LineageId) => boolean = () => false,
@@ -72,15 +72,15 @@ export function cheapestCut(
   const recovery = recoveryOf(jobs, lineage, isStored);
   const max = Math.min(maxCuts, Math.floor(visitsPerCut / recovery.visits));
   // The graph is too large to compare cuts, so take the nearest one.
-  if (max < fewestCuts) return [...nearestToUfs(jobs, lineage, isStored)];
+  if (max < fewestCuts) return [...nearestPersistable(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
   const restMs = restsOf(recovery);
   const places = [...new Set(restMs.values())].sort((a, b) => a - b);
   const stride = Math.ceil(places.length / max);
   for (let at = 0; at < places.length; at += stride) {
     const stored = cutAt(recovery, restMs, places[at]!);
-    const isThere = (id: LineageId) => stored.has(id) || isStored(id);
-    const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, isThere), slots);
+    const fitsBelowWatermark = (id: LineageId) => stored.has(id) || isStored(id);
+    const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, fitsBelowWatermark), slots);
     let bytes = 0;
     for (const each of stored.values()) bytes += each.bytes;
     if (stored.size > 0) cuts.push({ stored: [...stored.keys()], bytes, timeMs });
@@ -99,8 +99,8 @@ export function cheapestCut(
  * Yields the first persistable job on each path from `lineage` (inclusive) to its ancestors. Yields
  * nothing if no checkpoint would shorten the recovery.
  */
-export function* nearestToUfs(
-  jobs: UnstoredJobs,
+export function* nearestPersistable(
+  jobs: UnpersistedJobs,
   lineage: LineageId,
   isStored: (id: LineageId) => boolean = () => false,
 ): Iterable<LineageId> {
@@ -116,7 +116,7 @@ export function* nearestToUfs(
 }
 
 /** Returns whether persisting the job's outputs would make rerunning it unnecessary. */
-function canStore({ bytes, isStorable }: UnstoredJob): boolean {
+function canStore({ bytes, isStorable }: UnpersistedJob): boolean {
   return bytes > 0 && isStorable;
 }
 
@@ -138,8 +138,8 @@ function cutAt(
   { jobs }: Recovery,
   restMs: ReadonlyMap<LineageId, number>,
   placeMs: number,
-): ReadonlyMap<LineageId, UnstoredJob> {
-  const stored = new Map<LineageId, UnstoredJob>();
+): ReadonlyMap<LineageId, UnpersistedJob> {
+  const stored = new Map<LineageId, UnpersistedJob>();
   const needed = new Set([jobs[0]?.job.id]);
   for (const { job } of jobs) {
     if (!needed.has(job.id)) continue;
@@ -155,7 +155,7 @@ export interface EdgeOptions extends Bound {
   /** Whether the job's inputs will soon be gone, making its outputs unrecoverable. */
   readonly isUrgent: (id: LineageId) => boolean;
   /** Whether the outputs must be persisted so that they can be evicted. Default: false. */
-  readonly isInTheWay?: (id: LineageId) => boolean;
+  readonly blocksEviction?: (id: LineageId) => boolean;
   /** Whether the outputs are old enough to persist. This skips short-lived files. */
   readonly isSettled: (id: LineageId) => boolean;
 }
@@ -174,9 +174,9 @@ export interface EdgeChoice {
 
 /** Scans all jobs incrementally. The jobs may change between steps. */
 export class EdgeSurvey {
-  readonly #jobs: UnstoredJobs;
+  readonly #jobs: UnpersistedJobs;
   readonly #options: EdgeOptions;
-  readonly #rest: Iterator<UnstoredJob>;
+  readonly #rest: Iterator<UnpersistedJob>;
   readonly #urgent: LineageId[] = [];
   readonly #forBound = new Set<LineageId>();
   readonly #inTheWay: LineageId[] = [];
@@ -187,7 +187,7 @@ export class EdgeSurvey {
   #longest: EdgeChoice["longest"];
   #beyondBound = 0;
 
-  constructor(jobs: UnstoredJobs, options: EdgeOptions) {
+  constructor(jobs: UnpersistedJobs, options: EdgeOptions) {
     this.#jobs = jobs;
     this.#options = options;
     this.#rest = jobs.values();
@@ -204,8 +204,8 @@ export class EdgeSurvey {
   }
 
   /** Classifies one job. Returns the number of jobs visited. */
-  #classify(job: UnstoredJob): number {
-    const { maxMs, isInTransit, isUrgent, isInTheWay, isSettled } = this.#options;
+  #classify(job: UnpersistedJob): number {
+    const { maxMs, isInTransit, isUrgent, blocksEviction, isSettled } = this.#options;
     const { timeMs, visits: seen } = this.#timeOf(job);
     let visits = seen;
     const limitMs = limitOf(job, this.#options);
@@ -226,7 +226,7 @@ export class EdgeSurvey {
       visits += isStillBeyond ? left.visits + visitsPerCut : left.visits;
       for (const id of cut) this.#forBound.add(id);
     }
-    if (job.bytes > 0 && isInTheWay?.(job.id) === true && this.#inTheWay.length < maxChosen) {
+    if (job.bytes > 0 && blocksEviction?.(job.id) === true && this.#inTheWay.length < maxChosen) {
       this.#inTheWay.push(job.id);
     }
     if (job.bytes > 0 && isSettled(job.id)) {
@@ -237,7 +237,7 @@ export class EdgeSurvey {
   }
 
   /** Estimates recovery time. If a parent exceeds the bound, returns a cheap lower bound. */
-  #timeOf(job: UnstoredJob): { readonly timeMs: number; readonly visits: number } {
+  #timeOf(job: UnpersistedJob): { readonly timeMs: number; readonly visits: number } {
     const behindMs = Math.max(0, ...job.parents.map((parent) => this.#beyond.get(parent) ?? 0));
     if (behindMs > 0) return { timeMs: behindMs + (job.durationMs ?? 0), visits: 1 };
     const recovery = recoveryOf(this.#jobs, job.id);

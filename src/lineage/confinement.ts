@@ -56,7 +56,7 @@ const loaderVariable = /^(LD_.*|GCONV_PATH)$/;
  * @throws WeirError `NotPermitted` if the program is not allowed or not visible, or if a loader
  *   variable could bypass the allow list
  */
-export function needPermitted(
+export function requirePermittedProgram(
   { path, realPath, isInput = false }: FoundProgram,
   { programs, view }: Confinement,
   environment: JobStart["environment"] = {},

@@ -17,7 +17,7 @@ export interface LineageGraph {
   /** In ascending order of their ids. */
   readonly nodes: ReadonlyMap<LineageId, LineageNode>;
   /** The lineage that produces each file. */
-  readonly makerOf: ReadonlyMap<InodeId, LineageId>;
+  readonly producerOf: ReadonlyMap<InodeId, LineageId>;
   /** The lineages that read a file, ascending. */
   readonly readersOf: ReadonlyMap<InodeId, readonly LineageId[]>;
 }
@@ -25,24 +25,24 @@ export interface LineageGraph {
 export function buildGraph(records: Iterable<LineageNode>): LineageGraph {
   const sorted = [...records].sort((a, b) => a.id - b.id);
   const nodes = new Map(sorted.map((node) => [node.id, node]));
-  const makerOf = new Map<InodeId, LineageId>();
+  const producerOf = new Map<InodeId, LineageId>();
   const readersOf = new Map<InodeId, LineageId[]>();
   for (const node of nodes.values()) {
-    for (const output of node.outputs) makerOf.set(output, node.id);
+    for (const output of node.outputs) producerOf.set(output, node.id);
     for (const input of new Set(node.inputs)) {
       const readers = readersOf.get(input);
       if (readers === undefined) readersOf.set(input, [node.id]);
       else readers.push(node.id);
     }
   }
-  return { nodes, makerOf, readersOf };
+  return { nodes, producerOf, readersOf };
 }
 
 /** Returns the lineages that produce inputs of `id`, in ascending order. */
 export function parentsOf(graph: LineageGraph, id: LineageId): LineageId[] {
   const parents = new Set<LineageId>();
   for (const input of graph.nodes.get(id)?.inputs ?? []) {
-    const producer = graph.makerOf.get(input);
+    const producer = graph.producerOf.get(input);
     if (producer !== undefined) parents.add(producer);
   }
   return [...parents].sort((a, b) => a - b);
@@ -52,7 +52,7 @@ export function parentsOf(graph: LineageGraph, id: LineageId): LineageId[] {
 export function childrenOf(graph: LineageGraph, id: LineageId): LineageId[] {
   const children = new Set<LineageId>();
   for (const output of graph.nodes.get(id)?.outputs ?? []) {
-    if (graph.makerOf.get(output) !== id) continue;
+    if (graph.producerOf.get(output) !== id) continue;
     for (const reader of graph.readersOf.get(output) ?? []) children.add(reader);
   }
   return [...children].sort((a, b) => a - b);

@@ -63,7 +63,7 @@ export class JobGroups {
   }
 
   /** Whether limits can be enforced on this worker. */
-  get isAble(): boolean {
+  get canEnforceLimits(): boolean {
     return this.#setupError === undefined;
   }
 

@@ -17,7 +17,7 @@ import {
   refuseIfAborted,
   startOf,
 } from "./attempt-steps.ts";
-import { confined, type Confinement, inGroup, needPermitted } from "./confinement.ts";
+import { confined, type Confinement, inGroup, requirePermittedProgram } from "./confinement.ts";
 import { findProgram } from "./find-program.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
 import { type ProcessOptions, type ProcessStart, runProcess } from "./job-process.ts";
@@ -87,7 +87,7 @@ export class LocalRunner implements JobRunner {
     const start = startOf(attempt, this.#searchPath);
     const [program, ...args] = start.command;
     const found = await findProgram(program, start);
-    needPermitted(found, this.#confinement, attempt.job.environment);
+    requirePermittedProgram(found, this.#confinement, attempt.job.environment);
     await handOver(attempt, start.directory, this.#confinement.user);
     const confinement = { ...this.#confinement, isUnprivileged: process.getuid?.() !== 0 };
     let command: ProcessStart["command"] = [found.path, ...args];

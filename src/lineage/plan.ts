@@ -45,7 +45,7 @@ export function planRecovery(
     const { inode, parent } = next;
     if (neededFor.has(inode) || !isMissing(inode)) continue;
     neededFor.set(inode, parent);
-    const producer = graph.makerOf.get(inode);
+    const producer = graph.producerOf.get(inode);
     if (producer === undefined) {
       return { ok: false, inode, reason: "noMaker", chain: chainTo(inode, neededFor) };
     }
@@ -76,7 +76,7 @@ function missingPart(
   return {
     id,
     inputs: inputs.filter(isMissing),
-    outputs: outputs.filter((output) => graph.makerOf.get(output) === id),
+    outputs: outputs.filter((output) => graph.producerOf.get(output) === id),
   };
 }
 

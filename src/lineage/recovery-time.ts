@@ -7,12 +7,12 @@
  *
  * Invariants
  * 1. A job has a higher id than the producers of its inputs.
- * 2. `UnstoredJobs` excludes jobs whose outputs are all persisted, since they never rerun.
+ * 2. `UnpersistedJobs` excludes jobs whose outputs are all persisted, since they never rerun.
  */
 import type { LineageId } from "../lib/ids.ts";
 
 /** A recorded job with unpersisted outputs. */
-export interface UnstoredJob {
+export interface UnpersistedJob {
   readonly id: LineageId;
   /** Producers of the job's inputs, whether persisted or not. */
   readonly parents: readonly LineageId[];
@@ -26,7 +26,7 @@ export interface UnstoredJob {
   readonly readers: number;
 }
 
-export type UnstoredJobs = ReadonlyMap<LineageId, UnstoredJob>;
+export type UnpersistedJobs = ReadonlyMap<LineageId, UnpersistedJob>;
 
 /** The jobs that must run to recompute one job's outputs, including that job. */
 export interface Recovery {
@@ -41,7 +41,7 @@ export interface Recovery {
 }
 
 export interface TimedJob {
-  readonly job: UnstoredJob;
+  readonly job: UnpersistedJob;
   /** The job's duration including overhead, without its ancestors. */
   readonly ownMs: number;
 }
@@ -56,7 +56,7 @@ const endless: Recovery = { workMs: Infinity, chainMs: Infinity, jobs: [], visit
 
 /** Collects a job and its unpersisted ancestors, stopping at jobs for which `isStored` is true. */
 export function recoveryOf(
-  jobs: UnstoredJobs,
+  jobs: UnpersistedJobs,
   lineage: LineageId,
   isStored: (id: LineageId) => boolean = () => false,
 ): Recovery {

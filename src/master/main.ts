@@ -1,7 +1,7 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
-import { configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
+import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { startMaster } from "./server.ts";
 
@@ -21,7 +21,7 @@ async function main(): Promise<void> {
   void master.failure.then(dieAsMaster);
   // A master that is waiting to join a cluster is not ready until it has been added.
   await master.ready;
-  sayReady({ port: master.rpcPort, raftPort: master.raftPort, name });
+  reportReady({ port: master.rpcPort, raftPort: master.raftPort, name });
 }
 
 process.on("uncaughtException", dieAsMaster);

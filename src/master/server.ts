@@ -24,7 +24,7 @@ import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
 import { Locations } from "./workers/locations.ts";
 import { type AppliedEvent, MachineHost } from "./runtime/machine-host.ts";
 import type { MasterParts } from "./handlers/context.ts";
-import { Pauses } from "./runtime/pause-monitor.ts";
+import { PauseMonitor } from "./runtime/pause-monitor.ts";
 import { PendingMoves } from "./reads/pending-moves.ts";
 import { Proposer } from "./runtime/proposer.ts";
 import { serveBackup } from "./handlers/backup.ts";
@@ -39,7 +39,7 @@ import { servePaths } from "./handlers/paths.ts";
 import { serveSessions } from "./handlers/sessions.ts";
 import { serveSync } from "./handlers/sync.ts";
 import { serveWorkers } from "./handlers/workers.ts";
-import { serveWorkerProofs, WorkerProofs } from "./auth/worker-auth.ts";
+import { serveWorkerAuth, WorkerAuth } from "./auth/worker-auth.ts";
 import { WorkerRegistry } from "./workers/registry.ts";
 import { clockOf, clusterOf } from "./state/core/queries.ts";
 import { contentOf } from "./state/ranges.ts";
@@ -234,8 +234,8 @@ async function start(
     clock,
     logger,
   });
-  const pauses = new Pauses(clock);
-  const proofs = new WorkerProofs(secret);
+  const pauses = new PauseMonitor(clock);
+  const proofs = new WorkerAuth(secret);
   opened.push({ close: async () => pauses.close() });
   const server = await RpcServer.listen({
     host: own.host,
@@ -277,7 +277,7 @@ async function start(
   serveNamespace(server, parts);
   servePaths(server, parts);
   serveSync(server, parts);
-  serveWorkerProofs(server, proofs);
+  serveWorkerAuth(server, proofs);
   serveWorkers(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);

@@ -65,8 +65,8 @@ export function onRequestVote(state: State, message: RequestVote): void {
     isFree && term >= state.term && state.log.isUpToDate(message.lastIndex, message.lastTerm);
   if (!granted) {
     // The requester has also lost the leader but cannot beat this log, so campaign sooner.
-    if (preVote && term > state.term && state.goneTicks > 0 && state.role === "follower") {
-      campaignWithin(state, 1 + state.turnWithout(from) * state.heartbeatTicks);
+    if (preVote && term > state.term && state.fastFailoverTicks > 0 && state.role === "follower") {
+      campaignWithin(state, 1 + state.failoverRankWithout(from) * state.heartbeatTicks);
     }
     // A rejection carries this node's term, so that a stale candidate learns it.
     state.sendWhenTermDurable(from, { kind: "voteReply", preVote, granted });
@@ -114,11 +114,11 @@ export function onGone(state: State, node: NodeId): void {
   if (state.role !== "follower" || state.leader !== node) return;
   state.leader = undefined;
   state.gone = node;
-  state.goneTicks = 2 * state.electionTicks;
+  state.fastFailoverTicks = 2 * state.electionTicks;
   const asked = state.unansweredPreVote;
   state.unansweredPreVote = undefined;
   if (asked === undefined) {
-    campaignWithin(state, 1 + state.turn * state.heartbeatTicks);
+    campaignWithin(state, 1 + state.failoverRank * state.heartbeatTicks);
     return;
   }
   // Another node campaigned first. Responding late is safe, because a pre-vote is not binding.

@@ -6,12 +6,12 @@
 import type { Configuration, Member, NodeId } from "./types.ts";
 
 /** A member's Raft and client RPC address. */
-export type Place = Pick<Member, "host" | "raftPort" | "rpcPort">;
+export type MemberAddress = Pick<Member, "host" | "raftPort" | "rpcPort">;
 
 /** A new address for an existing member. */
 export interface Move {
   readonly nodeId: NodeId;
-  readonly place: Place;
+  readonly place: MemberAddress;
 }
 
 export type MemberChange =
@@ -100,7 +100,7 @@ function planPromotion(current: Configuration, nodeId: NodeId): Plan {
 
 function planMoves(current: Configuration, moves: readonly Move[]): Plan {
   for (const move of moves) {
-    const reason = whyNotMoved(current, move, moves);
+    const reason = validateMove(current, move, moves);
     if (reason !== undefined) return { ok: false, reason };
   }
   return plan(current, {
@@ -111,7 +111,7 @@ function planMoves(current: Configuration, moves: readonly Move[]): Plan {
 /**
  * Returns an error message if a move is invalid or causes an address conflict after `all` moves.
  */
-export function whyNotMoved(
+export function validateMove(
   { members = [] }: Configuration,
   { nodeId, place }: Move,
   all: readonly Move[],
@@ -138,7 +138,7 @@ export function whyNotMoved(
   return undefined;
 }
 
-function placeIn(moves: readonly Move[], id: NodeId): Place | undefined {
+function placeIn(moves: readonly Move[], id: NodeId): MemberAddress | undefined {
   return moves.find(({ nodeId }) => nodeId === id)?.place;
 }
 

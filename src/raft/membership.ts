@@ -41,7 +41,7 @@ export function changeMembers(state: State, change: MemberChange): MembersChange
     return refuse("Busy", `Cannot promote "${name}": it does not keep up with the log yet`);
   }
   const isVoterChange = configuration.outgoing.length > 0;
-  if (isVoterChange && !state.isAnsweredBy(configuration)) {
+  if (isVoterChange && !state.hasActiveQuorum(configuration)) {
     // Without a reachable quorum, the cluster could never commit again.
     return refuse(
       "Busy",

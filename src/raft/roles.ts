@@ -10,7 +10,7 @@ import type { Index, NodeId, Term } from "./types.ts";
 export function becomeFollower(state: State, term: Term, leader: NodeId | undefined): void {
   assert(term >= state.term, "a term fell");
   if (term > state.term) state.setHardState(term, undefined);
-  if (leader !== undefined) state.goneTicks = 0;
+  if (leader !== undefined) state.fastFailoverTicks = 0;
   leaveRole(state);
   state.role = "follower";
   state.leader = leader;
@@ -41,7 +41,7 @@ export function becomeCandidate(state: State): void {
  */
 export function becomeLeader(state: State): void {
   assert.equal(state.role, "candidate", "only a candidate becomes leader");
-  state.goneTicks = 0;
+  state.fastFailoverTicks = 0;
   const { votes, electionElapsed } = state;
   leaveRole(state);
   state.role = "leader";

@@ -112,7 +112,7 @@ export class State {
   /** Random in [electionTicks, 2 × electionTicks), except during fast failover. */
   electionTimeout = 0;
   /** Remaining ticks of fast failover, which starts when the leader's process exits. */
-  goneTicks = 0;
+  fastFailoverTicks = 0;
   gone: NodeId | undefined;
   /** The latest pre-vote ignored due to vote stickiness. Cleared by any message from the leader. */
   unansweredPreVote: Extract<Message, { kind: "requestVote" }> | undefined;
@@ -221,7 +221,7 @@ export class State {
   }
 
   /** Returns whether a quorum, including this leader, responded within an election timeout. */
-  isAnsweredBy(configuration: Configuration): boolean {
+  hasActiveQuorum(configuration: Configuration): boolean {
     return hasQuorum(
       configuration,
       (id) => id === this.id || (this.progress.get(id)?.isActive(this.electionTicks) ?? false),
@@ -231,8 +231,8 @@ export class State {
   drawElectionTimeout(): void {
     this.electionElapsed = 0;
     this.electionTimeout =
-      this.goneTicks > 0
-        ? 2 * this.heartbeatTicks * (1 + this.turn)
+      this.fastFailoverTicks > 0
+        ? 2 * this.heartbeatTicks * (1 + this.failoverRank)
         : this.electionTicks + this.random.below(this.electionTicks);
   }
 
@@ -242,17 +242,17 @@ export class State {
    */
   awaitElection(): void {
     this.electionElapsed = 0;
-    if (this.goneTicks === 0) return;
-    this.electionTimeout = this.electionTicks + 2 * this.heartbeatTicks * this.turn;
+    if (this.fastFailoverTicks === 0) return;
+    this.electionTimeout = this.electionTicks + 2 * this.heartbeatTicks * this.failoverRank;
   }
 
   /** This node's rank in the fast failover order, which staggers campaigns to avoid split votes. */
-  get turn(): number {
-    return this.turnWithout(undefined);
+  get failoverRank(): number {
+    return this.failoverRankWithout(undefined);
   }
 
   /** Returns the failover rank, excluding a node that has already campaigned. */
-  turnWithout(tried: NodeId | undefined): number {
+  failoverRankWithout(tried: NodeId | undefined): number {
     const { voters, outgoing } = this.configuration;
     const all = [...new Set([...voters, ...outgoing])];
     const candidates = all.filter((id) => id !== this.gone && id !== tried);

@@ -10,7 +10,7 @@ import type { State } from "./state.ts";
 /** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */
 export function tick(state: State, hold: boolean): void {
   state.electionElapsed++;
-  if (state.goneTicks > 0) state.goneTicks--;
+  if (state.fastFailoverTicks > 0) state.fastFailoverTicks--;
   tickReads(state);
   if (state.role === "leader") tickLeader(state);
   else tickOthers(state, hold);
@@ -36,7 +36,7 @@ function tickLeader(state: State): void {
   if (state.electionElapsed >= electionTicks) {
     // CheckQuorum: step down if no quorum has responded (section 6.2 of the dissertation).
     state.electionElapsed = 0;
-    if (!state.isAnsweredBy(state.configuration)) {
+    if (!state.hasActiveQuorum(state.configuration)) {
       becomeFollower(state, state.term, undefined);
       return;
     }

@@ -3,7 +3,7 @@ import pMap from "p-map";
 import { type ErrorCode, toWeirError } from "../lib/errors.ts";
 import { requestConcurrency } from "./retries.ts";
 import { cannot } from "./paths.ts";
-import type { FileEnd, FileToRemove, Going, UnderFileSystem } from "./types.ts";
+import type { FileDeleteResult, FileToRemove, OperationControl, UnderFileSystem } from "./types.ts";
 
 /** Errors that concern the connection or the caller, and therefore fail the whole batch. */
 const batchErrorCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
@@ -16,18 +16,24 @@ const batchErrorCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 export async function deleteEach(
   ufs: Pick<UnderFileSystem, "uri" | "delete">,
   files: readonly FileToRemove[],
-  control: Going,
-): Promise<readonly FileEnd[]> {
+  control: OperationControl,
+): Promise<readonly FileDeleteResult[]> {
   const results = await pMap(
     files,
     ({ path, ...what }) =>
-      endOf(ufs.delete(path, { of: "file", ...what, ...control }), cannot(ufs, "delete", path)),
+      deleteResultOf(
+        ufs.delete(path, { of: "file", ...what, ...control }),
+        cannot(ufs, "delete", path),
+      ),
     requestConcurrency,
   );
-  return needAnswers(results);
+  return requireNoBatchError(results);
 }
 
-export async function endOf(removal: Promise<FileEnd>, operation: string): Promise<FileEnd> {
+export async function deleteResultOf(
+  removal: Promise<FileDeleteResult>,
+  operation: string,
+): Promise<FileDeleteResult> {
   try {
     return await removal;
   } catch (thrown) {
@@ -36,7 +42,9 @@ export async function endOf(removal: Promise<FileEnd>, operation: string): Promi
 }
 
 /** Returns the results of a finished batch. @throws WeirError the first batch-wide error */
-export function needAnswers(results: readonly FileEnd[]): readonly FileEnd[] {
+export function requireNoBatchError(
+  results: readonly FileDeleteResult[],
+): readonly FileDeleteResult[] {
   for (const { error } of results)
     if (error !== undefined && batchErrorCodes.has(error.code)) throw error;
   return results;

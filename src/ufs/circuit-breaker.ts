@@ -59,12 +59,12 @@ export class CircuitBreaker {
   }
 
   /** Calls `listener` once when the UFS becomes unhealthy. Returns an unsubscribe function. */
-  onDoubt(listener: (error: WeirError) => void): () => void {
+  onUnhealthy(listener: (error: WeirError) => void): () => void {
     this.#waiting.add(listener);
     return () => this.#waiting.delete(listener);
   }
 
-  answered(): void {
+  recordResponse(): void {
     this.#failures = 0;
     if (this.#since === undefined) return;
     this.#since = undefined;
@@ -73,9 +73,9 @@ export class CircuitBreaker {
   }
 
   /** Records a failed call. */
-  failed(error: WeirError): void {
+  recordFailure(error: WeirError): void {
     if (!unreachableCodes.has(error.code)) {
-      this.answered();
+      this.recordResponse();
       return;
     }
     this.#failures++;
@@ -96,9 +96,10 @@ export class CircuitBreaker {
     this.#cancelProbe = this.#clock.after(this.#pauseMs, () => {
       this.#pauseMs = backoffMs(1, this.#pauseMs, longestProbeMs);
       this.#probe().then(
-        () => this.answered(),
+        () => this.recordResponse(),
         (error: unknown) => {
-          if (error instanceof WeirError && !unreachableCodes.has(error.code)) this.answered();
+          if (error instanceof WeirError && !unreachableCodes.has(error.code))
+            this.recordResponse();
           else this.#planProbe();
         },
       );

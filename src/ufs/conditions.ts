@@ -8,7 +8,7 @@ import type { Expected } from "./types.ts";
  * Checks a precondition. `found` is the fingerprint at the path now, undefined if there is none.
  * @throws WeirError `Conflict`
  */
-export function needExpected(
+export function requireExpected(
   expected: Expected,
   found: string | undefined,
   operation: string,

@@ -3,7 +3,7 @@
  * resulting errors contain no credentials.
  */
 import { type ErrorCode, toWeirError, WeirError } from "../lib/errors.ts";
-import type { Going } from "./types.ts";
+import type { OperationControl } from "./types.ts";
 
 const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   NoSuchKey: "NotFound",
@@ -147,7 +147,7 @@ export function refuseIfAborted(signal: AbortSignal | undefined, operation: stri
 }
 
 /** Checks that the operation may continue. Call right before each externally visible change. */
-export function needPermit({ signal, permit }: Going, operation: string): void {
+export function requirePermit({ signal, permit }: OperationControl, operation: string): void {
   refuseIfAborted(signal, operation);
   permit?.();
 }

@@ -15,9 +15,9 @@ import { cannot, cannotRename } from "./paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
   Conditional,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   LinkOptions,
   ListOptions,
   Move,
@@ -96,11 +96,11 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
+  previousFingerprints(path: string, fingerprint: string): Promise<readonly string[]> {
     return this.#lookup(
       cannot(this, "stat", path),
       undefined,
-      async (ufs) => (await ufs.formerOf?.(path, fingerprint)) ?? [],
+      async (ufs) => (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
     );
   }
 
@@ -149,7 +149,7 @@ export class GuardedUfs implements UnderFileSystem {
       controller.abort(this.#timeoutError(operation, this.#limits.stepMs));
     });
     // Abort if the UFS becomes unhealthy, to release the shared upload memory for other mounts.
-    const unsubscribe = this.health.onDoubt((error) => controller.abort(error));
+    const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
     this.#calls++;
     try {
       const ufs = await raced(this.#opened(), controller.signal);
@@ -158,11 +158,11 @@ export class GuardedUfs implements UnderFileSystem {
       reportIfStillRunning(options, written, controller.signal);
       // Do not race with the caller's signal: a cancelled write must clean up before it rejects.
       const fingerprint = await raced(written, controller.signal);
-      this.health.answered();
+      this.health.recordResponse();
       return fingerprint;
     } catch (thrown) {
       const error = toWeirError(thrown, operation);
-      if (!watch.sourceFailed && options.signal?.aborted !== true) this.health.failed(error);
+      if (!watch.sourceFailed && options.signal?.aborted !== true) this.health.recordFailure(error);
       throw error;
     } finally {
       watch.end();
@@ -177,27 +177,30 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  delete(path: string, options: Removal & Going): Promise<FileEnd> {
+  delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     return this.#changeTree(cannot(this, "delete", path), options, (ufs, signal) =>
       ufs.delete(path, { ...options, signal }),
     );
   }
 
-  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
     return this.#changeTree(operation, control, (ufs, signal) =>
       ufs.deleteFiles(files, { ...control, signal }),
     );
   }
 
-  rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
+  rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     return this.#changeTree(operation, options, (ufs, signal) =>
       ufs.rename(from, to, { ...options, signal }),
     );
   }
 
-  mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+  mkdir(path: string, attributes?: UfsAttributes, control: OperationControl = {}): Promise<void> {
     return this.#change(cannot(this, "make directory", path), control, (ufs, signal) =>
       ufs.mkdir(path, attributes, { ...control, signal }),
     );
@@ -285,7 +288,7 @@ export class GuardedUfs implements UnderFileSystem {
 
   async #change<T>(
     operation: string,
-    control: Going,
+    control: OperationControl,
     run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     const changing = async (signal: AbortSignal) => {
@@ -299,7 +302,7 @@ export class GuardedUfs implements UnderFileSystem {
   /** Runs a long change without a timeout, and aborts it if a health probe fails. */
   async #changeTree<T>(
     operation: string,
-    control: Going,
+    control: OperationControl,
     run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
@@ -311,7 +314,7 @@ export class GuardedUfs implements UnderFileSystem {
       if (controller.signal.aborted) return;
       cancelWatch = this.#clock.after(this.#limits.watchMs, () => {
         void this.#probe().then(watch, (thrown: unknown) => {
-          this.health.failed(toWeirError(thrown, operation));
+          this.health.recordFailure(toWeirError(thrown, operation));
           controller.abort(this.#timeoutError(operation, this.#limits.callMs));
         });
       });
@@ -323,11 +326,11 @@ export class GuardedUfs implements UnderFileSystem {
       const change = run(ufs, signal);
       reportIfStillRunning(control, change, signal);
       const done = await raced(change, signal);
-      this.health.answered();
+      this.health.recordResponse();
       return done;
     } catch (thrown) {
       const error = toWeirError(thrown, operation);
-      if (control.signal?.aborted !== true) this.health.failed(error);
+      if (control.signal?.aborted !== true) this.health.recordFailure(error);
       throw error;
     } finally {
       controller.abort();
@@ -378,23 +381,23 @@ export class GuardedUfs implements UnderFileSystem {
       cancel = this.#clock.after(limitMs, late);
     };
     let isOver = false;
-    const unsubscribe = this.health.onDoubt((error) => controller.abort(error));
+    const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
     this.#calls++;
     const running = run(both, onProgress);
     const settled = running.catch(() => undefined).then(() => this.#ended());
     const guard = async () => {
       try {
         const value = await raced(running, both);
-        this.health.answered();
+        this.health.recordResponse();
         return value;
       } catch (thrown) {
         if (signal?.aborted !== true) {
           const error = toWeirError(thrown, operation);
-          this.health.failed(error);
+          this.health.recordFailure(error);
           throw error;
         }
         if (this.#clock.monotonicMs() - startMs >= slowCancelMs) {
-          this.health.failed(this.#timeoutError(operation, slowCancelMs));
+          this.health.recordFailure(this.#timeoutError(operation, slowCancelMs));
         }
         throw cancellation(signal, operation);
       } finally {
@@ -451,7 +454,7 @@ export class GuardedUfs implements UnderFileSystem {
           reject(new WeirError("Busy", `${operation}: ${detail}`));
         });
       });
-      const unsubscribe = this.health.onDoubt((error) => end(() => reject(error)));
+      const unsubscribe = this.health.onUnhealthy((error) => end(() => reject(error)));
       signal?.addEventListener("abort", onAbort, { once: true });
       this.#waiting.push(enter);
     });
@@ -521,12 +524,12 @@ function joined(signal: AbortSignal | undefined, own: AbortSignal): AbortSignal 
 
 /** Notifies the caller if a change is still running in the UFS when the signal aborts. */
 function reportIfStillRunning(
-  { outlives }: Going,
+  { onStillRunning }: OperationControl,
   change: Promise<unknown>,
   signal: AbortSignal,
 ): void {
-  if (outlives === undefined) return;
-  const report = () => outlives(change);
+  if (onStillRunning === undefined) return;
+  const report = () => onStillRunning(change);
   if (signal.aborted) report();
   else {
     signal.addEventListener("abort", report, { once: true });

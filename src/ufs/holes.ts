@@ -24,7 +24,7 @@ export function maxHoleBytes(
 }
 
 /** Rejects a file with over `maxBytes` of holes before reading it. @throws WeirError `TooLarge` */
-export async function needFewHoles(
+export async function requireHolesWithinLimit(
   { size, holeBytes }: WriteOptions,
   maxBytes: number,
   operation: string,

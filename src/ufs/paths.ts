@@ -52,7 +52,7 @@ export function componentsOf(path: string, operation: string): readonly string[]
 }
 
 /** Like `componentsOf`, but also accepts the hidden directories of staged and unlinked files. */
-export function placesOf(path: string, operation: string): readonly string[] {
+export function internalComponentsOf(path: string, operation: string): readonly string[] {
   if (path === stagingDirectory) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
   return componentsOf(path, operation);
@@ -62,7 +62,7 @@ export function placesOf(path: string, operation: string): readonly string[] {
  * Rejects a temporary path of an exchange (`exchangePath`), which listings would hide.
  * @throws WeirError `InvalidArgument`
  */
-export function needLasting(path: string, operation: string): void {
+export function rejectExchangePath(path: string, operation: string): void {
   if (!isExchangePath(path)) return;
   throw new WeirError("InvalidArgument", `${operation}: the name is reserved for exchanging files`);
 }
@@ -74,28 +74,28 @@ export function splitPath(path: string): { parent: string; name: string } {
 }
 
 /** Formats a path for messages: decoded as UTF-8 and quoted. */
-export function shown(path: string): string {
+export function quoteUfsPath(path: string): string {
   return JSON.stringify(Buffer.from(path, "latin1").toString("utf8"));
 }
 
 /** Returns the prefix of an error message about a UFS path. */
 export function cannot(ufs: { readonly uri: string }, verb: string, path: string): string {
-  return `Cannot ${verb} ${shown(path)} in ${ufs.uri}`;
+  return `Cannot ${verb} ${quoteUfsPath(path)} in ${ufs.uri}`;
 }
 
 /** Returns the prefix of an error message about a rename. */
 export function cannotRename(ufs: { readonly uri: string }, from: string, to: string): string {
-  return `Cannot rename ${shown(from)} to ${shown(to)} in ${ufs.uri}`;
+  return `Cannot rename ${quoteUfsPath(from)} to ${quoteUfsPath(to)} in ${ufs.uri}`;
 }
 
 /** Rejects the root of the mount. @throws WeirError `InvalidArgument` */
-export function needBelowRoot(path: string, operation: string): void {
+export function requireBelowRoot(path: string, operation: string): void {
   if (path !== "") return;
   throw new WeirError("InvalidArgument", `${operation}: it is the root of the mount`);
 }
 
 /** Refuses to move a directory into itself. @throws WeirError `InvalidArgument` */
-export function needOutside(from: string, to: string, operation: string): void {
+export function requireTargetOutsideSource(from: string, to: string, operation: string): void {
   if (!to.startsWith(`${from}/`)) return;
   throw new WeirError("InvalidArgument", `${operation}: the target is inside the source`);
 }

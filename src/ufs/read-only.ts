@@ -6,7 +6,7 @@ import type { UnderFileSystem } from "./types.ts";
 export function readOnlyView(
   ufs: Pick<
     UnderFileSystem,
-    "uri" | "list" | "stat" | "propertiesOf" | "formerOf" | "read" | "close"
+    "uri" | "list" | "stat" | "propertiesOf" | "previousFingerprints" | "read" | "close"
   >,
   reason = "the mount is read-only",
 ): UnderFileSystem {
@@ -18,7 +18,8 @@ export function readOnlyView(
     list: (path, options) => ufs.list(path, options),
     stat: (path) => ufs.stat(path),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
-    formerOf: async (path, fingerprint) => (await ufs.formerOf?.(path, fingerprint)) ?? [],
+    previousFingerprints: async (path, fingerprint) =>
+      (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
     read: (path, options) => ufs.read(path, options),
     write: refuse("write"),
     forgetReplaced: refuse("change"),

@@ -65,8 +65,8 @@ export class Retries {
       return Promise.reject(new Error("No retries left"));
     const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);
     const drawnMs = drawn(longest, this.#random());
-    const askedMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
-    const pauseMs = Math.max(drawnMs, askedMs);
+    const requestedAtMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
+    const pauseMs = Math.max(drawnMs, requestedAtMs);
     if (spentMs + pauseMs > kind.totalPauseMs) return Promise.reject(new Error("No retries left"));
     return Promise.resolve(tokenOf(count, pauseMs, spentMs + pauseMs));
   }

@@ -83,24 +83,24 @@ export interface UfsAttributes {
 }
 
 /** Cancellation and fencing for an operation that changes the UFS. */
-export interface Going {
+export interface OperationControl {
   readonly signal?: AbortSignal | undefined;
   /** Called right before each externally visible change. Throws to forbid the change. */
   readonly permit?: (() => void) | undefined;
   /** Receives a promise for work that is still running in the UFS after the call was aborted. */
-  readonly outlives?: ((ended: Promise<unknown>) => void) | undefined;
+  readonly onStillRunning?: ((ended: Promise<unknown>) => void) | undefined;
 }
 
 /** A precondition: the required fingerprint, null for "must not exist", undefined for no check. */
 export type Expected = string | null | undefined;
 
 /** Options of a change that fails with `Conflict`, without effect, unless `expected` holds. */
-export interface Conditional extends Going {
+export interface Conditional extends OperationControl {
   readonly expected?: Expected;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */
-export interface Aside {
+export interface RetainOptions {
   /** The `unlinkedPath` at which the file stays readable. */
   readonly path: string;
   /** If false, retain the file only if that is as cheap as deleting it. */
@@ -113,7 +113,7 @@ export type Removal =
       readonly of: "file";
       /** Delete the file only if it has this fingerprint, to protect outside writes. */
       readonly fingerprint?: string | undefined;
-      readonly aside?: Aside | undefined;
+      readonly aside?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };
 
@@ -124,7 +124,7 @@ export type FileToRemove = { readonly path: string } & Omit<
 >;
 
 /** The result of deleting one file. */
-export interface FileEnd {
+export interface FileDeleteResult {
   /** Whether the file is now retained at the requested hidden path. */
   readonly aside: boolean;
   /** The file was not deleted because its fingerprint differs. */
@@ -142,7 +142,7 @@ export interface Move {
   /** Properties of the replaced file, if that is in another layer of a union. */
   readonly replacedProperties?: PortableProperties | undefined;
   /** Where to retain the file that the rename replaces. */
-  readonly aside?: Aside | undefined;
+  readonly aside?: RetainOptions | undefined;
 }
 
 export interface ReadOptions {
@@ -190,7 +190,7 @@ export interface UnderFileSystem {
    * Returns the previous fingerprints of the file at `path`, if it now has `fingerprint`. Needed
    * where a rename changes fingerprints. Reads, writes and deletes also accept them.
    */
-  formerOf?(path: string, fingerprint: string): Promise<readonly string[]>;
+  previousFingerprints?(path: string, fingerprint: string): Promise<readonly string[]>;
   /**
    * Yields the bytes [offset, offset + length), in chunks of any size.
    * @throws WeirError `Stale` if the file no longer has `fingerprint`, `NotFound` if it is missing
@@ -201,19 +201,26 @@ export interface UnderFileSystem {
   /** Deletes the previous version that a write retained, if it has the fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /** Deletes a file or an empty directory. A missing path counts as success. */
-  delete(path: string, what: Removal & Going): Promise<Omit<FileEnd, "error">>;
+  delete(path: string, what: Removal & OperationControl): Promise<Omit<FileDeleteResult, "error">>;
   /**
    * Deletes files with distinct paths, in batches where the UFS supports that. Returns one result
    * per file, in order. One file's failure does not affect the others.
    * @throws WeirError if the UFS is unreachable or the operation is cancelled
    */
-  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]>;
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]>;
   /**
    * Renames a file or directory tree, replacing a file at the target. Succeeds if the source is
    * missing and the target exists. Returns whether the replaced file was retained.
    */
-  rename(from: string, to: string, how: Move & Going): Promise<{ readonly aside: boolean }>;
-  mkdir(path: string, attributes?: UfsAttributes, control?: Going): Promise<void>;
+  rename(
+    from: string,
+    to: string,
+    how: Move & OperationControl,
+  ): Promise<{ readonly aside: boolean }>;
+  mkdir(path: string, attributes?: UfsAttributes, control?: OperationControl): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */
   setAttributes(

@@ -20,7 +20,7 @@ export async function bindToCluster(
     const known = await directory.readText("cluster").catch((error: unknown) => {
       if (directory.failure === undefined) throw error;
       // The directory's cluster is unknown, so its data must not be served if it recovers.
-      if (directory.hangs) directory.giveUp();
+      if (directory.hangs) directory.disableUntilRestart();
     });
     if (known === clusterId) continue;
     // The checks below need the directory's contents.
@@ -31,7 +31,7 @@ export async function bindToCluster(
     // A failed, empty directory is neither read nor written.
     if (directory.failure !== undefined && directory.usedBytes === 0) continue;
     if (known !== undefined) {
-      const dirtyCount = blockStore.keptIn(directory);
+      const dirtyCount = blockStore.dirtyCountIn(directory);
       if (dirtyCount > 0) {
         throw new WeirError(
           "ConfigInvalid",

@@ -69,7 +69,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (blockStore.isFull && !blockFile.kept) return { address: undefined };
     // A hung disk would block the client's I/O threads too.
     if (blockFile.directory.hangs) return { address: undefined };
-    if (blockFile.isUnsure) {
+    if (blockFile.isUnverified) {
       // Short-circuit reads skip checksums, so the client must stream until this is verified.
       void blockStore.checks.check(blockFile).catch(() => undefined);
       return { address: undefined };
@@ -95,7 +95,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     const length = await loader.lead(block, ufs, end, others).catch(() => undefined);
     const blockFile = blockStore.peek(block.blockFile);
     if (length === undefined || blockFile === undefined) return none;
-    if (blockFile.isUnsure || blockFile.damaged.has(block.blockIndex)) return none;
+    if (blockFile.isUnverified || blockFile.damaged.has(block.blockIndex)) return none;
     const { path, directory } = blockFile;
     const file = await directory.call(() => stat(path)).catch(() => undefined);
     // The block file may have been moved or dropped during the stat.

@@ -11,7 +11,7 @@ import { blockFileName } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import {
   rememberChunkChecksums,
-  sumOf,
+  bufferChecksumOf,
   unitBytes,
   chunkChecksumsOf,
 } from "../lib/codec/chunk-checksums.ts";
@@ -89,7 +89,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const { blockFile, content, crc, sync } = request;
     if ((shared(connection.id)?.size ?? 0) === 0) return { isWritten: false };
     rememberChunkChecksums(content, chunkChecksumsOf(content));
-    if (sumOf(content) !== crc) {
+    if (bufferChecksumOf(content) !== crc) {
       const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
       throw new WeirError("Corrupt", `${operation}: its bytes do not match their crc`);
     }

@@ -6,7 +6,13 @@
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
-import { complain, configOfProcess, die, sayReady, stopOnSignals } from "../lib/os/process.ts";
+import {
+  printErrorLine,
+  configOfProcess,
+  die,
+  reportReady,
+  stopOnSignals,
+} from "../lib/os/process.ts";
 import { startWorker } from "./server.ts";
 
 const operation = "Cannot run the worker";
@@ -36,7 +42,7 @@ async function main(): Promise<void> {
     if (worker.hangs()) process.kill(process.pid, "SIGKILL");
   });
   void worker.failure.then((error) => {
-    complain(error.message);
+    printErrorLine(error.message);
     skipWriteback.abort();
     end(exitCodeOf[error.code]);
   });
@@ -44,7 +50,7 @@ async function main(): Promise<void> {
   const id = await worker.registered.catch(() => undefined);
   if (id === undefined) return;
   await worker.checkRoot();
-  sayReady({ port, worker: id, uuid });
+  reportReady({ port, worker: id, uuid });
 }
 
 process.on("uncaughtException", dieAsWorker);

@@ -10,10 +10,10 @@ import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import { currentMachineRun } from "../lib/os/boot-id.ts";
+import { currentBootId } from "../lib/os/boot-id.ts";
 import { stateDirOf } from "../lib/config/worker-state-dir.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
-import { openedOptions } from "../rpc/protocol/credentials.ts";
+import { decryptedOptions } from "../rpc/protocol/credentials.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { RpcServer } from "../rpc/transport/server.ts";
@@ -95,7 +95,7 @@ export async function startWorker(
   const introduce = secret === undefined ? undefined : proveWorker(secret);
   // One slow disk or UFS must not occupy the whole thread pool.
   const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
-  const tiers = await openTiers(own.tiers, await currentMachineRun(), {
+  const tiers = await openTiers(own.tiers, await currentBootId(), {
     callMs: own.diskTimeoutMs,
     maxAtOnce: threadsPerDevice,
   });
@@ -154,7 +154,7 @@ export async function startWorker(
     open: async (target) =>
       openUfs({
         ...target,
-        options: openedOptions(target, secret),
+        options: decryptedOptions(target, secret),
         warn: (message) => logger.warn({ uri: target.uri }, message),
       }),
     clock: systemClock,

@@ -43,7 +43,7 @@ function endsOf(pieces: readonly Uint8Array[]): number[] {
 }
 
 describe("NATS message framing", () => {
-  it("delivers all bytes, split only at message boundaries, for any read sizes", () => {
+  it("delivers all bytes, split only at message boundaries, for any read sizes [slow]", () => {
     fc.assert(
       fc.property(fc.array(sent, { maxLength: 8 }), reads, (all, lengths) => {
         const pieces = piecesOf(Buffer.concat(all), lengths);

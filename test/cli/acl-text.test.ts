@@ -2,7 +2,7 @@
 import { deepEqual, equal, throws } from "node:assert/strict";
 import fc from "fast-check";
 import { aclLines, parseAclText, withEntries, withoutEntries } from "../../src/cli/acl-text.ts";
-import { type Acl, aclFault, aclOfMode } from "../../src/rpc/posix/acl.ts";
+import { type Acl, validateAcl, aclOfMode } from "../../src/rpc/posix/acl.ts";
 
 const plain = { isDefault: false, isRemoval: false };
 
@@ -90,13 +90,13 @@ describe("ACL edits", () => {
         let list = aclOfMode(0o640);
         for (const { tag, id, permissions, keepsMask } of entries) {
           list = withEntries(list, access(`${tag}:${id}:${permissions}`), keepsMask);
-          equal(aclFault(list), undefined);
+          equal(validateAcl(list), undefined);
         }
         for (const { tag, id, permissions } of entries) {
           const named = access(`${tag}:${id}:${permissions}`);
           if (!list.some((each) => each.tag === named[0]!.tag && each.id === id)) continue;
           list = withoutEntries(list, named, false);
-          equal(aclFault(list), undefined);
+          equal(validateAcl(list), undefined);
         }
       }),
     );

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { mountsText } from "../../src/cli/commands/fuse/fuse.ts";
-import { complaintIn, readinessIn } from "../../src/cli/fuse-mounts/background.ts";
+import { lastErrorIn, readinessIn } from "../../src/cli/fuse-mounts/background.ts";
 import { shellWord } from "../../src/cli/shell-word.ts";
 
 describe("a background mount", () => {
@@ -21,10 +21,10 @@ describe("a background mount", () => {
 
   it("reports its complete final error message on failure, and no other log lines", () => {
     assert.equal(
-      complaintIn(log),
+      lastErrorIn(log),
       'Cannot use "weir.yaml":\n  "fuse.uid" is "ann": wanted a number',
     );
-    assert.equal(complaintIn("Killed\n"), undefined);
+    assert.equal(lastErrorIn("Killed\n"), undefined);
   });
 });
 

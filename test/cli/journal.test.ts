@@ -82,7 +82,7 @@ describe("weir journal", () => {
     return Math.floor(at / 512) * 512;
   }
 
-  it("shows the journal's identity, term, vote and segments", async () => {
+  it("shows the journal's identity, term, vote and segments [slow]", async () => {
     const { status, stdout } = await weir("inspect", directory.path);
     assert.equal(status, 0);
     assert.match(

@@ -19,7 +19,7 @@ import {
 } from "../../src/cli/start/local-config.ts";
 import { lockHolder, takeLock } from "../../src/lib/os/pid-lock.ts";
 import { readPidFiles, writePidFile } from "../../src/lib/os/pid-file.ts";
-import { autoPorts, requireFree, usualPorts } from "../../src/cli/start/ports.ts";
+import { autoPorts, requireFree, defaultClusterPorts } from "../../src/cli/start/ports.ts";
 import { requireFuse, requireSpace } from "../../src/cli/start/preflight.ts";
 import { identify, isAlive, parseStat, signalProcess } from "../../src/lib/os/process-identity.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
@@ -33,10 +33,11 @@ const sizes = sizesFor(space);
 
 describe("the configuration of a local cluster", () => {
   const layout = layoutOf("/home/somebody/data 100%");
-  const configOf = (of: Sizes) => localConfig(layout, localConfigText(layout, usualPorts, of));
+  const configOf = (of: Sizes) =>
+    localConfig(layout, localConfigText(layout, defaultClusterPorts, of));
 
   it("is accepted by the schema, with three masters on their ports", () => {
-    const config = localConfig(layout, localConfigText(layout, usualPorts, sizes));
+    const config = localConfig(layout, localConfigText(layout, defaultClusterPorts, sizes));
     assert.deepEqual(
       config.masters.map(({ name, host, rpcPort, raftPort }) => [name, host, rpcPort, raftPort]),
       [
@@ -50,7 +51,7 @@ describe("the configuration of a local cluster", () => {
   });
 
   it("gives each process its own directories", () => {
-    const text = localConfigText(layout, usualPorts, sizes);
+    const text = localConfigText(layout, defaultClusterPorts, sizes);
     const file = { path: "weir.yaml", text };
     const directories = ["worker-1", "worker-2"].flatMap((name) => {
       const environment = workerEnvironment(layout, name, configOf(sizes));
@@ -237,7 +238,7 @@ describe("a supervised process", () => {
       await child.ready(10_000);
     }));
 
-  it("fails to start with its own error message if it keeps exiting", () =>
+  it("fails to start with its own error message if it keeps exiting [slow]", () =>
     withChild('echo "Cannot listen on port 1: permission denied" >&2; exit 3', async (child) => {
       await child.start();
       await assert.rejects(
@@ -303,7 +304,7 @@ describe("cleanup after a killed weir start", () => {
 describe("the root UFS of a local cluster", () => {
   // Not even root can create a file in /sys.
   for (const [what, path] of Object.entries({ missing: "/no/such/root", unwritable: "/sys" })) {
-    it(`is refused before any state is saved if it is ${what}`, () =>
+    it(`is refused before any state is saved if it is ${what} [slow]`, () =>
       withTempDir(async (home) => {
         writeFileSync(join(home, "weir.yaml"), `master:\n  rootUri: file://${path}\n`);
         const options = { home, ports: "auto", fuse: false, ephemeral: false } as const;

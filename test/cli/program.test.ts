@@ -154,7 +154,7 @@ describe("the weir command", () => {
     ...["ls", "drain", "forget"].map((name) => ["workers", name]),
     ...["create", "ls", "verify", "restore"].map((name) => ["backup", name]),
   ]) {
-    it(`shows examples in the help of ${path.join(" ")}`, async () => {
+    it(`shows examples in the help of ${path.join(" ")} [slow]`, async () => {
       const help = await weir([...path, "--help"]);
       assert.equal(help.status, 0);
       assert.match(help.stdout, new RegExp(`Examples:\n {2}\\$ weir ${path.join(" ")}`));

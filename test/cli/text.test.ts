@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
-import { inWordsOf } from "../../src/cli/attempt.ts";
+import { operationError } from "../../src/cli/attempt.ts";
 import { modeText } from "../../src/cli/commands/fs/file-text.ts";
 import { lineageSheet, lineageValue } from "../../src/cli/commands/lineage/lineage.ts";
 import { dotOf, estimateOf } from "../../src/cli/commands/lineage/graph.ts";
@@ -109,7 +109,7 @@ describe("an error reworded for a command", () => {
   ] as const) {
     it(`turns '${message}' into: ${wanted}`, () => {
       const before = new WeirError("Busy", message, { outcome: "unknown" });
-      const { message: shown, code, outcome, cause } = inWordsOf(operation, before);
+      const { message: shown, code, outcome, cause } = operationError(operation, before);
       assert.equal(shown, `Cannot make "/a/dir": ${wanted}`);
       assert.deepEqual([code, outcome, cause], ["Busy", "unknown", before]);
     });
@@ -121,7 +121,7 @@ describe("an error reworded for a command", () => {
     ["Cannot find operation 9: there is none", "cannot find operation 9: there is none"],
   ] as const) {
     it(`recognizes the numeric argument in '${message}'`, () => {
-      const { message: shown } = inWordsOf(
+      const { message: shown } = operationError(
         { verb: "wait for operation", subjects: ["99"] },
         new WeirError("NotFound", message),
       );
@@ -131,7 +131,7 @@ describe("an error reworded for a command", () => {
 
   it("is unchanged if it already has the right prefix", () => {
     const before = new WeirError("Busy", 'Cannot make "/a/dir": it is there');
-    assert.equal(inWordsOf(operation, before), before);
+    assert.equal(operationError(operation, before), before);
   });
 });
 

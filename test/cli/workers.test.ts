@@ -75,7 +75,7 @@ describe("weir workers", () => {
     assert.equal((await run("forget", "c")).stderr, `Cannot forget "c": ${none}\n`);
   });
 
-  it("optionally waits until a draining worker's dirty data has moved", async () => {
+  it("optionally waits until a draining worker's dirty data has moved [slow]", async () => {
     kept = [2, 1, 0];
     assert.match((await run("drain", "1")).stdout, /^Worker 1 holds no needed data/);
     assert.deepEqual(kept, [0]);

@@ -200,7 +200,7 @@ describe("the inode client", () => {
     await handle.close();
   }
 
-  it("loses no write to a truncated file while readers open and close it", async () => {
+  it("loses no write to a truncated file while readers open and close it [slow]", async () => {
     await writeAnew("first");
     let writing = true;
     const readers = [1, 2, 3].map(async () => {
@@ -223,7 +223,7 @@ describe("the inode client", () => {
     assert.equal(client.openFiles, 0);
   });
 
-  it("lets several writers truncate a file concurrently", async () => {
+  it("lets several writers truncate a file concurrently [slow]", async () => {
     await writeAnew("first");
     for (let i = 0; i < 50; i++) {
       const texts = ["a", "b", "c"].map((name) => `${name}${String(i).padStart(4, "0")}`);

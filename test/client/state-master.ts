@@ -9,7 +9,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { Identities } from "../../src/master/auth/identities.ts";
 import type { MasterParts } from "../../src/master/handlers/context.ts";
 import { serveNamespace } from "../../src/master/handlers/namespace.ts";
-import { WorkerProofs } from "../../src/master/auth/worker-auth.ts";
+import { WorkerAuth } from "../../src/master/auth/worker-auth.ts";
 import { serveSessions } from "../../src/master/handlers/sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
 import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";
@@ -106,8 +106,8 @@ export class StateMaster {
       metastore: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),
       config: loadConfig({}),
       clock: new ManualClock(),
-      feed: { lastTold: 0 },
-      proofs: new WorkerProofs(undefined),
+      feed: { lastPublished: 0 },
+      proofs: new WorkerAuth(undefined),
       leadership: {
         leaderTerm: {},
         clusterTimeMs: () => 0,

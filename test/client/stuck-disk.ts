@@ -3,8 +3,8 @@ import { stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { BlockFileOpener } from "../../src/client/write/block-file-opener.ts";
 import {
-  SharedWorker,
-  type SharedWorkers,
+  ColocatedWorker,
+  type ColocatedWorkers,
 } from "../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
@@ -30,12 +30,14 @@ export async function openStuckDisk(
   };
   const disk = new StuckDisk(directory);
   const connection = { call } as unknown as RpcClient;
-  const shared = new SharedWorker(connection, [{ path: directory, inMemory: false, calls: disk }]);
+  const shared = new ColocatedWorker(connection, [
+    { path: directory, inMemory: false, calls: disk },
+  ]);
   const sharing = {
     prove: async (id: WorkerId) => (id === worker ? shared : undefined),
     renewAfter: () => undefined,
     forget: () => undefined,
-  } as unknown as SharedWorkers;
+  } as unknown as ColocatedWorkers;
   const common = { clock: systemClock, logger: silentLogger };
   return { blockFiles: new BlockFileOpener({ ...common, blocks, sharing }), disk };
 }

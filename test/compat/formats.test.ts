@@ -53,7 +53,7 @@ describe("the golden fixtures (`npm run fixtures` rewrites them)", () => {
     });
   }
 
-  it("hold a backup that can be restored", () =>
+  it("hold a backup that can be restored [slow]", () =>
     withTempDir(async (base) => {
       const directory = await restore(goldenBackup, base);
       const metastore = await openMetastore({ directory, clock: systemClock, logger });
@@ -79,7 +79,7 @@ for (const version of [2, formatVersion + 1]) {
         assert.deepEqual(await readdir(base), ["other"]);
       }));
 
-    it("is refused in a metastore", () =>
+    it("is refused in a metastore [slow]", () =>
       withTempDir(async (base) => {
         const directory = await restore(goldenBackup, base);
         const name = readFileSync(join(directory, "CURRENT"), "utf8").trim();

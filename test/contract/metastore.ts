@@ -318,7 +318,7 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.deepEqual(await metastore.flush(), { index: 2, term: 1 });
     });
 
-    it("behaves like a sorted map under random work, flushes and crashes", async function () {
+    it("behaves like a sorted map under random work, flushes and crashes [slow]", async function () {
       this.timeout(60_000);
       const key = fc.constantFrom("a/1", "a/2", "a/2/x", "a/3", "b/1", "b/\xfe", "c");
       const step = fc.oneof(

@@ -48,9 +48,9 @@ async function listAll(ufs: UnderFileSystem, path: string, limit: number): Promi
 
 /** Removes a directory from the bottom up, as write-back does. */
 export async function removeTree(ufs: UnderFileSystem, path: string): Promise<void> {
-  const isThere = (await ufs.stat(path))?.kind === "directory";
+  const fitsBelowWatermark = (await ufs.stat(path))?.kind === "directory";
   const files: FileToRemove[] = [];
-  for (const { name, kind } of isThere ? await listAll(ufs, path, 1000) : []) {
+  for (const { name, kind } of fitsBelowWatermark ? await listAll(ufs, path, 1000) : []) {
     if (kind === "directory") await removeTree(ufs, `${path}/${name}`);
     else files.push({ path: `${path}/${name}` });
   }
@@ -115,7 +115,7 @@ export function describeReadingContract(
     await assert.rejects(readWhole(ufs, "nothing"), rejectsWith("NotFound"));
   });
 
-  it("lists files and directories in byte order of their names, with any page size", async () => {
+  it("lists files and directories in byte order of their names, with any page size [slow]", async () => {
     const files = [
       "a-b",
       "a.txt",
@@ -173,7 +173,7 @@ export function describeReadingContract(
     await assert.rejects(ufs.list("nothing", { limit: 1 }), rejectsWith("NotFound"));
   });
 
-  it("reads names with spaces, punctuation, control characters and invalid UTF-8", async () => {
+  it("reads names with spaces, punctuation, control characters and invalid UTF-8 [slow]", async () => {
     const names = [
       "a b",
       "a+b",
@@ -209,7 +209,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     });
   });
 
-  it("refuses a write whose target was changed while its source was being read", async () => {
+  it("refuses a write whose target was changed while its source was being read [slow]", async () => {
     const large = Buffer.alloc(16 * 1024 ** 2 + 1);
     for (const [path, content] of [
       ["new", "ours"],
@@ -300,7 +300,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(await ufs.stat("f"), undefined);
   });
 
-  it("preserves names with spaces, punctuation and control characters", async () => {
+  it("preserves names with spaces, punctuation and control characters [slow]", async () => {
     const names = [
       "a b",
       "a+b",
@@ -371,7 +371,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     );
   });
 
-  it("deletes files and trees, and succeeds if they are already missing", async () => {
+  it("deletes files and trees, and succeeds if they are already missing [slow]", async () => {
     await put(ufs, "t/a", "1");
     await put(ufs, "t/b/c", "2");
     await put(ufs, "t-not/a", "3");
@@ -417,7 +417,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.equal(await ufs.stat("f"), undefined);
   });
 
-  it("deletes only the files in a batch, and continues past one that fails", async () => {
+  it("deletes only the files in a batch, and continues past one that fails [slow]", async () => {
     const known = async (path: string) => ({ path, fingerprint: await put(ufs, path, path) });
     const names = ["1", "2 \u{1f600}", "2 \u{1f601}", "3", "é", "~"].map(bytes);
     const files: FileToRemove[] = [];
@@ -447,7 +447,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.deepEqual(await ufs.deleteFiles([read], {}), [{ aside: true }], "it was done before");
   });
 
-  it("retains a removed object if required, hidden but readable by fingerprint until deleted", async () => {
+  it("retains a removed object if required, hidden but readable by fingerprint until deleted [slow]", async () => {
     const aside = { path: unlinkedPath(7 as InodeId), must: true };
     const fingerprint = await put(ufs, "d/f", "still read");
     for (let attempt = 0; attempt < 2; attempt++) {
@@ -533,7 +533,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     );
   });
 
-  it("exchanges two objects through a reserved hidden name", async () => {
+  it("exchanges two objects through a reserved hidden name [slow]", async () => {
     const prints = [await put(ufs, "d/a", "1"), await put(ufs, "b", "2")] as const;
     await put(ufs, "e/f", "3");
     const between = exchangePath("d/a", 5 as WritebackOpId);

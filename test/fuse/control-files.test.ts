@@ -1,7 +1,7 @@
 /** Tests a mount's virtual control files without mounting. */
 import assert from "node:assert/strict";
 import { Activity } from "../../src/fuse/activity.ts";
-import { OwnFiles } from "../../src/fuse/control-files.ts";
+import { ControlFiles } from "../../src/fuse/control-files.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
@@ -11,9 +11,9 @@ const readOnly = { read: true, write: false };
 describe("a mount's control files", () => {
   let below: MemoryFileSystem;
   let activity: Activity;
-  let files: OwnFiles;
+  let files: ControlFiles;
   const make = (hasLog: boolean) =>
-    new OwnFiles(below, { activity, hasLog, more: () => ({ openFiles: 3 }) });
+    new ControlFiles(below, { activity, hasLog, more: () => ({ openFiles: 3 }) });
   const done = (operation: string, errno = 0, size = 0, name = "n") => {
     const startedMs = activity.nowMs();
     activity.done(operation, { startedMs, errno, size }, () => ({ uid: 7, name }));

@@ -34,13 +34,13 @@ describe("opening a path that another client has replaced", () => {
 
   const opened = async () => operations.opened(await operations.openAt(["a"], 0)).inode;
 
-  it("opens the new file while the old one still exists", async () => {
+  it("opens the new file while the old one still exists [slow]", async () => {
     await opened();
     await other.rename("/a.new", "/a");
     assert.equal(await opened(), (await other.stat("/a")).inode);
   });
 
-  it("opens the new file after the old one is gone", async () => {
+  it("opens the new file after the old one is gone [slow]", async () => {
     await operations.walk(["a"]);
     await other.rename("/a.new", "/a");
     const keys = master.machine.state.entries("garbage/").map(([key]) => key);

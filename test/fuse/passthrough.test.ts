@@ -96,7 +96,7 @@ describe("FUSE passthrough", () => {
     assert.deepEqual(renewed, [inode]);
     assert.equal(read(4, { node: second, version: 2 }), 2);
     assert.throws(() => read(5, { node: second, version: 3 }), { code: "Stale" });
-    passthrough.makeWay(inode);
+    passthrough.retireBackedNode(inode);
     assert.equal(passthrough.generationOf(inode), 2, "nobody reads that node");
     assert.deepEqual([given, held], [[1, 2], 2]);
   });

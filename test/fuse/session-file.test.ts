@@ -4,7 +4,7 @@ import { mkdtemp, readdir, readFile, rm, utimes, writeFile } from "node:fs/promi
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { SessionNote } from "../../src/fuse/session-file.ts";
+import { SessionFile } from "../../src/fuse/session-file.ts";
 import type { SessionId } from "../../src/lib/ids.ts";
 
 const run = promisify(execFile);
@@ -25,7 +25,7 @@ describe("a mount's session file", () => {
   };
 
   it("reports the session of a dead process, but not a live or cleanly closed one", async () => {
-    const note = new SessionNote("/mnt/a", directory);
+    const note = new SessionFile("/mnt/a", directory);
     assert.equal(note.former(), undefined);
     note.write(named);
     assert.equal(note.former(), undefined, "this process lives");
@@ -33,18 +33,18 @@ describe("a mount's session file", () => {
     await change({ pid: Number(stdout) });
     const { session, clientName } = note.former()!;
     assert.deepEqual({ session, clientName }, named);
-    assert.equal(new SessionNote("/mnt-a", directory).former(), undefined, "another place");
+    assert.equal(new SessionFile("/mnt-a", directory).former(), undefined, "another place");
     note.remove();
     assert.equal(note.former(), undefined);
   });
 
   it("is removed after a day if the killed mount never restarts", async () => {
-    const other = new SessionNote("/mnt/b", directory);
+    const other = new SessionFile("/mnt/b", directory);
     for (const [pid, count] of [
       [process.pid, 2],
       [2 ** 22 + 1, 1],
     ] as const) {
-      new SessionNote("/mnt/a", directory).write(named);
+      new SessionFile("/mnt/a", directory).write(named);
       await change({ pid });
       const longAgo = Date.now() / 1000 - 2 * 24 * 60 * 60;
       await utimes(await onlyFile(), longAgo, longAgo);
@@ -55,7 +55,7 @@ describe("a mount's session file", () => {
   });
 
   it("does not presume a process dead on another host or in another pid namespace", async () => {
-    const note = new SessionNote("/mnt/a", directory);
+    const note = new SessionFile("/mnt/a", directory);
     for (const elsewhere of [{ bootId: "another" }, { processes: "pid:[1]" }]) {
       note.write(named);
       await change({ pid: 2 ** 22 + 1, ...elsewhere });

@@ -36,7 +36,7 @@ function isByDefinition(history: readonly Op[]): boolean {
   const possible = history.filter(({ result }) => result.kind !== "failed");
   const endOf = ({ result, returnedNs }: Op) =>
     result.kind === "unknown" ? Number.POSITIVE_INFINITY : Number(returnedNs);
-  const goesOn = (left: readonly Op[], state: number): boolean =>
+  const isStillRunning = (left: readonly Op[], state: number): boolean =>
     left.every(({ result }) => result.kind === "unknown") ||
     left.some((operation) => {
       if (left.some((each) => endOf(each) < Number(operation.calledNs))) return false;
@@ -44,13 +44,13 @@ function isByDefinition(history: readonly Op[]): boolean {
       const after = register.step(state, input, result.kind === "ok" ? result.output : undefined);
       return (
         after !== undefined &&
-        goesOn(
+        isStillRunning(
           left.filter((each) => each !== operation),
           after,
         )
       );
     });
-  return goesOn(possible, register.initial);
+  return isStillRunning(possible, register.initial);
 }
 
 describe("linearizability from the outside", () => {
@@ -80,7 +80,7 @@ describe("linearizability from the outside", () => {
     assert.deepEqual(found.before, [write(1, 0, 1), write(2, 2, 3)]);
   });
 
-  it("agrees with the definition on every small history", () => {
+  it("agrees with the definition on every small history [slow]", () => {
     const times = fc.tuple(fc.nat(12), fc.nat(6));
     const operation = fc
       .tuple(

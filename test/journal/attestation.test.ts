@@ -26,7 +26,7 @@ describe("journal, attesting its last write", () => {
   });
   afterEach(() => directory.remove());
 
-  it("follows every write with a frame, also where none fits behind it any more", async function () {
+  it("follows every write with a frame, also where none fits behind it any more [slow]", async function () {
     this.timeout(20_000);
     let writes = 0;
     const journal = await directory.open({

@@ -34,7 +34,7 @@ async function wantedOf(name: string): Promise<unknown> {
 
 describe("journal format", () => {
   for (const name of names) {
-    it(`opens "${name}", goes on with it and opens it again`, async () => {
+    it(`opens "${name}", goes on with it and opens it again [slow]`, async () => {
       const directory = await JournalDirectory.make();
       try {
         await cp(`${fixtures}${name}`, directory.path, { recursive: true });

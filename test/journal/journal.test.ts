@@ -57,7 +57,7 @@ describe("journal on files", () => {
     await journal.close();
   });
 
-  it("starts new segments, and removes those that lie wholly behind a compaction", async () => {
+  it("starts new segments, and removes those that lie wholly behind a compaction [slow]", async () => {
     const journal = await directory.open({ segmentBytes: 8192 });
     await journal.initialize(identity);
     for (const entry of entriesOf(1, 100)) await journal.append({ entries: [entry] });
@@ -158,7 +158,7 @@ describe("journal on files", () => {
     await journal.close();
   });
 
-  it("lets nobody else open it, in this process or another, until it is closed or killed", async function () {
+  it("lets nobody else open it, in this process or another, until it is closed or killed [slow]", async function () {
     this.timeout(60_000);
     const journal = await directory.open();
     await assert.rejects(directory.open(), { code: "Busy" });
@@ -236,7 +236,7 @@ describe("journal on files", () => {
     );
   });
 
-  it("has everything that a process killed at random had acknowledged", async function () {
+  it("has everything that a process killed at random had acknowledged [slow]", async function () {
     this.timeout(120_000);
     const random = seededRandom(20_240_611);
     for (let round = 0; round < 6; round++) {
@@ -293,7 +293,7 @@ describe("journal on a disk that fails or stalls", () => {
   });
 
   for (const step of ["create", "rename", "syncDirectory", "openWriter"] as const) {
-    it(`goes on when "${step}" fails ahead of need, and ends, without another try, when the need is there`, async () => {
+    it(`goes on when "${step}" fails ahead of need, and ends, without another try, when the need is there [slow]`, async () => {
       let [isFailing, calls] = [false, 0];
       const journal = await directory.open({
         segmentBytes: 8192,
@@ -337,7 +337,7 @@ describe("journal on a disk that fails or stalls", () => {
     });
   }
 
-  it("leaves no segment open, whichever write fails, at opening too", async () => {
+  it("leaves no segment open, whichever write fails, at opening too [slow]", async () => {
     let [open, writes, failing] = [0, 0, 0];
     const openFiles = withWriter((writer) => {
       open++;
@@ -374,7 +374,7 @@ describe("journal on a disk that fails or stalls", () => {
     assert.ok(failing > 10, `${failing} writes`);
   });
 
-  it("tells the age of a commit that waits for a segment to be made or named", async () => {
+  it("tells the age of a commit that waits for a segment to be made or named [slow]", async () => {
     for (const step of ["create", "rename", "syncDirectory"] as const) {
       const place = await JournalDirectory.make();
       let nowMs = 1000;
@@ -454,13 +454,13 @@ describe("journal on a disk that fails or stalls", () => {
     await again.close();
   }
 
-  it("leaves its segment on a full disk when nothing in it is needed any more, and needs no room for that", () =>
+  it("leaves its segment on a full disk when nothing in it is needed any more, and needs no room for that [slow]", () =>
     compactOnFullDisk(0));
 
-  it("keeps its segment on a full disk while one entry in it is needed", () =>
+  it("keeps its segment on a full disk while one entry in it is needed [slow]", () =>
     compactOnFullDisk(1));
 
-  it("lets votes through for as long as the disk has no room for another segment", async () => {
+  it("lets votes through for as long as the disk has no room for another segment [slow]", async () => {
     let isFull = false;
     const journal = await directory.open({
       segmentBytes: 16 * 1024,

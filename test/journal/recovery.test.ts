@@ -123,7 +123,7 @@ async function withDirectory<T>(work: (directory: JournalDirectory) => Promise<T
 describe("journal recovery", function () {
   this.timeout(60_000);
 
-  it("R22: opens without a write of which any sectors were lost, with all that was acknowledged", () =>
+  it("R22: opens without a write of which any sectors were lost, with all that was acknowledged [slow]", () =>
     fc.assert(
       fc.asyncProperty(writes, fc.array(fc.nat(), { minLength: 1 }), async (sizes, picks) =>
         withDirectory(async (directory) => {
@@ -144,7 +144,7 @@ describe("journal recovery", function () {
       { numRuns: 100 },
     ));
 
-  it("opens without a torn write though bytes of it flipped as well", () =>
+  it("opens without a torn write though bytes of it flipped as well [slow]", () =>
     fc.assert(
       fc.asyncProperty(fc.integer({ min: 1000, max: 3000 }), fc.nat(), async (size, pick) =>
         withDirectory(async (directory) => {
@@ -163,7 +163,7 @@ describe("journal recovery", function () {
       { numRuns: 50 },
     ));
 
-  it("never loses what was acknowledged to a write that was cut at any byte", async () => {
+  it("never loses what was acknowledged to a write that was cut at any byte [slow]", async () => {
     await withDirectory(async (directory) => {
       const { path, bytes, from, to, before, brought } = await record(directory, [[300], [5, 700]]);
       for (let at = from; at < to; at += 7) {
@@ -179,7 +179,7 @@ describe("journal recovery", function () {
     });
   });
 
-  it("R21: refuses to open when any byte that was synced has flipped, and never cuts it", () =>
+  it("R21: refuses to open when any byte that was synced has flipped, and never cuts it [slow]", () =>
     withDirectory(async (directory) => {
       const { path, bytes, to } = await record(directory, [[1], [40, 200], [0], [3, 700]]);
       for (let at = 0; at < to; at++) {
@@ -225,7 +225,7 @@ describe("journal recovery", function () {
       assert.match(message, /restore a backup.*weir backup restore/);
     }));
 
-  it("R3: never finds a term with the vote of another term", () =>
+  it("R3: never finds a term with the vote of another term [slow]", () =>
     withDirectory(async (directory) => {
       const journal = await directory.open();
       await journal.initialize(identity);
@@ -303,7 +303,7 @@ describe("journal recovery", function () {
       await whole.close();
     }));
 
-  it("R17: never opens with a gap behind its base, wherever appends, compactions and resets were killed", () => {
+  it("R17: never opens with a gap behind its base, wherever appends, compactions and resets were killed [slow]", () => {
     const step = fc.oneof(
       {
         weight: 6,

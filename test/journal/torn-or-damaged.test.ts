@@ -334,7 +334,7 @@ describe("journal: torn or damaged", function () {
     assert.ok(crashes > 100, `${crashes} crashes`);
   });
 
-  it("R22: and in any other life, compacted and begun anew", () =>
+  it("R22: and in any other life, compacted and begun anew [slow]", () =>
     fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 3, maxLength: 14 }), async (steps) => {
         await crashEverywhere((await live(steps, true)).history);
@@ -342,7 +342,7 @@ describe("journal: torn or damaged", function () {
       { numRuns: 25 },
     ));
 
-  it("R17, R22: goes on behind what it cut, through another crash", () =>
+  it("R17, R22: goes on behind what it cut, through another crash [slow]", () =>
     fc.assert(
       fc.asyncProperty(
         fc.array(step, { minLength: 2, maxLength: 10 }),
@@ -379,7 +379,7 @@ describe("journal: torn or damaged", function () {
       { numRuns: 30 },
     ));
 
-  it("R21: refuses every flipped bit of what was synced, in any segment, the last acknowledged frame included", async () => {
+  it("R21: refuses every flipped bit of what was synced, in any segment, the last acknowledged frame included [slow]", async () => {
     for (const closes of [true, false]) {
       const files = await live(longLife, closes);
       for (const { name, end } of used(files.disk)) {
@@ -395,7 +395,7 @@ describe("journal: torn or damaged", function () {
     }
   });
 
-  it("R21: refuses every synced sector that is zero or another's, once something attests it", async () => {
+  it("R21: refuses every synced sector that is zero or another's, once something attests it [slow]", async () => {
     const files = await live(longLife, true);
     const segments = used(files.disk);
     const attestation = segments.findLast(({ end }) => end > sectorBytes)!;

@@ -25,7 +25,7 @@ describe("journal: the thread that writes", () => {
     await rm(directory, { recursive: true });
   });
 
-  it("writes bytes of any length at their place", async () => {
+  it("writes bytes of any length at their place [slow]", async () => {
     const long = Buffer.from(Array.from({ length: 2_500_000 }, (_, i) => i % 251));
     await thread.write(file.fd, Buffer.from("head"), 0);
     await thread.write(file.fd, long, 512);
@@ -50,7 +50,7 @@ describe("journal: the thread that writes", () => {
     await assert.rejects(thread.write(file.fd, Buffer.alloc(1), 0), /has ended/);
   });
 
-  it("does not wait for the threads that other work holds", async () => {
+  it("does not wait for the threads that other work holds [slow]", async () => {
     let held = 0;
     const work = Array.from(
       { length: 12 },
@@ -69,7 +69,7 @@ describe("journal: the thread that writes", () => {
     await Promise.all(work);
   });
 
-  it("does not wait for ever for a write that hangs, neither at its end nor at that of the process", async function () {
+  it("does not wait for ever for a write that hangs, neither at its end nor at that of the process [slow]", async function () {
     this.timeout(20_000);
     const fifo = join(directory, "fifo");
     execFileSync("mkfifo", [fifo]);

@@ -7,8 +7,8 @@ import { planRecovery } from "../../src/lineage/plan.ts";
 import {
   recoveryOf,
   recoveryTimeMs,
-  type UnstoredJob,
-  type UnstoredJobs,
+  type UnpersistedJob,
+  type UnpersistedJobs,
 } from "../../src/lineage/recovery-time.ts";
 import { compare } from "./checkpointing/comparison.ts";
 import { scheduledMs } from "./checkpointing/world.ts";
@@ -18,21 +18,21 @@ const id = (value: number) => value as LineageId;
 const job = (
   of: number,
   parents: readonly number[] = [],
-  change: Partial<UnstoredJob> = {},
-): UnstoredJob => ({
+  change: Partial<UnpersistedJob> = {},
+): UnpersistedJob => ({
   ...{ id: id(of), parents: parents.map(id), durationMs: 900, bytes: 10, isStorable: true },
   ...{ readers: 0, ...change },
 });
-const jobsOf = (...jobs: readonly UnstoredJob[]): Map<LineageId, UnstoredJob> =>
+const jobsOf = (...jobs: readonly UnpersistedJob[]): Map<LineageId, UnpersistedJob> =>
   new Map(jobs.map((each) => [each.id, each]));
-const chain = (length: number, change: (of: number) => Partial<UnstoredJob> = () => ({})) =>
+const chain = (length: number, change: (of: number) => Partial<UnpersistedJob> = () => ({})) =>
   jobsOf(
     ...Array.from({ length }, (_, i) =>
       job(i + 1, i === 0 ? [] : [i], { readers: 1, ...change(i + 1) }),
     ),
   );
 const survey = (
-  jobs: UnstoredJobs,
+  jobs: UnpersistedJobs,
   { maxMs = 10_000, slots = 1, young = [] as number[], urgent = 0 } = {},
 ) =>
   new EdgeSurvey(jobs, {
@@ -183,7 +183,7 @@ describe("the choice of checkpoints", () => {
     );
   });
 
-  it("holds the bound in made-up clusters with slow stores, with fewer bytes than others", () => {
+  it("holds the bound in made-up clusters with slow stores, with fewer bytes than others [slow]", () => {
     const [edge, all, , none] = compare({ seed: 1, worlds: 4, jobs: 60, maxMs: 20_000 });
     assert.equal(edge!.beyondBound, 0);
     assert(none!.beyondBound > 0, "without checkpoints it does not hold");

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { hasCode } from "../../src/lib/errors.ts";
-import { confined, inGroup, needPermitted } from "../../src/lineage/confinement.ts";
+import { confined, inGroup, requirePermittedProgram } from "../../src/lineage/confinement.ts";
 
 const job = {
   command: ["/usr/bin/sort", "-o", "$(x)"],
@@ -45,7 +45,10 @@ describe("the confinement of a job", () => {
 
   it("refuses a variable that no shell could set", () => {
     const odd = { ...job, environment: { "a-b;id": "x" } };
-    assert.throws(() => confined(odd, "/scratch/7", { user }), /variable "a-b;id".*expected letters/);
+    assert.throws(
+      () => confined(odd, "/scratch/7", { user }),
+      /variable "a-b;id".*expected letters/,
+    );
   });
 
   it("has a job be in its group before it begins", () => {
@@ -59,13 +62,13 @@ describe("the confinement of a job", () => {
     const programs = [sort.path];
     for (const name of ["LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "GCONV_PATH"]) {
       const environment = { LANG: "C", [name]: "../in/0" };
-      needPermitted(sort, {}, environment);
+      requirePermittedProgram(sort, {}, environment);
       assert.throws(
-        () => needPermitted(sort, { programs }, environment),
+        () => requirePermittedProgram(sort, { programs }, environment),
         (thrown) => hasCode(thrown, "NotPermitted") && thrown.message.includes(`"${name}"`),
       );
     }
-    needPermitted(sort, { programs }, { LANG: "C", OLD_LD_X: "y" });
+    requirePermittedProgram(sort, { programs }, { LANG: "C", OLD_LD_X: "y" });
   });
 
   it("goes by where a program lies, and by where its links lead", () => {
@@ -75,7 +78,7 @@ describe("the confinement of a job", () => {
       found("/usr/bin/awk", "/usr/bin/mawk"),
       found("/tmp/link", "/opt/tools/a/b"),
     ]) {
-      needPermitted(allowed, { programs });
+      requirePermittedProgram(allowed, { programs });
     }
     for (const refused of [
       found("/usr/bin/sort"),
@@ -83,12 +86,15 @@ describe("the confinement of a job", () => {
       found("/x/usr/bin/awk"),
     ]) {
       assert.throws(
-        () => needPermitted(refused, { programs }),
+        () => requirePermittedProgram(refused, { programs }),
         (thrown) => hasCode(thrown, "NotPermitted"),
       );
     }
     const view = { paths: ["/usr/"], network: false };
-    needPermitted(found("/bin/sh", "/usr/bin/dash"), { user, view });
-    assert.throws(() => needPermitted(found("/srv/x"), { user, view }), /worker\.jobPaths/);
+    requirePermittedProgram(found("/bin/sh", "/usr/bin/dash"), { user, view });
+    assert.throws(
+      () => requirePermittedProgram(found("/srv/x"), { user, view }),
+      /worker\.jobPaths/,
+    );
   });
 });

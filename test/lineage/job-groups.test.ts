@@ -19,7 +19,7 @@ describe("the control groups of jobs", () => {
     withTempDir(async (directory) => {
       const above = await madeUp(directory, "cpuset cpu io memory pids\n");
       const groups = await JobGroups.open(above, "worker-1");
-      assert(groups.isAble);
+      assert(groups.canEnforceLimits);
       const handedDown = await readFile(join(directory, "weir", "cgroup.subtree_control"), "utf8");
       assert.equal(handedDown, "+cpu +memory");
       const group = await groups.make({ cpuMillis: 1500, memoryBytes: 2 ** 20 });
@@ -41,7 +41,7 @@ describe("the control groups of jobs", () => {
       const [own, foreign] = ["worker-1.job", "worker-11.job"].map((name) => join(above, name));
       await mkdir(own!);
       await mkdir(foreign!);
-      assert((await JobGroups.open(above, "worker-1")).isAble);
+      assert((await JobGroups.open(above, "worker-1")).canEnforceLimits);
       assert.equal(await readFile(join(own!, "cgroup.kill"), "utf8"), "1");
       assert.deepEqual(await readdir(foreign!), []);
     }));
@@ -50,8 +50,11 @@ describe("the control groups of jobs", () => {
     withTempDir(async (directory) => {
       const wanted = { cpuMillis: 10 };
       const without = await JobGroups.open(join(directory, "weir"), "worker-1");
-      assert(!without.isAble);
-      await assert.rejects(without.make(wanted), /is not a cgroup of version 2; expected .*jobCgroup/);
+      assert(!without.canEnforceLimits);
+      await assert.rejects(
+        without.make(wanted),
+        /is not a cgroup of version 2; expected .*jobCgroup/,
+      );
       const half = await JobGroups.open(await madeUp(directory, "memory pids\n"), "worker-1");
       await assert.rejects(half.make(wanted), /does not control cpu/);
     }));

@@ -35,7 +35,7 @@ export const accessMutants: readonly Mutant[] = [
   {
     name: "lets anybody remove names from a sticky directory",
     file: "src/master/state/access/permissions.ts",
-    find: "if (!isKeptBySticky(context.caller, directory, child)) return;",
+    find: "if (!isDeniedBySticky(context.caller, directory, child)) return;",
     replace: "if (child.id > 0) return;",
     suites: commands,
   },
@@ -133,7 +133,7 @@ export const accessMutants: readonly Mutant[] = [
   {
     name: "takes others' files with a sticky directory that is removed as a whole",
     file: "src/master/state/tree-ops/removal.ts",
-    find: "if (isKeptBySticky(caller, directory, everybodys)) return false;",
+    find: "if (isDeniedBySticky(caller, directory, everybodys)) return false;",
     replace: "",
     suites: [
       "test/master/state/access/permissions.test.ts",

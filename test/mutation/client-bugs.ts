@@ -51,46 +51,46 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: "counts the age of what is cached from its arrival",
     file: "src/client/metadata/cache.ts",
-    find: "this.#statuses.set(status.inode, { value: status, index, askedMs });",
+    find: "this.#statuses.set(status.inode, { value: status, index, requestedAtMs });",
     replace:
-      "this.#statuses.set(status.inode, { value: status, index, askedMs: this.#clock.monotonicMs() });",
+      "this.#statuses.set(status.inode, { value: status, index, requestedAtMs: this.#clock.monotonicMs() });",
     suites: cache,
   },
   {
     name: "counts the age of a repeated command from its last try",
     file: "src/client/session.ts",
-    find: "return { index: indexOfPosition(position), askedMs, position, results };",
+    find: "return { index: indexOfPosition(position), requestedAtMs, position, results };",
     replace:
-      "return { index: indexOfPosition(position), askedMs: open.lastHeardMs, position, results };",
+      "return { index: indexOfPosition(position), requestedAtMs: open.lastHeardMs, position, results };",
     suites: ages,
   },
   {
     name: "takes a layout for as old as its arrival",
     file: "src/client/read/layouts.ts",
-    find: "{ index: appliedIndex, askedMs }",
-    replace: "{ index: appliedIndex, askedMs: this.#clock.monotonicMs() }",
+    find: "{ index: appliedIndex, requestedAtMs }",
+    replace: "{ index: appliedIndex, requestedAtMs: this.#clock.monotonicMs() }",
     suites: ages,
   },
   {
     name: "confirms the feed with an answer that overtook changes",
     file: "src/client/metadata/change-feed.ts",
-    find: "told.confirm(feedIndex, askedMs);",
-    replace: "told.confirm(0, askedMs);",
+    find: "told.confirm(feedIndex, requestedAtMs);",
+    replace: "told.confirm(0, requestedAtMs);",
     suites: feed,
   },
   {
     name: "waits for the feed to tell of entries that change nothing",
     file: "src/client/metadata/change-feed.ts",
-    find: "told.confirm(feedIndex, askedMs);",
-    replace: "told.confirm(feedIndex + 1, askedMs);",
+    find: "told.confirm(feedIndex, requestedAtMs);",
+    replace: "told.confirm(feedIndex + 1, requestedAtMs);",
     suites: feed,
   },
   {
     name: "says of the feed that it tells of entries without changes",
     file: "src/master/reads/change-feed.ts",
     find: `    if (changes.size === 0) return;
-    this.#lastTold = index;`,
-    replace: `    this.#lastTold = index;
+    this.#lastPublished = index;`,
+    replace: `    this.#lastPublished = index;
     if (changes.size === 0) return;`,
     suites: ["test/master/reads/change-feed.test.ts"],
   },

@@ -123,8 +123,8 @@ export const contentMutants: readonly Mutant[] = [
   {
     name: "asks for compaction of what cannot be compacted again and again",
     file: "src/master/state/content/compaction.ts",
-    find: "Math.max(fewExtents, 2 * extentCount)",
-    replace: "fewExtents",
+    find: "Math.max(compactionThreshold, 2 * extentCount)",
+    replace: "compactionThreshold",
     suites: compaction,
   },
   {

@@ -113,7 +113,7 @@ export const coreMutants: readonly Mutant[] = [
   {
     name: "goes on leading when no quorum answers",
     file: "src/raft/tick.ts",
-    find: "if (!state.isAnsweredBy(state.configuration)) {",
+    find: "if (!state.hasActiveQuorum(state.configuration)) {",
     replace: "if (state.term === 0) {",
     suites,
   },
@@ -151,14 +151,14 @@ export const coreMutants: readonly Mutant[] = [
   {
     name: "gives up its own election for one that cannot win",
     file: "src/raft/election.ts",
-    find: 'state.goneTicks > 0 && state.role === "follower") {',
-    replace: "state.goneTicks > 0) {",
+    find: 'state.fastFailoverTicks > 0 && state.role === "follower") {',
+    replace: "state.fastFailoverTicks > 0) {",
     suites,
   },
   {
     name: "campaigns at the same time as all others whom one asked that cannot win",
     file: "src/raft/election.ts",
-    find: "hurry(state, 1 + state.turnWithout(from) * state.heartbeatTicks);",
+    find: "hurry(state, 1 + state.failoverRankWithout(from) * state.heartbeatTicks);",
     replace: "hurry(state, 1);",
     suites,
   },

@@ -128,8 +128,8 @@ export const diskMutants: readonly Mutant[] = [
   {
     name: "moves a block file up though somebody began to write to it",
     file: "src/worker/tiers/placement.ts",
-    find: "if (isWorthIt() && space.isThere(tier, blockFile.bytes))",
-    replace: "if (space.isThere(tier, blockFile.bytes))",
+    find: "if (isWorthIt() && space.fitsBelowWatermark(tier, blockFile.bytes))",
+    replace: "if (space.fitsBelowWatermark(tier, blockFile.bytes))",
     suites: tiers,
   },
   {
@@ -170,8 +170,8 @@ export const diskMutants: readonly Mutant[] = [
   {
     name: "counts a copy on a failing disk as one that is safe",
     file: "src/master/replication/target-replicas.ts",
-    find: "isStaying(reader, holder) && isSafe(holder)",
-    replace: "isStaying(reader, holder)",
+    find: "acceptsNewReplicas(reader, holder) && isSafe(holder)",
+    replace: "acceptsNewReplicas(reader, holder)",
     suites: ["test/master/replication/replicator.test.ts"],
   },
   {
@@ -191,8 +191,8 @@ export const diskMutants: readonly Mutant[] = [
   {
     name: "reports the first kept block files again and again, and no others",
     file: "src/worker/heartbeat/reporter.ts",
-    find: "this.#kept ??= this.#store.keptInTurn();",
-    replace: "this.#kept = this.#store.keptInTurn();",
+    find: "this.#kept ??= this.#store.dirtyReports();",
+    replace: "this.#kept = this.#store.dirtyReports();",
     suites: ["test/worker/heartbeat/reporter.test.ts"],
   },
 ];

@@ -40,14 +40,14 @@ export const holderMutants: readonly Mutant[] = [
   {
     name: "gives a worker that is drained new bytes to keep",
     file: "src/master/state/content/commands.ts",
-    find: "if (!isRest) needStaying(context, holders);",
+    find: "if (!isRest) requireActiveHolders(context, holders);",
     replace: "",
     suites: ["test/master/state/content/holders.test.ts"],
   },
   {
     name: "drains the last worker that takes what is written",
     file: "src/master/state/worker-commands.ts",
-    find: "if (!others.some(({ id }) => isStaying(context.state, id))) {",
+    find: "if (!others.some(({ id }) => acceptsNewReplicas(context.state, id))) {",
     replace: "if (others.length === 0) {",
     suites: ["test/master/state/content/holders.test.ts"],
   },

@@ -58,7 +58,7 @@ export const lineageMutants: readonly Mutant[] = [
   {
     name: "forgets which version a deleted lineage had made",
     file: "src/master/state/lineage-commands.ts",
-    find: "patchInode(context, inode, { ...withoutLineage(file), madeVersion });",
+    find: "patchInode(context, inode, { ...withoutLineage(file), producedVersion });",
     replace: "patchInode(context, inode, { lineageId: undefined });",
     suites: recovery,
   },

@@ -12,7 +12,7 @@ export const metadataMutants: readonly Mutant[] = [
   {
     name: "leaves the access list as it was when the mode changes",
     file: "src/master/state/namespace/commands.ts",
-    find: "  if (mode !== undefined) chmodList(context, of, mode);\n",
+    find: "  if (mode !== undefined) updateAclForMode(context, of, mode);\n",
     replace: "",
     suites: lists,
   },
@@ -117,7 +117,7 @@ export const metadataMutants: readonly Mutant[] = [
   {
     name: "has a policy copy only what looks new",
     file: "src/master/state/policies/migrations.ts",
-    find: "return madeFrom !== undefined && of.id >= madeFrom;",
+    find: "return newInodesFrom !== undefined && of.id >= newInodesFrom;",
     replace: "return false;",
     suites: ["test/master/state/policies/data-policies.test.ts"],
   },

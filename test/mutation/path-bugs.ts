@@ -18,7 +18,7 @@ export const pathMutants: readonly Mutant[] = [
   {
     name: "tells only the directory above how deep a tree is",
     file: "src/master/state/namespace/heights.ts",
-    find: "up = firstLinkOf(context.state, above.id);",
+    find: "up = primaryLinkOf(context.state, above.id);",
     replace: "up = undefined;",
     suites: depth,
   },
@@ -32,7 +32,7 @@ export const pathMutants: readonly Mutant[] = [
   {
     name: "tells only the nearest quota of what is charged below it",
     file: "src/master/state/quotas/quota-totals.ts",
-    find: "at = firstLinkOf(this.#state, limit)?.parent;",
+    find: "at = primaryLinkOf(this.#state, limit)?.parent;",
     replace: "at = undefined;",
     suites: usage,
   },
@@ -109,8 +109,8 @@ export const pathMutants: readonly Mutant[] = [
   {
     name: "deletes what was only to be freed",
     file: "src/master/state/policies/ttl-commands.ts",
-    find: `if (lifetime?.ttl.action !== "delete" || !hasEnded(`,
-    replace: `if (lifetime === undefined || !hasEnded(`,
+    find: `if (lifetime?.ttl.action !== "delete" || !hasExpired(`,
+    replace: `if (lifetime === undefined || !hasExpired(`,
     suites: ttl,
   },
   {

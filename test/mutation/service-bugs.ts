@@ -43,7 +43,7 @@ export const serviceMutants: readonly Mutant[] = [
   {
     name: "counts a side effect as ended that a worker may go on with",
     file: "src/master/workers/task-dispatcher.ts",
-    find: "if (queued.mayGoOn === true) return;",
+    find: "if (queued.mayBeRunning === true) return;",
     replace: "",
     suites: ["test/worker/writeback/concurrent-change.test.ts"],
   },

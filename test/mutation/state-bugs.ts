@@ -64,7 +64,7 @@ export const stateMutants: readonly Mutant[] = [
   {
     name: "takes the copy of a further name for the file's object",
     file: "src/master/state/mounts/load-commands.ts",
-    find: "if (isContentName(context.state, of, link)) refresh(context, of, entry);",
+    find: "if (isPrimaryLink(context.state, of, link)) refresh(context, of, entry);",
     replace: "refresh(context, of, entry);",
     suites: loading,
   },

@@ -64,7 +64,7 @@ export const storeMutants: readonly Mutant[] = [
   {
     name: "takes two objects for one where a server gives all the same etag",
     file: "src/ufs/s3/bucket.ts",
-    find: "isTelling(of.ETag) && present.ETag === of.ETag",
+    find: "isUsableEtag(of.ETag) && present.ETag === of.ETag",
     replace: "present.ETag === of.ETag",
     suites: faults,
   },
@@ -78,14 +78,14 @@ export const storeMutants: readonly Mutant[] = [
   {
     name: "takes a file out of its layer before its copy is known for one",
     file: "src/ufs/union/copy-up.ts",
-    find: "await layers.mendCopy(path, write, found.stat, going);",
+    find: "await layers.repairProvenance(path, write, found.stat, going);",
     replace: "await Promise.resolve();",
     suites: ["test/ufs/union/moves.test.ts"],
   },
   {
     name: "takes a kept object for an earlier one where all etags are alike",
     file: "src/ufs/s3/responses.ts",
-    find: "[originKey]: printOf(head)",
+    find: "[originKey]: objectFingerprint(head)",
     replace: '[originKey]: "-8-0"',
     suites: ["test/ufs/s3/responses.test.ts"],
   },

@@ -16,7 +16,7 @@ function varied(index: number, term: number): Entry {
 }
 
 describe("raft log", () => {
-  it("behaves as a plain list does, through appends, truncations and compactions", () => {
+  it("behaves as a plain list does, through appends, truncations and compactions [slow]", () => {
     const step = fc.record({
       kind: fc.constantFrom("append", "append", "append", "truncate", "compact"),
       amount: fc.nat(40),

@@ -170,12 +170,12 @@ function checkSequences(
 describe("raft membership under faults", () => {
   const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 80);
 
-  it("keeps one leader a term and every committed entry, and ends in one mind when all is healed", () => {
+  it("keeps one leader a term and every committed entry, and ends in one mind when all is healed [slow]", () => {
     const actions = fc.oneof(...usual, ...lossyNetwork, ...crashes, ...changes);
     checkSequences(actions, { minLength: 20, maxLength: 200, numRuns: runs });
   }).timeout(600_000);
 
-  it("R4: so it does where a leader of a moment changes the members, and another one has done so unseen", () => {
+  it("R4: so it does where a leader of a moment changes the members, and another one has done so unseen [slow]", () => {
     // Joint consensus alone would be enough here, and so would be the no-op before single-server changes; with neither, an
     // even number of voters ends up with two majorities that have nobody in common (Ongaro 2015).
     const drawn = fc.constantFrom(4, 4, 4, 2, 3, 5).chain((voters) => {
@@ -213,7 +213,7 @@ describe("raft membership under faults", () => {
     );
   }).timeout(600_000);
 
-  it("R5: so it does where a leader that few hear is asked for change after change", () => {
+  it("R5: so it does where a leader that few hear is asked for change after change [slow]", () => {
     // Two changes that are in flight at once can leave the new voters a majority that has no old voter in common with
     // those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2 n3} of {n1 n2 n3}.
     const drawn = fc.record({

@@ -65,12 +65,12 @@ async function demandProgressOfCore(simulation: RaftSimulation): Promise<void> {
     return configuration !== undefined && membersOf(configuration).includes(id);
   };
   // A learner of a change that came to nothing may be switched off, while a node that is cut off still goes by it.
-  const isThere = ({ id, machine, isRetired }: SimulatedNode) =>
+  const fitsBelowWatermark = ({ id, machine, isRetired }: SimulatedNode) =>
     machine.index >= goal || isRetired || !isMember(id);
   await simulation.until(
     `the healed nodes ${core.map(({ id }) => id).join(" ")} commit, apply and answer`,
     () =>
-      (isPartial ? core.some(isThere) : core.every(isThere)) &&
+      (isPartial ? core.some(fitsBelowWatermark) : core.every(fitsBelowWatermark)) &&
       clients.writes > writes &&
       clients.reads > reads,
   );

@@ -43,7 +43,7 @@ describe("the host of a simulated master", function () {
   this.timeout(60_000);
   const seeds = [1, 2, 3, 4, 5];
 
-  it("R25: a follower that was stopped reads what waits for it before it campaigns", async () => {
+  it("R25: a follower that was stopped reads what waits for it before it campaigns [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       const leader = await leaderOf(simulation);
@@ -59,7 +59,7 @@ describe("the host of a simulated master", function () {
     }
   });
 
-  it("R25: a clock that jumps forward makes nobody campaign", async () => {
+  it("R25: a clock that jumps forward makes nobody campaign [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       await leaderOf(simulation);
@@ -85,7 +85,7 @@ describe("the host of a simulated master", function () {
     }
   });
 
-  it("a follower whose disk stalls, fills up or is slow holds nobody up, and catches up", async () => {
+  it("a follower whose disk stalls, fills up or is slow holds nobody up, and catches up [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       const leader = await leaderOf(simulation);
@@ -107,8 +107,8 @@ describe("the host of a simulated master", function () {
         files.isFull = false;
         files.slowness = 1;
         const goal = simulation.invariants.lastCommitted;
-        const isThere = () => stalled!.machine.index >= goal;
-        await simulation.until("it catches up", isThere, 10_000);
+        const fitsBelowWatermark = () => stalled!.machine.index >= goal;
+        await simulation.until("it catches up", fitsBelowWatermark, 10_000);
       }
     }
   });
@@ -127,7 +127,7 @@ describe("the host of a simulated master", function () {
     }
   });
 
-  it("a node whose journal is damaged refuses to start, and a new one takes its place", async () => {
+  it("a node whose journal is damaged refuses to start, and a new one takes its place [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       const leader = await leaderOf(simulation);

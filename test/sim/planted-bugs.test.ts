@@ -22,7 +22,7 @@ describe("raft simulation with a planted bug", function () {
   this.timeout(120_000);
 
   for (const [name, { claim, ...bug }] of Object.entries(plantedBugs)) {
-    it(`finds a node that ${name}`, async () => {
+    it(`finds a node that ${name} [slow]`, async () => {
       const finding = await found(bug);
       assert.ok(finding !== undefined, `${seeds} seeds do not find it`);
       assert.match(finding.claim, claim);

@@ -7,7 +7,7 @@ import type { Position, SessionId } from "../../src/lib/ids.ts";
 import type { Schema } from "../../src/lib/codec/schema.ts";
 import { sessionKey } from "../../src/master/state/core/keys.ts";
 import { session } from "../../src/master/state/core/model.ts";
-import { admit, remember } from "../../src/master/state/sessions/session-table.ts";
+import { admit, cacheResponse } from "../../src/master/state/sessions/session-table.ts";
 import type { StateWriter } from "../../src/master/metastore/types.ts";
 import type { Request } from "../../src/rpc/protocol/commands.ts";
 
@@ -30,7 +30,7 @@ export function serve(
   const clientRequest: Request = { ...request, atomic: false, commands: [] };
   const admission = admit(state, clientRequest, 0);
   if (admission.kind === "execute" && remembers) {
-    remember(state, clientRequest, { position: place, results: [] });
+    cacheResponse(state, clientRequest, { position: place, results: [] });
   }
   const position = admission.kind === "replay" ? admission.position : place;
   return { rows: state.rows, kind: admission.kind, position };

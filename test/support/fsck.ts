@@ -71,7 +71,7 @@ async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[]
   let ruin: WeirError | undefined;
   for (const { dataDir } of masters) {
     try {
-      const end = await checkOffline(dataDir, { limit: maxFindings, told: () => undefined });
+      const end = await checkOffline(dataDir, { limit: maxFindings, onProgress: () => undefined });
       if (end.index > 0) return without(byFaults, end.findings);
     } catch (thrown) {
       if (hasCode(thrown, "Corrupt")) ruin = thrown;

@@ -11,9 +11,9 @@ export class KeyOrder {
   #added: string[] = [];
   #gone = 0;
 
-  constructor(keys: Iterable<string>, isThere: (key: string) => boolean) {
+  constructor(keys: Iterable<string>, fitsBelowWatermark: (key: string) => boolean) {
     this.#added = [...keys];
-    this.#isThere = isThere;
+    this.#isThere = fitsBelowWatermark;
   }
 
   add(key: string): void {

@@ -6,7 +6,7 @@ import { writeFileSync } from "node:fs";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { WeirError } from "../../src/lib/errors.ts";
 import { createLogger } from "../../src/lib/logger.ts";
-import { die, sayReady, stopOnSignals } from "../../src/lib/os/process.ts";
+import { die, reportReady, stopOnSignals } from "../../src/lib/os/process.ts";
 
 const [markPath, end] = process.argv.slice(2) as [string, "wait" | "die"];
 const operation = "Cannot go on as a test";
@@ -15,7 +15,7 @@ process.on("unhandledRejection", (error) => die(error, operation));
 
 const logger = createLogger("child");
 stopOnSignals({ stop: () => setImmediate(), logger, operation });
-sayReady({ pid: process.pid });
+reportReady({ pid: process.pid });
 for (let round = 0; round < 40; round++) {
   for (let i = 0; i < 10; i++) logger.info({ round, i, text: "x".repeat(10_000) }, "working");
   // Time for writes to fail, and for their errors to come back.

@@ -207,7 +207,7 @@ describe("a store under guard", () => {
       await Promise.all(all);
       stubborn.mood = "well";
       assert.equal(stubborn.inFlight, 4);
-      guarded.health.answered();
+      guarded.health.recordResponse();
       const { length } = stubborn.calls;
       const waiting = guarded.stat("f");
       await turn();
@@ -322,7 +322,7 @@ describe("a store under guard", () => {
       await assert.rejects(removing, (thrown) => hasCode(thrown, "DeadlineExceeded"));
     });
 
-    it("lets a removal take as long as it takes while the store answers", async () => {
+    it("lets a removal take as long as it takes while the store answers [slow]", async () => {
       stubborn.mood = "silent";
       const removing = guarded.delete("f", { of: "file" });
       await reached();

@@ -58,7 +58,7 @@ describe("the address of a store", () => {
     await rm(directory, { recursive: true });
   });
 
-  it("opens a bucket without a word on standard error, and leaves the environment as it was", () => {
+  it("opens a bucket without a word on standard error, and leaves the environment as it was [slow]", () => {
     const script = `
       import { openUfs } from ${JSON.stringify(new URL("../../src/ufs/open.ts", import.meta.url))};
       const before = JSON.stringify(process.env);
@@ -70,7 +70,7 @@ describe("the address of a store", () => {
     assert.deepEqual([ended.status, ended.stderr], [0, ""]);
   });
 
-  it("is refused with what to give where a bucket wants credentials and has none", () => {
+  it("is refused with what to give where a bucket wants credentials and has none [slow]", () => {
     const script = `
       import { validateUri } from ${JSON.stringify(new URL("../../src/ufs/open.ts", import.meta.url))};
       await validateUri("s3://bucket", { endpoint: "http://127.0.0.1:1" })
@@ -85,7 +85,7 @@ describe("the address of a store", () => {
     );
   });
 
-  it("is refused as Unavailable when nobody listens at the endpoint", async () => {
+  it("is refused as Unavailable when nobody listens at the endpoint [slow]", async () => {
     const server = createServer().listen(0, "127.0.0.1");
     await new Promise((resolve) => server.once("listening", resolve));
     const { port } = server.address() as { port: number };

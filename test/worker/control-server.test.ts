@@ -158,13 +158,13 @@ describe("a worker's control server", () => {
     const client = connect();
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
     const blockFile = blockStore.peek(blockFileOf(1))!;
-    blockFile.isUnsure = true;
+    blockFile.isUnverified = true;
     assert.equal(await lease(client, 1), undefined);
-    await until(() => !blockFile.isUnsure, "the copy to be compared with its sums");
+    await until(() => !blockFile.isUnverified, "the copy to be compared with its sums");
     assert.ok(await lease(client, 1));
     // The running check has yet to record its result, and new callers share that result.
     await blockStore.checks.check(blockFile);
-    blockFile.isUnsure = true;
+    blockFile.isUnverified = true;
     await flipByte(blockFile.path, 100);
     assert.equal(await lease(client, 1), undefined);
     await until(() => blockFile.dropped, "the damaged copy to go");
@@ -185,7 +185,7 @@ describe("a worker's control server", () => {
     assert.equal(blockStore.peek(blockFileOf(1))!.leases, 0);
   });
 
-  it("ends the leases of a client that disconnects, and of one that does not renew", async () => {
+  it("ends the leases of a client that disconnects, and of one that does not renew [slow]", async () => {
     await start(300);
     const [gone, silent, lively] = [connect(), connect(), connect()];
     for (const client of [gone, silent, lively]) {

@@ -54,12 +54,12 @@ export async function mountInBackground(options: {
   child.unref();
   try {
     for (const endMs = performance.now() + readyTimeoutMs; ; ) {
-      const hasEnded =
+      const hasExpired =
         child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
       const logText = textFrom(log, offset);
       const ready = readinessIn(logText, child.pid);
       if (ready !== undefined) return ready;
-      if (hasEnded) throw failureOf(logText, child, path);
+      if (hasExpired) throw failureOf(logText, child, path);
       if (performance.now() > endMs) {
         throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
       }
@@ -97,7 +97,7 @@ export function readinessIn(logText: string, pid: number | undefined): MountRead
 }
 
 /** Extracts the last plain-text error, which may span lines, from a log of JSON lines. */
-export function complaintIn(logText: string): string | undefined {
+export function lastErrorIn(logText: string): string | undefined {
   const lines = logText.split("\n");
   const start = lines.findLastIndex((line) => line.startsWith("Cannot "));
   if (start < 0) return undefined;
@@ -115,6 +115,6 @@ function failureOf(
   const code = codes.find((each) => exitCodeOf[each] === exitCode) ?? "Internal";
   const exitReason = signalCode ?? `status ${String(exitCode)}`;
   const text =
-    complaintIn(logText) ?? `Cannot mount: the process ended (${exitReason}); see "${log}"`;
+    lastErrorIn(logText) ?? `Cannot mount: the process ended (${exitReason}); see "${log}"`;
   return new WeirError(code, text);
 }

@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { requestRestart } from "../../lib/os/mount-control.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import { shellWord } from "../shell-word.ts";
-import { seenMounts } from "./seen-mount.ts";
+import { listFuseMounts } from "./list.ts";
 
 /**
  * Returns the pid of the new process once it serves the mount at `directory`.
@@ -11,7 +11,7 @@ import { seenMounts } from "./seen-mount.ts";
  */
 export async function restartMount(directory: string): Promise<number> {
   const operation = `Cannot restart the mount at "${directory}"`;
-  const mount = (await seenMounts()).findLast((each) => each.directory === directory);
+  const mount = (await listFuseMounts()).findLast((each) => each.directory === directory);
   const device = mountAt(directory)?.device;
   if (mount === undefined || device === undefined) {
     throw new WeirError(

@@ -6,7 +6,7 @@ import { readdirSync, rmdirSync } from "node:fs";
 import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { isOfWeir, mountAt } from "../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { isAlive, signalProcess } from "../../lib/os/process-identity.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { abortConnection, unmount } from "./mounts.ts";
@@ -22,7 +22,7 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
   const done: string[] = [];
   const left = readPidFiles(layout.run).filter(({ name }) => name !== supervisorName);
   // Unmount first, so that a live daemon exits cleanly. Never access the mount: it may hang.
-  if (isOfWeir(mountAt(layout.mountPoint))) {
+  if (isWeirMount(mountAt(layout.mountPoint))) {
     const served = left.some(({ name, identity }) => name === "fuse" && isAlive(identity));
     if (!served) abortConnection(layout.mountPoint);
     if (!(await unmount(layout.mountPoint))) {

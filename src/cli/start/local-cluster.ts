@@ -26,7 +26,7 @@ import {
   workerNames,
 } from "./local-config.ts";
 import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
-import { autoPorts, type ClusterPorts, requireFree, usualPorts } from "./ports.ts";
+import { autoPorts, type ClusterPorts, requireFree, defaultClusterPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
 import { argumentsOf } from "./programs.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
@@ -93,7 +93,7 @@ export class LocalCluster {
         options.onEvent(`left by an earlier start: ${line}`);
       const nats = requireNatsServer();
       if (options.fuse) requireFuse(layout);
-      const ports = options.ports === "auto" ? await autoPorts(3) : usualPorts;
+      const ports = options.ports === "auto" ? await autoPorts(3) : defaultClusterPorts;
       await requireFree(ports);
       parts = await prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);

@@ -9,7 +9,7 @@ export interface ClusterPorts {
 }
 
 /** The port after each master's RPC port is reserved for its web server. */
-export const usualPorts: ClusterPorts = {
+export const defaultClusterPorts: ClusterPorts = {
   nats: 4222,
   masters: [
     { rpc: 19998, raft: 19200 },

@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import { argumentsOf } from "../start/programs.ts";
 import { StepFailure } from "./step.ts";
 
-export interface Ran {
+export interface TimedOutput {
   readonly stdout: string;
   readonly durationMs: number;
 }
@@ -34,7 +34,11 @@ export class Runner {
    * Runs a program to completion.
    * @throws StepFailure with the last lines of output if the exit status is not 0
    */
-  async run(program: string, args: readonly string[], options: RunOptions = {}): Promise<Ran> {
+  async run(
+    program: string,
+    args: readonly string[],
+    options: RunOptions = {},
+  ): Promise<TimedOutput> {
     const limitMs = options.limitMs ?? defaultLimitMs;
     const startedMs = performance.now();
     const words = program === process.execPath ? ["weir", ...args.slice(1)] : [program, ...args];
@@ -70,7 +74,7 @@ export class Runner {
   }
 
   /** Runs this `weir` as a user would, against the tour's cluster. */
-  weir(args: readonly string[], options: RunOptions = {}): Promise<Ran> {
+  weir(args: readonly string[], options: RunOptions = {}): Promise<TimedOutput> {
     const separator = args.indexOf("--");
     const place = separator === -1 ? args.length : separator;
     const own = [...args.slice(0, place), "--config", this.#config, ...args.slice(place)];

@@ -68,7 +68,7 @@ export class PathPolicies {
   }
 
   /** Counts under-replicated files and lists up to 1,000 of them. Superuser only. */
-  async short(): Promise<Infer<typeof masterApi.underReplicatedPaths.response>> {
+  async listUnderReplicated(): Promise<Infer<typeof masterApi.underReplicatedPaths.response>> {
     return await this.#paths.read(masterApi.underReplicatedPaths, { limit: 1000 });
   }
 

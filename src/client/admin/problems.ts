@@ -1,9 +1,9 @@
 /** Lists the cluster's problems: those that the leader finds, and those that only a client sees. */
 import type { Config } from "../../lib/config/config.ts";
-import { isAnsweringMount } from "../../lib/os/dead-mount.ts";
+import { isResponsiveMount } from "../../lib/os/dead-mount.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
-import { isOfWeir, mountAt } from "../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
@@ -43,7 +43,7 @@ async function askLeader(masters: MasterConnection, deadlineMs: number): Promise
 /** Checks the configured mount point alone: a dead mount elsewhere may be another cluster's. */
 async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
   const mounted = mountAt(mountPoint);
-  if (mounted === undefined || !isOfWeir(mounted)) return [];
+  if (mounted === undefined || !isWeirMount(mounted)) return [];
   const report = (state: string, hint: string) => [
     newProblem({ kind: "deadMount", message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
   ];
@@ -53,6 +53,6 @@ async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[
     if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];
     return report("does not answer", `End its process, which is then replaced: kill -9 ${pid}`);
   }
-  if (await isAnsweringMount(mountPoint)) return [];
+  if (await isResponsiveMount(mountPoint)) return [];
   return report("is dead: no process serves it", "Run weir fuse umount, then weir fuse mount");
 }

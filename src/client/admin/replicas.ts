@@ -7,7 +7,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, Segment, UfsObject, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { inPages } from "../read/layouts.ts";
 import type { Paths } from "../paths.ts";
-import { untilFree } from "../retry-while-busy.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
 
 /** A mount learns of a last close shortly after close(2) has returned. */
 const lastCloseWaitMs = 2000;
@@ -57,7 +57,7 @@ export class Replicas {
       }
     }
     for (const [inode, request] of busy) {
-      await untilFree({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
+      await retryWhileBusy({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
       if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
     }
     return files;

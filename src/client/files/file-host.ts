@@ -6,7 +6,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { chooseChain } from "../write/chain.ts";
 import { BlockFileOpener } from "../write/block-file-opener.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
-import { moveToDisk, syncKept } from "../write/late-sync.ts";
+import { moveToDisk, syncDirtyData } from "../write/late-sync.ts";
 import type { Layouts } from "../read/layouts.ts";
 import type { FileHost } from "./open-file.ts";
 import type { Candidate } from "../write/placement.ts";
@@ -55,8 +55,8 @@ export function makeFileHost(
     defaultWriteType: writeType,
     freshStatus: (inode) => metadata.freshStatus(inode),
     // Use the client's own identity: a caller with only write access cannot fetch layouts.
-    syncKept: (inode) =>
-      syncKept(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
+    syncDirtyData: (inode) =>
+      syncDirtyData(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
         (error: unknown) => syncToUfs(inode, error),
       ),
     isSessionResumed: () => options.session.isResumed,
@@ -102,14 +102,14 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       moveToDisk(blockFile, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),
-    makeWhole: async (inode) => {
+    recoverIfLost: async (inode) => {
       await masters.call(
         masterApi.recover,
         { inode },
         { deadlineMs: attemptTimeoutMs, idempotent: true },
       );
     },
-    hearsRecalls: () => shared.isTold,
+    receivesRecalls: () => shared.isFeedLive,
     onCommitted: (status, at, from) => {
       ownVersions.made(status.inode, { from, to: status.version });
       cache.putResult(status, at);

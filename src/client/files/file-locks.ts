@@ -23,7 +23,7 @@ import {
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
-import type { AnswerTime } from "../metadata/cache.ts";
+import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 
 /** Polling intervals of a lock wait, with and without the change feed. */
@@ -190,10 +190,10 @@ export class FileLocks {
       });
       // Watch before querying, to avoid a lost wake-up.
       const unwatch = this.#shared.lockOwners.watch(wait, wake);
-      const stop = clock.after(this.#shared.isTold ? pollWithFeedMs : pollWithoutFeedMs, wake);
+      const stop = clock.after(this.#shared.isFeedLive ? pollWithFeedMs : pollWithoutFeedMs, wake);
       signal?.addEventListener("abort", wake, { once: true });
       try {
-        const { askedMs } = cache.mark();
+        const { requestedAtMs } = cache.mark();
         const request = { inode, lock, wait };
         const looking = this.#metadata.read(masterApi.testLock, request).catch((error: unknown) => {
           // The wait survives a master outage.
@@ -205,7 +205,7 @@ export class FileLocks {
         if (isInterrupted()) return await this.#interrupted(inode, lock, wait);
         if (found?.isHeld === true) {
           const { status, appliedIndex: index } = found;
-          cache.putStatus(status, { index, askedMs });
+          cache.putStatus(status, { index, requestedAtMs });
           return this.#followed(status);
         }
         if (found?.isWaiting === false) return undefined;
@@ -240,7 +240,7 @@ export class FileLocks {
     throw new WeirError("Cancelled", `${locking(inode)}: the wait for it was interrupted`);
   }
 
-  #seen(status: FileStatus, at: AnswerTime): FileStatus {
+  #seen(status: FileStatus, at: ResponseFreshness): FileStatus {
     this.#options.cache.putResult(status, at);
     return this.#followed(status);
   }

@@ -37,7 +37,7 @@ export interface FileHost {
   /** Waits until the UFS has this version or a later one. */
   waitPersisted(inode: InodeId, version: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
-  syncKept(inode: InodeId): Promise<number>;
+  syncDirtyData(inode: InodeId): Promise<number>;
   /** Evicts the cached replicas of a persisted file. */
   free(inode: InodeId): Promise<void>;
   isSessionResumed(): boolean;
@@ -60,7 +60,7 @@ export class SharedFile {
   /** Versions that the masters retain for this client. */
   readonly held = new Set<number>();
   /** The latest version written here if it may be unpersisted; otherwise 0. */
-  unstoredVersion = 0;
+  unpersistedVersion = 0;
   /** The newest status reported to a caller, who may read up to its size. */
   #shown: FileStatus | undefined;
 
@@ -92,7 +92,7 @@ export class SharedFile {
   }
 
   committed(status: FileStatus): void {
-    this.unstoredVersion = status.persistence === "persisted" ? 0 : status.version;
+    this.unpersistedVersion = status.persistence === "persisted" ? 0 : status.version;
     this.follow(status);
   }
 
@@ -102,7 +102,7 @@ export class SharedFile {
   }
 
   failed(error: WeirError): void {
-    for (const handle of this.handles) handle.stick(error);
+    for (const handle of this.handles) handle.failIfWritten(error);
     this.writer = undefined;
   }
 
@@ -314,7 +314,7 @@ export class OpenFile implements FileHandle {
       return;
     }
     if (!isOurs && synced.has(inode, version)) return;
-    const syncedVersion = await this.#host.syncKept(inode);
+    const syncedVersion = await this.#host.syncDirtyData(inode);
     synced.note(inode, syncedVersion);
     writer?.synced(syncedVersion);
   }
@@ -366,7 +366,7 @@ export class OpenFile implements FileHandle {
   }
 
   /** Fails the handle permanently if it took part in the lost write. */
-  stick(error: WeirError): void {
+  failIfWritten(error: WeirError): void {
     if (this.#wrote || this.draft === "overwrite") this.lose(error);
   }
 
@@ -441,13 +441,13 @@ export class OpenFile implements FileHandle {
   /** For write-through types, waits until all of this client's commits are in the UFS. */
   async #untilPersisted(): Promise<void> {
     if (!this.#isWriteThrough) return;
-    const { unstoredVersion } = this.#file;
-    if (unstoredVersion <= this.#awaitedVersion) return;
+    const { unpersistedVersion } = this.#file;
+    if (unpersistedVersion <= this.#awaitedVersion) return;
     // Report a write-back failure only once.
-    this.#awaitedVersion = unstoredVersion;
+    this.#awaitedVersion = unpersistedVersion;
     try {
-      await this.#host.waitPersisted(this.#file.inode, unstoredVersion);
-      if (this.#file.unstoredVersion === unstoredVersion) this.#file.unstoredVersion = 0;
+      await this.#host.waitPersisted(this.#file.inode, unpersistedVersion);
+      if (this.#file.unpersistedVersion === unpersistedVersion) this.#file.unpersistedVersion = 0;
       if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {
       // The data is committed despite the error.

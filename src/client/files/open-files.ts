@@ -20,7 +20,7 @@ import type { Layouts } from "../read/layouts.ts";
 import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
-import { untilFree } from "../retry-while-busy.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
 
 export class OpenFiles {
   readonly #session: Session;
@@ -66,7 +66,7 @@ export class OpenFiles {
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
     const { writeReplicas, append, followsCuts } = options;
-    const { status, writeId } = await untilFree(this.#host.writes, () =>
+    const { status, writeId } = await retryWhileBusy(this.#host.writes, () =>
       this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
     );
     const file = this.#file(status.inode);

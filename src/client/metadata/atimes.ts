@@ -7,7 +7,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { lagsBehind } from "../../rpc/posix/relatime.ts";
+import { needsAtimeUpdate } from "../../rpc/posix/relatime.ts";
 
 const flushIntervalMs = 5000;
 
@@ -27,7 +27,8 @@ export class Atimes {
   read(status: FileStatus): void {
     const wallMs = this.#clock.wallMs();
     const sec = Math.floor(wallMs / 1000);
-    if (!lagsBehind(status, { sec, nsec: Math.floor(wallMs - sec * 1000) * 1_000_000 })) return;
+    if (!needsAtimeUpdate(status, { sec, nsec: Math.floor(wallMs - sec * 1000) * 1_000_000 }))
+      return;
     this.#reads.set(status.inode, this.#clock.monotonicMs());
     if (this.#reads.size >= maxAtimes) void this.tell();
     this.#cancelTimer ??= this.#clock.after(flushIntervalMs, () => void this.tell());

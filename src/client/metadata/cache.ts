@@ -24,18 +24,18 @@ const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
 /** The freshness of a response. */
-export interface AnswerTime {
+export interface ResponseFreshness {
   /** A read reflects all changes up to this log index; a command, earlier entries and itself. */
   readonly index: number;
   /** Monotonic time of the request. The response reflects everything acknowledged before it. */
-  readonly askedMs: number;
+  readonly requestedAtMs: number;
 }
 
 interface CacheEntry<T> {
   readonly value: T;
   /** The value reflects changes up to this log index. */
   readonly index: number;
-  readonly askedMs: number;
+  readonly requestedAtMs: number;
   /** For a negative entry, which has no index: the count of changes seen before the request. */
   readonly heard?: number;
 }
@@ -44,7 +44,7 @@ interface CacheEntry<T> {
 export interface Mark {
   /** Number of changes seen so far. */
   readonly heard: number;
-  readonly askedMs: number;
+  readonly requestedAtMs: number;
 }
 
 export class MetadataCache implements ChangeListener {
@@ -103,7 +103,7 @@ export class MetadataCache implements ChangeListener {
 
   /** Call this before sending a request whose response will be cached. */
   mark(): Mark {
-    return { heard: this.#changeCount, askedMs: this.#clock.monotonicMs() };
+    return { heard: this.#changeCount, requestedAtMs: this.#clock.monotonicMs() };
   }
 
   status(inode: InodeId): FileStatus | undefined {
@@ -126,25 +126,30 @@ export class MetadataCache implements ChangeListener {
   }
 
   /** Caches the status returned by a read. */
-  putStatus(status: FileStatus, { index, askedMs }: AnswerTime): void {
+  putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     if (status.attributesPending === true) return;
     if (index < this.#changed.of(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
-    this.#statuses.set(status.inode, { value: status, index, askedMs });
+    this.#statuses.set(status.inode, { value: status, index, requestedAtMs });
   }
 
-  putName(parent: InodeId, name: string, inode: InodeId, { index, askedMs }: AnswerTime): void {
+  putName(
+    parent: InodeId,
+    name: string,
+    inode: InodeId,
+    { index, requestedAtMs }: ResponseFreshness,
+  ): void {
     const key = nameKey(parent, name);
     if (index < this.#changed.of(key).index) return;
     if (index < (this.#names.get(key)?.index ?? 0)) return;
-    this.#names.set(key, { value: inode, index, askedMs });
+    this.#names.set(key, { value: inode, index, requestedAtMs });
   }
 
   /** Caches a negative entry, unless the name has changed since the mark. */
-  putAbsence(parent: InodeId, name: string, { heard, askedMs }: Mark): void {
+  putAbsence(parent: InodeId, name: string, { heard, requestedAtMs }: Mark): void {
     const key = nameKey(parent, name);
     if (this.#live && this.#changed.of(key).heard <= heard) {
-      this.#names.set(key, { value: undefined, index: 0, askedMs, heard });
+      this.#names.set(key, { value: undefined, index: 0, requestedAtMs, heard });
     }
   }
 
@@ -152,30 +157,30 @@ export class MetadataCache implements ChangeListener {
    * Caches a command result. Later commands in the same log entry may supersede it, so a feed event
    * for that entry invalidates it, whichever arrives first.
    */
-  putResult(status: FileStatus, { index, askedMs }: AnswerTime): void {
+  putResult(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     const isNews = index > this.#changed.of(status.inode).index;
     this.invalidateStatus(status.inode, index);
     if (status.attributesPending === true) return;
     // A status that is still cached reflects the whole log entry.
     if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
-    this.#statuses.set(status.inode, { value: status, index: index - 1, askedMs });
+    this.#statuses.set(status.inode, { value: status, index: index - 1, requestedAtMs });
   }
 
-  putNameResult(parent: InodeId, name: string, inode: InodeId, at: AnswerTime): void {
-    const { index, askedMs } = at;
+  putNameResult(parent: InodeId, name: string, inode: InodeId, at: ResponseFreshness): void {
+    const { index, requestedAtMs } = at;
     const key = nameKey(parent, name);
     const isNews = index > this.#changed.of(key).index;
     this.invalidateName(parent, name, index);
     if (!isNews || this.#names.get(key) !== undefined) return;
-    this.#names.set(key, { value: inode, index: index - 1, askedMs });
+    this.#names.set(key, { value: inode, index: index - 1, requestedAtMs });
   }
 
   /** Caches the post-op attributes returned with this client's commands. */
   putPostOpAttributes(
     { appliedIndex: index, statuses, named }: PostOpAttributes,
-    { commands, results, askedMs }: Parameters<PostOpAttributesListener>[1],
+    { commands, results, requestedAtMs }: Parameters<PostOpAttributesListener>[1],
   ): void {
-    const at = { index, askedMs };
+    const at = { index, requestedAtMs };
     for (const status of statuses) this.putStatus(status, at);
     for (const place of named) {
       const command = commands[place];
@@ -217,7 +222,7 @@ export class MetadataCache implements ChangeListener {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();
-    const ageMs = nowMs - entry.askedMs;
+    const ageMs = nowMs - entry.requestedAtMs;
     const lifetimeMs = this.#live ? feedLifetimeMs : blindLifetimeMs;
     if (ageMs >= lifetimeMs) {
       map.delete(key);

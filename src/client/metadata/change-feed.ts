@@ -80,14 +80,14 @@ export class ChangeFeed {
       signal.addEventListener("abort", end, { once: true });
       let progress: FeedProgress | undefined;
       try {
-        const askedMs = this.#clock.monotonicMs();
+        const requestedAtMs = this.#clock.monotonicMs();
         const { appliedIndex } = await fetchIndexes(master, firstAnswerMs, over.signal);
         const items = master.stream(masterApi.subscribe, { after: appliedIndex }, over);
         // From now on every later change arrives, or the stream fails.
         this.#listener.onLive(true, appliedIndex);
         progress = new FeedProgress({
           index: appliedIndex,
-          confirmedMs: askedMs,
+          confirmedMs: requestedAtMs,
           clock: this.#clock,
           onConfirmed: (atMs) => this.#listener.onConfirmed(atMs),
           onSilence: end,
@@ -118,10 +118,10 @@ export class ChangeFeed {
     signal: AbortSignal,
   ): Promise<void> {
     while (!signal.aborted) {
-      const askedMs = this.#clock.monotonicMs();
+      const requestedAtMs = this.#clock.monotonicMs();
       try {
         const { feedIndex } = await fetchIndexes(master, feedSilenceMs, signal);
-        progress.confirm(feedIndex, askedMs);
+        progress.confirm(feedIndex, requestedAtMs);
       } catch {
         // No leader, or the master is unreachable. Retry until the feed times out.
       }
@@ -152,7 +152,7 @@ class FeedProgress {
   /** All changes up to this log index were delivered. */
   index: number;
   /** Confirmations, in order, whose index the feed has not reached yet. */
-  readonly #ahead: { readonly index: number; readonly askedMs: number }[] = [];
+  readonly #ahead: { readonly index: number; readonly requestedAtMs: number }[] = [];
   readonly #clock: Clock;
   readonly #onConfirmed: (atMs: number) => void;
   readonly #onSilence: () => void;
@@ -177,13 +177,13 @@ class FeedProgress {
   reaches(index: number): void {
     this.index = Math.max(this.index, index);
     while (this.#ahead.length > 0 && this.#ahead[0]!.index <= this.index) {
-      this.#confirmed(this.#ahead.shift()!.askedMs);
+      this.#confirmed(this.#ahead.shift()!.requestedAtMs);
     }
   }
 
   /** Confirms the feed up to the given time once it reaches `index`. */
-  confirm(index: number, askedMs: number): void {
-    this.#ahead.push({ index, askedMs });
+  confirm(index: number, requestedAtMs: number): void {
+    this.#ahead.push({ index, requestedAtMs });
     this.reaches(this.index);
   }
 

@@ -14,7 +14,7 @@ import {
 import type { AttributeChanges, Ownership, RenameOptions } from "../file-system.ts";
 import { lowerHeights } from "./heights.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
-import type { AnswerTime, MetadataCache } from "./cache.ts";
+import type { ResponseFreshness, MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
 import type { PathPlace } from "../path-names.ts";
 import type { Session } from "../session.ts";
@@ -234,7 +234,7 @@ export class InodeCommands {
     parent: InodeId,
     name: string,
     status: FileStatus | undefined,
-    at: AnswerTime,
+    at: ResponseFreshness,
   ): FileStatus {
     if (status === undefined) {
       throw new WeirError(
@@ -260,7 +260,7 @@ export class InodeCommands {
   async #refreshed(
     inode: InodeId,
     status: FileStatus | undefined,
-    at: AnswerTime,
+    at: ResponseFreshness,
   ): Promise<FileStatus> {
     if (status === undefined) this.#cache.invalidateStatus(inode, at.index);
     else this.#cache.putResult(status, at);

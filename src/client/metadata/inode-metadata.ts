@@ -56,7 +56,7 @@ export class InodeMetadata {
         name,
         consistency: "linearizable",
       });
-      const at = { index: appliedIndex, askedMs: mark.askedMs };
+      const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.#cache.putName(parent, name, status.inode, at);
       this.#cache.putStatus(status, at);
       return this.overlaid(status);
@@ -109,21 +109,21 @@ export class InodeMetadata {
 
   /** Fetches the status from the masters. The caller must have the permission bits `access`. */
   async freshStatus(inode: InodeId, access?: number): Promise<FileStatus> {
-    const { askedMs } = this.#cache.mark();
+    const { requestedAtMs } = this.#cache.mark();
     const { status, appliedIndex } = await this.read(masterApi.getStatus, {
       inode,
       consistency: "linearizable",
       access,
     });
-    this.#cache.putStatus(status, { index: appliedIndex, askedMs });
+    this.#cache.putStatus(status, { index: appliedIndex, requestedAtMs });
     return status;
   }
 
   /** Fetches a file's write-back progress. */
   async persistProgress(inode: InodeId): Promise<PersistProgress> {
-    const { askedMs } = this.#cache.mark();
+    const { requestedAtMs } = this.#cache.mark();
     const progress = await this.read(masterApi.persistProgress, { inode });
-    this.#cache.putStatus(progress.status, { index: progress.appliedIndex, askedMs });
+    this.#cache.putStatus(progress.status, { index: progress.appliedIndex, requestedAtMs });
     return progress;
   }
 
@@ -131,7 +131,7 @@ export class InodeMetadata {
   async *list(directory: InodeId, from?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
     let after = from;
     for (;;) {
-      const { askedMs } = this.#cache.mark();
+      const { requestedAtMs } = this.#cache.mark();
       const page = await this.read(masterApi.list, {
         directory,
         after,
@@ -139,7 +139,7 @@ export class InodeMetadata {
         limit: listPageSize,
         consistency: "linearizable",
       });
-      const at = { index: page.appliedIndex, askedMs };
+      const at = { index: page.appliedIndex, requestedAtMs };
       // Cache the whole page before yielding, because the consumer may be slow.
       for (const { name, status } of page.entries) {
         this.#cache.putName(directory, name, status.inode, at);

@@ -26,7 +26,7 @@ import {
   samePlaces,
   segmentAt,
 } from "./layouts.ts";
-import type { LocalStorage, StoredBlock } from "../short-circuit/local-storage.ts";
+import type { LocalStorage, UfsBlock } from "../short-circuit/local-storage.ts";
 import { ReadAhead, type ReadBudget } from "./read-ahead.ts";
 import { ReadRun } from "./sequential-run.ts";
 import type { Workers } from "../workers.ts";
@@ -209,11 +209,11 @@ export class FileReader {
         if (!isRetryable(error) || this.#closed) throw error;
         if (clock.monotonicMs() >= endMs) throw error;
         if (attempt > 0) await sleep(backoffMs(attempt, 20, 500));
-        const askedMs = clock.monotonicMs();
+        const requestedAtMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);
         // Time spent waiting for recovery does not count toward the read timeout.
         endMs = Math.min(
-          endMs + clock.monotonicMs() - askedMs,
+          endMs + clock.monotonicMs() - requestedAtMs,
           startMs + operationTimeoutMs + recoveryWaitMs,
         );
       }
@@ -380,7 +380,7 @@ export class FileReader {
     this.#loadedAhead = starts;
   }
 
-  async #load(layout: FileLayout, block: StoredBlock): Promise<void> {
+  async #load(layout: FileLayout, block: UfsBlock): Promise<void> {
     const end = block.blockIndex * layout.blockSizeBytes + block.blockLength;
     if (end <= (this.#sources.local.opened(block.blockFile)?.length ?? 0)) return;
     const worker = await this.#loaderOf(layout, block);
@@ -409,7 +409,7 @@ export class FileReader {
   }
 
   /** Picks the co-located worker to load a block, preferring one that already has it. */
-  async #loaderOf(layout: FileLayout, { locations }: StoredBlock): Promise<WorkerId | undefined> {
+  async #loaderOf(layout: FileLayout, { locations }: UfsBlock): Promise<WorkerId | undefined> {
     const { local, workers } = this.#sources;
     const live = workers.liveNow().map(({ id }) => id);
     const near = (await this.#preferred(layout, live)).filter((id) => local.sharesNow(id));
@@ -511,7 +511,7 @@ function inBlockFile(layout: FileLayout, { block, fileOffset }: Segment, positio
 }
 
 /** Returns a segment's block if it is in the UFS and may be cached. */
-function storedBlock(layout: FileLayout, { block, locations }: Segment): StoredBlock | undefined {
+function storedBlock(layout: FileLayout, { block, locations }: Segment): UfsBlock | undefined {
   const ufs = block === undefined ? undefined : sourceOf(layout, block);
   if (block === undefined || ufs === undefined || layout.cache === false) return undefined;
   const { writeId, blockIndex, length } = block;

@@ -190,7 +190,7 @@ export class Layouts {
     max?: number | undefined;
     attemptTimeoutMs?: number | undefined;
   }): Promise<FileLayout> {
-    const { askedMs } = this.#cache.mark();
+    const { requestedAtMs } = this.#cache.mark();
     const { layout, appliedIndex, waitsFor } = await this.#masters.call(
       masterApi.layout,
       { ...wanted, consistency: "linearizable" },
@@ -204,7 +204,7 @@ export class Layouts {
       );
     }
     this.#blockSizeBytes = layout.blockSizeBytes;
-    this.#cache.putStatus(layout.status, { index: appliedIndex, askedMs });
+    this.#cache.putStatus(layout.status, { index: appliedIndex, requestedAtMs });
     return readAs(layout, this.#options.readType);
   }
 

@@ -104,7 +104,7 @@ export class ReplicaChoice implements Replicas {
     return this.#options.clock.after(this.#hedgeDelayMs, onLate);
   }
 
-  takeSecond(): boolean {
+  tryHedge(): boolean {
     if (this.#hedgeTokens < 1) return false;
     this.#hedgeTokens -= 1;
     return true;

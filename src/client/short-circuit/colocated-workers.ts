@@ -37,13 +37,13 @@ export interface SharedDirectory {
 const maxCallsAtOnce = 3;
 
 /** A co-located worker and the tier directories that it shares with this process. */
-export class SharedWorker {
+export class ColocatedWorker {
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
   /** Names of the block files leased to this client. */
   readonly leased = new Set<string>();
   /** After a failure, short-circuit writes are disabled until this time. */
-  unfitUntilMs = Number.NEGATIVE_INFINITY;
+  writesDisabledUntilMs = Number.NEGATIVE_INFINITY;
   /** Leases on files that are open. */
   leases = 0;
   stopRenewing: (() => void) | undefined;
@@ -60,13 +60,13 @@ export class SharedWorker {
 }
 
 interface Proof {
-  readonly proof: Promise<SharedWorker | undefined>;
+  readonly proof: Promise<ColocatedWorker | undefined>;
   untilMs: number;
   /** The connection on which the proof succeeded. */
   link: object | undefined;
 }
 
-export interface SharedWorkersOptions {
+export interface ColocatedWorkersOptions {
   /** Provides the workers' control connections. */
   readonly workers: Pick<Workers, "get" | "refresh" | "connection">;
   readonly clock: Clock;
@@ -78,20 +78,20 @@ export interface SharedWorkersOptions {
   readonly onLost: (connection: RpcClient) => void;
 }
 
-export class SharedWorkers {
-  readonly #options: SharedWorkersOptions;
+export class ColocatedWorkers {
+  readonly #options: ColocatedWorkersOptions;
   /** Keyed by worker address. */
   readonly #proofs = new Map<string, Proof>();
   /** Keyed by directory. Retained across proofs, because hung calls outlive a connection. */
   readonly #disks = new Map<string, DiskCalls>();
   #closed = false;
 
-  constructor(options: SharedWorkersOptions) {
+  constructor(options: ColocatedWorkersOptions) {
     this.#options = options;
   }
 
   /** Proves co-location. Returns undefined if nothing is shared or short-circuit is disabled. */
-  async prove(id: WorkerId): Promise<SharedWorker | undefined> {
+  async prove(id: WorkerId): Promise<ColocatedWorker | undefined> {
     const { workers, clock, logger, enabled } = this.#options;
     if (!enabled || this.#closed) return undefined;
     if (workers.get(id) === undefined) await workers.refresh().catch(() => undefined);
@@ -122,12 +122,12 @@ export class SharedWorkers {
   }
 
   /** Returns whether the proof for `shared` is still valid. */
-  async isHeld(shared: SharedWorker): Promise<boolean> {
+  async isHeld(shared: ColocatedWorker): Promise<boolean> {
     return (await this.#proofs.get(shared.connection.address)?.proof) === shared;
   }
 
   /** Renews a worker's leases periodically while `shared.leases` is above zero. */
-  renewAfter(shared: SharedWorker, periodMs: number): void {
+  renewAfter(shared: ColocatedWorker, periodMs: number): void {
     const { clock } = this.#options;
     shared.stopRenewing ??= clock.after(Math.min(periodMs, renewEveryMs), () => {
       shared.stopRenewing = undefined;
@@ -160,7 +160,7 @@ export class SharedWorkers {
     this.#proofs.clear();
   }
 
-  async #proveAt(connection: RpcClient): Promise<SharedWorker | undefined> {
+  async #proveAt(connection: RpcClient): Promise<ColocatedWorker | undefined> {
     const options = { deadlineMs: callTimeoutMs };
     const { directories } = await connection.call(workerApi.tiers, {}, options);
     const nonceIn = (directory: string) =>
@@ -175,7 +175,7 @@ export class SharedWorkers {
       const { type } = await calls.run(() => statfs(path));
       shared.push({ path, inMemory: type === tmpfsMagic, calls });
     }
-    return shared.length === 0 ? undefined : new SharedWorker(connection, shared);
+    return shared.length === 0 ? undefined : new ColocatedWorker(connection, shared);
   }
 
   #callsOf(directory: string): DiskCalls {

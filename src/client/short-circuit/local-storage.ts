@@ -26,9 +26,9 @@ import {
   callTimeoutMs,
   refusalMs,
   type SharedDirectory,
-  type SharedWorker,
-  SharedWorkers,
-  type SharedWorkersOptions,
+  type ColocatedWorker,
+  ColocatedWorkers,
+  type ColocatedWorkersOptions,
 } from "./colocated-workers.ts";
 
 const openFiles = 256;
@@ -36,7 +36,7 @@ const openFiles = 256;
 const idleCheckMs = 2000;
 
 /** A block that can be loaded from the UFS. */
-export interface StoredBlock
+export interface UfsBlock
   extends Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote"> {
   readonly ufs: NonNullable<BlockRead["ufs"]>;
   /** Workers with a replica. */
@@ -55,7 +55,7 @@ interface Hold {
 
 interface Entry {
   readonly blockFile: BlockFileId;
-  readonly shared: SharedWorker;
+  readonly shared: ColocatedWorker;
   /** Undefined when the block file, or the block, is not here. */
   readonly opened: Promise<LocalBlockFile | undefined>;
   /** The settled value of `opened`. */
@@ -76,7 +76,7 @@ interface Entry {
 type Address = NonNullable<Infer<typeof workerApi.leaseBlockFile.response>["address"]>;
 
 export class LocalStorage {
-  readonly sharing: SharedWorkers;
+  readonly sharing: ColocatedWorkers;
   readonly #clock: Clock;
   readonly #logger: Logger;
   /** Name of a block file or of a block → its state, in the order of last use. */
@@ -84,10 +84,10 @@ export class LocalStorage {
   #stopLooking: (() => void) | undefined;
   #closed = false;
 
-  constructor(options: Omit<SharedWorkersOptions, "onLost">) {
+  constructor(options: Omit<ColocatedWorkersOptions, "onLost">) {
     this.#clock = options.clock;
     this.#logger = options.logger;
-    this.sharing = new SharedWorkers({
+    this.sharing = new ColocatedWorkers({
       ...options,
       onLost: (connection) => {
         for (const [name, entry] of this.#entries) {
@@ -183,7 +183,7 @@ export class LocalStorage {
    * co-located or declines.
    */
   async openBlock(
-    block: StoredBlock,
+    block: UfsBlock,
     worker: WorkerId,
     end: number,
   ): Promise<LocalBlockFile | undefined> {
@@ -238,7 +238,7 @@ export class LocalStorage {
   async #open(
     name: string,
     blockFile: BlockFileId,
-    shared: SharedWorker,
+    shared: ColocatedWorker,
     lease: () => Promise<Address | undefined>,
     refusedMs = refusalMs,
   ): Promise<LocalBlockFile | undefined> {
@@ -284,7 +284,7 @@ export class LocalStorage {
 
   /** Requests a lease. Returns undefined if the worker lacks the data or does not respond. */
   async #requestLease<Request>(
-    { connection }: SharedWorker,
+    { connection }: ColocatedWorker,
     method: Method<Request, { readonly address: Address | undefined }>,
     request: Request,
   ): Promise<Address | undefined> {
@@ -298,7 +298,7 @@ export class LocalStorage {
   }
 
   async #openAt(
-    shared: SharedWorker,
+    shared: ColocatedWorker,
     address: Address | undefined,
   ): Promise<LocalBlockFile | undefined> {
     if (address === undefined) return undefined;
@@ -362,7 +362,7 @@ export class LocalStorage {
   }
 
   /** Returns leases to a worker that refuses writes: one long read may lease a whole tier. */
-  async #yieldIfFull(shared: SharedWorker): Promise<void> {
+  async #yieldIfFull(shared: ColocatedWorker): Promise<void> {
     const asking = shared.connection.call(workerApi.status, {}, { deadlineMs: callTimeoutMs });
     if ((await asking.catch(() => undefined))?.isFull !== true) return;
     for (const [name, entry] of this.#entries) {

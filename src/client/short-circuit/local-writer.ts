@@ -17,8 +17,8 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Method } from "../../rpc/transport/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
-import { OwnFile } from "./tier-file.ts";
-import type { SharedWorker } from "./colocated-workers.ts";
+import { WritableTierFile } from "./tier-file.ts";
+import type { ColocatedWorker } from "./colocated-workers.ts";
 
 /** Maximum space to reserve ahead. Also limited to the amount already written. */
 const maxAheadBytes = 16 * 1024 * 1024;
@@ -30,7 +30,7 @@ export type Begun = NonNullable<Infer<typeof workerApi.beginBlockFile.response>[
 
 interface LocalWriterParts {
   readonly worker: WorkerId;
-  readonly shared: SharedWorker;
+  readonly shared: ColocatedWorker;
   readonly blockFile: BlockFileId;
   readonly begun: Begun;
   /** The writer for the rest of the chain. */
@@ -47,7 +47,7 @@ export class LocalWriter implements BlockFileWriter {
   readonly #parts: LocalWriterParts;
   readonly #blocks: GrowingBlocks;
   #next: BlockFileWriter | undefined;
-  #file: OwnFile;
+  #file: WritableTierFile;
   #length = 0;
   #flushedLength = 0;
   /** Bytes reserved by the worker, counted from the start of the file. */
@@ -57,7 +57,7 @@ export class LocalWriter implements BlockFileWriter {
   #failure: WeirError | undefined;
   #isOver = false;
 
-  constructor(parts: LocalWriterParts, file: OwnFile) {
+  constructor(parts: LocalWriterParts, file: WritableTierFile) {
     this.#parts = parts;
     this.#file = file;
     this.#next = parts.next;
@@ -171,7 +171,7 @@ export class LocalWriter implements BlockFileWriter {
       this.#check();
       // The tier was full, so the worker moved the file.
       const former = this.#file;
-      this.#file = await OwnFile.open(shared, place);
+      this.#file = await WritableTierFile.open(shared, place);
       await former.close();
     }
   }

@@ -11,7 +11,7 @@ import { normalize } from "node:path";
 import type { DiskCalls } from "../../lib/os/disk-calls.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { openGuarded, type TierFile, untilFree } from "../../lib/os/guarded-file.ts";
-import type { SharedWorker } from "./colocated-workers.ts";
+import type { ColocatedWorker } from "./colocated-workers.ts";
 
 /** Smaller writes to a memory tier are faster synchronously than in the thread pool. */
 const syncWriteLimitBytes = 256 * 1024;
@@ -22,7 +22,7 @@ export interface Place {
   readonly fileId: number;
 }
 
-export class OwnFile {
+export class WritableTierFile {
   readonly #place: Place;
   readonly #file: TierFile;
   readonly #inMemory: boolean;
@@ -42,7 +42,7 @@ export class OwnFile {
   }
 
   /** @throws WeirError `Unavailable` if the file cannot be opened or has a different `fileId` */
-  static async open(shared: SharedWorker, { path, fileId }: Place): Promise<OwnFile> {
+  static async open(shared: ColocatedWorker, { path, fileId }: Place): Promise<WritableTierFile> {
     const directory = shared.directoryOf(path);
     if (directory === undefined || normalize(path) !== path) {
       throw unavailable(path, "it is not in a shared directory");
@@ -55,7 +55,7 @@ export class OwnFile {
     try {
       const { ino } = inMemory ? fstatSync(file.fd) : await file.stat();
       if (ino !== fileId) throw unavailable(path, "it is another file here");
-      return new OwnFile({ path, fileId }, file, directory);
+      return new WritableTierFile({ path, fileId }, file, directory);
     } catch (error) {
       void file.close().catch(() => undefined);
       throw unavailable(path, error as Error);

@@ -12,17 +12,17 @@ import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { currentMachineRun } from "../../lib/os/boot-id.ts";
-import { sumOf } from "../../lib/codec/chunk-checksums.ts";
+import { currentBootId } from "../../lib/os/boot-id.ts";
+import { bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { type Begun, LocalWriter } from "../short-circuit/local-writer.ts";
-import { OwnFile } from "../short-circuit/tier-file.ts";
+import { WritableTierFile } from "../short-circuit/tier-file.ts";
 import {
   callTimeoutMs,
-  type SharedWorker,
-  type SharedWorkers,
+  type ColocatedWorker,
+  type ColocatedWorkers,
 } from "../short-circuit/colocated-workers.ts";
-import { type Whole, WholeBlockFile } from "./whole-block-file.ts";
+import { type WholeContent, WholeBlockFile } from "./whole-block-file.ts";
 
 /** Timeout for a single-RPC write, which may include an fsync on a busy disk. */
 const wholeTimeoutMs = 30_000;
@@ -35,12 +35,12 @@ export interface OpeningOptions {
   /** Aborts only the open, not later writes. */
   readonly signal: AbortSignal;
   /** The full content, if known. The open may write it (check `length`), even if the open fails. */
-  readonly whole?: Whole | undefined;
+  readonly whole?: WholeContent | undefined;
 }
 
 export interface BlockFileOpenerParts {
   readonly blocks: Pick<BlockClient, "openBlockFile">;
-  readonly sharing: SharedWorkers;
+  readonly sharing: ColocatedWorkers;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -49,7 +49,7 @@ export class BlockFileOpener {
   readonly #parts: BlockFileOpenerParts;
   #machineRun: Promise<number> | undefined;
   /** Workers that rejected a single-RPC write. */
-  readonly #refusing = new WeakSet<SharedWorker>();
+  readonly #refusing = new WeakSet<ColocatedWorker>();
 
   constructor(parts: BlockFileOpenerParts) {
     this.#parts = parts;
@@ -97,12 +97,17 @@ export class BlockFileOpener {
   }
 
   async #handOver(
-    shared: SharedWorker,
+    shared: ColocatedWorker,
     { inode, writeId }: BlockFileId,
-    { content, sync }: Whole,
+    { content, sync }: WholeContent,
     signal: AbortSignal,
   ): Promise<void> {
-    const request = { blockFile: { inode, writeId }, content, crc: sumOf(content), sync };
+    const request = {
+      blockFile: { inode, writeId },
+      content,
+      crc: bufferChecksumOf(content),
+      sync,
+    };
     const limits = { deadlineMs: wholeTimeoutMs, signal };
     const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
     if (isWritten) return;
@@ -119,7 +124,7 @@ export class BlockFileOpener {
   async #writeOthers(
     chain: readonly WorkerId[],
     blockFile: BlockFileId,
-    options: OpeningOptions & { readonly whole: Whole },
+    options: OpeningOptions & { readonly whole: WholeContent },
   ): Promise<readonly WorkerId[]> {
     const writer = await this.#openOthers(chain, blockFile, options);
     const { content, sync } = options.whole;
@@ -151,9 +156,9 @@ export class BlockFileOpener {
     const { sharing, clock } = this.#parts;
     const shared = worker === undefined ? undefined : await sharing.prove(worker);
     if (worker === undefined || shared === undefined) return undefined;
-    if (clock.monotonicMs() < shared.unfitUntilMs) return undefined;
+    if (clock.monotonicMs() < shared.writesDisabledUntilMs) return undefined;
     const onFailure = (): void => {
-      shared.unfitUntilMs = clock.monotonicMs() + disabledMs;
+      shared.writesDisabledUntilMs = clock.monotonicMs() + disabledMs;
     };
     const opened = await this.#begin(shared, blockFile, options.signal);
     if (opened === undefined) {
@@ -175,20 +180,20 @@ export class BlockFileOpener {
 
   /** Asks the worker to create a block file, and opens it. */
   async #begin(
-    shared: SharedWorker,
+    shared: ColocatedWorker,
     { inode, writeId }: BlockFileId,
     signal: AbortSignal,
-  ): Promise<{ begun: Begun; file: OwnFile } | undefined> {
+  ): Promise<{ begun: Begun; file: WritableTierFile } | undefined> {
     const { connection } = shared;
     const { logger } = this.#parts;
     const limits = { deadlineMs: callTimeoutMs, signal };
-    this.#machineRun ??= currentMachineRun();
+    this.#machineRun ??= currentBootId();
     const request = { blockFile: { inode, writeId }, machineRun: await this.#machineRun };
     let begun: Begun | undefined;
     try {
       ({ begun } = await connection.call(workerApi.beginBlockFile, request, limits));
       if (begun === undefined) return undefined;
-      return { begun, file: await OwnFile.open(shared, begun) };
+      return { begun, file: await WritableTierFile.open(shared, begun) };
     } catch (error) {
       if (begun === undefined) {
         // For other errors, such as a full tier, fall back to NATS, which may still succeed.

@@ -16,7 +16,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
-import type { Whole } from "./whole-block-file.ts";
+import type { WholeContent } from "./whole-block-file.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
@@ -123,7 +123,7 @@ export class BlockFileUpload {
   }
 
   /** Records that all sealed block files are on disk or no longer needed. */
-  settleLeft(): void {
+  markSealedSynced(): void {
     this.#hasUnsyncedSealed = false;
   }
 
@@ -322,7 +322,7 @@ export class BlockFileUpload {
    * An open block file cannot be garbage-collected or spilled, so a long-running database would
    * otherwise retain everything it ever wrote.
    */
-  leaveIfLong(size: number): void {
+  sealIfLong(size: number): void {
     if (this.#blockFile === undefined) return;
     const { base, isScattered } = this.#blockFile;
     const max = isScattered ? Math.min(2 * size, maxScatteredBytes) : 2 * size;
@@ -348,7 +348,7 @@ export class BlockFileUpload {
     void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
-  async #open(endMs: number, attempt: number, whole?: Whole): Promise<BlockFile> {
+  async #open(endMs: number, attempt: number, whole?: WholeContent): Promise<BlockFile> {
     if (this.#isSealed) await this.#lease.renew();
     this.#isSealed = false;
     const writeReplicas = this.#writeReplicas();
@@ -360,7 +360,11 @@ export class BlockFileUpload {
 
   async #openOn(
     chain: readonly WorkerId[],
-    { resumeAt, endMs, whole }: { resumeAt: number; endMs: number; whole?: Whole | undefined },
+    {
+      resumeAt,
+      endMs,
+      whole,
+    }: { resumeAt: number; endMs: number; whole?: WholeContent | undefined },
   ): Promise<BlockFileWriter> {
     const { clock, blockFiles } = this.#targets;
     const { writeId } = this.#lease.held!;

@@ -59,7 +59,7 @@ export class WriteBudget {
     this.#holders.add(writer);
   }
 
-  letGo(writer: object): void {
+  release(writer: object): void {
     this.#holders.delete(writer);
   }
 }

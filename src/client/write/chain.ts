@@ -1,9 +1,9 @@
 /** Chooses the replication chain for a write. Pure. */
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { type Candidate, inOrder, type Placed, turned } from "./placement.ts";
+import { type Candidate, inOrder, type PlacementRequest, rotateLeft } from "./placement.ts";
 
-export interface Wanted extends Placed {
+export interface ChainRequest extends PlacementRequest {
   readonly writeReplicas: number;
   /** Number of earlier failed attempts for this block file. */
   readonly attempt: number;
@@ -15,7 +15,7 @@ export interface Wanted extends Placed {
  * worker, because only that one can fail a chain.
  * @throws WeirError `Unavailable` if no worker is live
  */
-export function chooseChain(candidates: readonly Candidate[], wanted: Wanted): WorkerId[] {
+export function chooseChain(candidates: readonly Candidate[], wanted: ChainRequest): WorkerId[] {
   if (candidates.length === 0) {
     throw new WeirError(
       "Unavailable",
@@ -24,7 +24,7 @@ export function chooseChain(candidates: readonly Candidate[], wanted: Wanted): W
   }
   const trusted = candidates.filter((candidate) => !candidate.distrusted);
   const ranked = inOrder(trusted.length > 0 ? trusted : candidates, wanted);
-  const left = [...turned(ranked, Math.max(0, wanted.attempt - 1))];
+  const left = [...rotateLeft(ranked, Math.max(0, wanted.attempt - 1))];
   const chain: Candidate[] = [];
   while (chain.length < wanted.writeReplicas && left.length > 0) {
     const hosts = chain.map(({ worker }) => worker.host);

@@ -20,7 +20,7 @@ import { Draft, type DraftOutcome } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
 import { overlaid } from "../files/pending-overlay.ts";
 import { PendingExtents } from "./pending-extents.ts";
-import { untilFree } from "../retry-while-busy.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
 import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
@@ -173,7 +173,7 @@ export class InodeWriter {
   synced(version: number): void {
     if (version !== this.#status.version) return;
     this.#isBaseUnsynced = false;
-    this.#upload.settleLeft();
+    this.#upload.markSealedSynced();
   }
 
   /** Buffers a write, waiting while the log is full. An undefined `offset` appends to the file. */
@@ -339,7 +339,7 @@ export class InodeWriter {
     if (this.#lease.held === undefined && !replacesAll) await this.#recoverIfDerived();
     await this.#enqueue(async () => {
       const wasHeld = this.#lease.held !== undefined;
-      const changed = await untilFree(this.#targets, send);
+      const changed = await retryWhileBusy(this.#targets, send);
       if (changed === undefined) return;
       if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;
@@ -383,7 +383,7 @@ export class InodeWriter {
   /** Releases timers and streams without committing. */
   abandon(): void {
     this.#lease.unwatch();
-    this.#targets.budget.letGo(this);
+    this.#targets.budget.release(this);
     this.#upload.abandon();
   }
 
@@ -443,8 +443,8 @@ export class InodeWriter {
     this.#pending.clear();
     this.#committing = undefined;
     this.#upload.fail();
-    this.#targets.budget.letGo(this);
-    this.#lease.giveUp();
+    this.#targets.budget.release(this);
+    this.#lease.abort();
     this.#targets.onFailure(this.#inode, error);
     if (this.draft.kind === undefined) return;
     // A copy of the partial content would go on occupying the space that has run out.
@@ -463,7 +463,7 @@ export class InodeWriter {
 
   async #recoverIfDerived(): Promise<void> {
     const isDerived = this.#status.lineageId !== undefined;
-    if (isDerived && !this.#isEmptied) await this.#targets.makeWhole(this.#inode);
+    if (isDerived && !this.#isEmptied) await this.#targets.recoverIfLost(this.#inode);
   }
 
   #truncateAlone(size: number, draft?: true): Promise<Changed> {
@@ -541,7 +541,7 @@ export class InodeWriter {
       this.#committing = undefined;
       if (this.#mtime === mtime && !this.dirty) this.#mtime = undefined;
       this.#upload.published(target);
-      if (this.#upload.unpublishedBytes === 0) this.#targets.budget.letGo(this);
+      if (this.#upload.unpublishedBytes === 0) this.#targets.budget.release(this);
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       const { version } = this.#status;
       this.#status = fresh;
@@ -552,7 +552,7 @@ export class InodeWriter {
       if (release) {
         this.#lease.ended();
         this.#upload.end();
-      } else this.#upload.leaveIfLong(fresh.size);
+      } else this.#upload.sealIfLong(fresh.size);
     } finally {
       this.#ending = false;
     }
@@ -581,7 +581,7 @@ export class InodeWriter {
       }
     };
     try {
-      return await untilFree(this.#targets, send);
+      return await retryWhileBusy(this.#targets, send);
     } catch (error) {
       throw mayBePartial && error instanceof WeirError ? withOutcomeUnknown(error) : error;
     }

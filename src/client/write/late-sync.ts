@@ -40,7 +40,7 @@ interface Round {
  * returns the synced version. Waits for unreachable holders until the operation timeout.
  * @throws WeirError `Unavailable` if no holder could sync some part of the file
  */
-export async function syncKept(inode: InodeId, parts: SyncParts): Promise<number> {
+export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<number> {
   const endMs = parts.clock.monotonicMs() + parts.operationTimeoutMs;
   let failed: DirtyBlockFiles = new Map();
   for (let round = 0; ; ) {

@@ -10,8 +10,8 @@ import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { AnswerTime } from "../metadata/cache.ts";
-import { untilFree } from "../retry-while-busy.ts";
+import type { ResponseFreshness } from "../metadata/cache.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
 import type { WriteTargets } from "./targets.ts";
 
 /** After this much idle time, a writer commits and releases the lease. */
@@ -25,7 +25,7 @@ export interface Lease {
 }
 
 /** The result of a command that changed the file. */
-export type Changed = AnswerTime & { readonly status?: FileStatus | undefined };
+export type Changed = ResponseFreshness & { readonly status?: FileStatus | undefined };
 
 type Done = Extract<CommandResult, { ok: true }>;
 
@@ -73,7 +73,7 @@ export class WriteLease {
   /** Acquires the lease, waiting for its current owner. For `append`, see the `lease` command. */
   async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
-    await untilFree(this.#targets, async () => {
+    await retryWhileBusy(this.#targets, async () => {
       const id = this.#requiredSession() ?? (await session.ensure());
       const operation = `Cannot write inode ${String(this.#inode)}`;
       const options = { session: id };
@@ -104,7 +104,7 @@ export class WriteLease {
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
     const { session, spent, clock } = this.#targets;
     const id = this.#requiredSession() ?? (await session.ensure());
-    const { results, index, askedMs } = await session.mutate(
+    const { results, index, requestedAtMs } = await session.mutate(
       [{ kind: "lease", inode: this.#inode }, command],
       { atomic: true, session: id },
     );
@@ -116,7 +116,7 @@ export class WriteLease {
       this.#lastUseMs = clock.monotonicMs();
       this.#watch();
     }
-    return { leased, changed: { status, index, askedMs } };
+    return { leased, changed: { status, index, requestedAtMs } };
   }
 
   /** Switches to a new write id while keeping the lease. */
@@ -143,7 +143,7 @@ export class WriteLease {
    * Releases the lease after a failure, which fences any commit with an unknown outcome. The write
    * id is marked spent until the release is confirmed, because the masters could return it again.
    */
-  giveUp(): void {
+  abort(): void {
     const held = this.#held;
     this.ended();
     const { session, spent } = this.#targets;
@@ -180,7 +180,7 @@ export class WriteLease {
     const { clock } = this.#targets;
     this.#stopWatching = clock.after(watchMs, () => {
       const isBusy = clock.monotonicMs() - this.#lastUseMs < idleMs;
-      if (!isBusy || !this.#targets.hearsRecalls()) {
+      if (!isBusy || !this.#targets.receivesRecalls()) {
         this.#onIdle();
         return;
       }

@@ -16,7 +16,7 @@ export interface Candidate {
   readonly distrusted: boolean;
 }
 
-export interface Placed {
+export interface PlacementRequest {
   readonly placement: Placement;
   readonly inode: InodeId;
   /** How many block files were placed before. */
@@ -26,7 +26,7 @@ export interface Placed {
 /** Sorts the candidates by preference. */
 export function inOrder(
   candidates: readonly Candidate[],
-  { placement, inode, turn }: Placed,
+  { placement, inode, turn }: PlacementRequest,
 ): readonly Candidate[] {
   const byId = candidates.toSorted((a, b) => a.worker.id - b.worker.id);
   const bySpace = () => byId.toSorted((a, b) => spaceOf(b.worker) - spaceOf(a.worker));
@@ -40,12 +40,12 @@ export function inOrder(
         (a, b) => rendezvousScore(inode, a.worker) - rendezvousScore(inode, b.worker),
       );
     case "round-robin":
-      return turned(byId, turn);
+      return rotateLeft(byId, turn);
   }
 }
 
 /** Rotates a list left by `by` positions. */
-export function turned<T>(all: readonly T[], by: number): readonly T[] {
+export function rotateLeft<T>(all: readonly T[], by: number): readonly T[] {
   const first = by % Math.max(all.length, 1);
   return [...all.slice(first), ...all.slice(0, first)];
 }

@@ -5,9 +5,9 @@ import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus, SpaceOutlook } from "../../rpc/protocol/namespace.ts";
-import type { Wanted } from "./chain.ts";
+import type { ChainRequest } from "./chain.ts";
 import type { BlockFileOpener } from "./block-file-opener.ts";
-import type { AnswerTime } from "../metadata/cache.ts";
+import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { Session } from "../session.ts";
 import type { SyncedVersions } from "./synced-versions.ts";
 import type { WriteBudget } from "./budget.ts";
@@ -24,7 +24,7 @@ export interface WriteTargets {
   /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;
   /** Workers for a new block file. */
-  chain(wanted: Pick<Wanted, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
+  chain(wanted: Pick<ChainRequest, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
   /** Probes the workers of a failed chain and marks the unresponsive ones. */
   examine(chain: readonly WorkerId[]): Promise<void>;
   /** Temporarily deprioritizes workers that dropped out of a chain. */
@@ -46,15 +46,15 @@ export interface WriteTargets {
   /**
    * Recomputes the file if it is lost. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded`
    */
-  makeWhole(inode: InodeId): Promise<void>;
+  recoverIfLost(inode: InodeId): Promise<void>;
   /** Write ids of failed writers whose lease may still be held. They must not be reused. */
   readonly spent: Set<WriteId>;
   /** Called after this client's commit or truncation. `from` is the last version it knew. */
-  onCommitted(status: FileStatus, at: AnswerTime, from: number): void;
+  onCommitted(status: FileStatus, at: ResponseFreshness, from: number): void;
   /** Called when the lease is acquired, to move open handles to the current version. */
   onLeased(status: FileStatus): void;
   /** Returns whether lease recalls can be received now. */
-  hearsRecalls(): boolean;
+  receivesRecalls(): boolean;
   /** Registers a background task to await when the client closes. */
   inBackground(work: Promise<void>): void;
   /** Called when the writer fails. All handles that wrote must report `error` from then on. */

@@ -8,7 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
 /** The complete content of a block file. `sync` requests an fsync on disk tiers. */
-export interface Whole {
+export interface WholeContent {
   readonly content: Uint8Array;
   readonly sync: boolean;
 }
@@ -17,7 +17,7 @@ export class WholeBlockFile implements BlockFileWriter {
   readonly workers: readonly WorkerId[];
   readonly length: number;
 
-  constructor(workers: readonly WorkerId[], { content }: Whole) {
+  constructor(workers: readonly WorkerId[], { content }: WholeContent) {
     this.workers = workers;
     this.length = content.length;
   }

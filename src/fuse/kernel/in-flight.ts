@@ -9,7 +9,7 @@ import type { Clock } from "../../lib/clock.ts";
 
 const pollIntervalMs = 100;
 
-export class Unanswered {
+export class PendingRequests {
   readonly #clock: Clock;
   readonly #isDying: (pid: number) => boolean;
   readonly #onKilled: (unique: number) => void;

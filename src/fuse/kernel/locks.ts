@@ -14,7 +14,7 @@ import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
 import { emptyReply, lockReply } from "./protocol/replies.ts";
 import type { LockBody } from "./protocol/requests.ts";
-import type { Answer } from "./service.ts";
+import type { KernelResponse } from "./service.ts";
 
 export class KernelLocks {
   readonly #operations: PosixOperations;
@@ -46,11 +46,15 @@ export class KernelLocks {
   }
 
   /** F_GETLK. */
-  async test(node: InodeId, body: LockBody): Promise<Answer> {
+  async test(node: InodeId, body: LockBody): Promise<KernelResponse> {
     return { reply: lockReply(await this.#operations.testLock(node, lockRequestOf(body))) };
   }
 
-  async set(node: InodeId, body: LockBody, signal: AbortSignal | undefined): Promise<Answer> {
+  async set(
+    node: InodeId,
+    body: LockBody,
+    signal: AbortSignal | undefined,
+  ): Promise<KernelResponse> {
     const request = lockRequestOf(body);
     if (body.type === "unlock") {
       await this.#operations.unlock(node, request);

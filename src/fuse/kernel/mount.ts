@@ -69,7 +69,7 @@ export interface KernelMountOptions extends Supervision {
 }
 
 /** Returns the reason why this transport is unavailable, or undefined if it is usable. */
-export function whyNoKernel(): string | undefined {
+export function kernelUnavailableReason(): string | undefined {
   if (process.platform !== "linux") return "it requires Linux";
   if (process.geteuid?.() !== 0) return "it requires root";
   try {
@@ -119,7 +119,7 @@ export async function mountKernel(
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
   const server = new KernelServer({
     ...{ device, service, activity, clock, logger, state, areLocksShared },
-    isPassing: passing !== undefined,
+    isUnlikelyReused: passing !== undefined,
     onReady: (error, agreed) => onReady(error, agreed),
     onGone: () => onGone(),
   });
@@ -129,7 +129,7 @@ export async function mountKernel(
         onReady = (error, result) => (error === undefined ? resolve(result) : reject(error));
         device.listen(server);
       });
-      const { isPassing: passthrough, allowsDirect } = agreed!;
+      const { isUnlikelyReused: passthrough, allowsDirect } = agreed!;
       logger.info({ passthrough }, "negotiated the FUSE protocol");
       saved.set({ device: deviceNumber, areLocksShared, allowsDirect });
     } catch (error) {

@@ -16,7 +16,7 @@ interface Try {
   found?: InodeId;
 }
 
-export class SecondTries {
+export class OpenRetries {
   readonly #clock: Clock;
   /** Keyed by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
@@ -41,7 +41,7 @@ export class SecondTries {
   }
 
   /** Returns whether the thread's open of this file is a retry. */
-  isOf(thread: number, inode: InodeId): boolean {
+  isRetry(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     return this.#tries.get(thread)?.found === inode;
   }

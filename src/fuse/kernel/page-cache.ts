@@ -47,7 +47,7 @@ export class PageCache {
   readonly #open = new Map<InodeId, Set<number>>();
   readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
   /** Enables invariant 3. Before Linux 6.6, direct I/O prevents mmap and leaves stale pages. */
-  mayWritePast = false;
+  allowsDirectWrites = false;
 
   /** `isOwn` returns whether this mount wrote all versions in (from, to]. */
   constructor(isOwn: (inode: InodeId, from: number, to: number) => boolean) {
@@ -72,7 +72,7 @@ export class PageCache {
     const isPageless = this.#pageless.delete(inode);
     const fillsAlone = writes && reads === undefined && size === 0 && others.length === 0;
     const isPast =
-      (fillsAlone && this.mayWritePast) || others.some((each) => each.writes === "past");
+      (fillsAlone && this.allowsDirectWrites) || others.some((each) => each.writes === "past");
     const isBeside = others.some((each) => (each.version() ?? version) !== version);
     const way = isPast ? "past" : isBeside ? "beside" : "cached";
     for (const each of others) each.isAlone = false;

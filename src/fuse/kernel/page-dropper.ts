@@ -27,12 +27,12 @@ export class PageDropper {
 
   /** Resolves one of the shell's special names. Returns undefined for any other lookup. */
   inodeAt(pid: number, name: string): InodeId | undefined {
-    const isAsking = pid === this.#shell?.pid && name.startsWith(prefix);
-    return isAsking ? (Number(name.slice(prefix.length)) as InodeId) : undefined;
+    const isShell = pid === this.#shell?.pid && name.startsWith(prefix);
+    return isShell ? (Number(name.slice(prefix.length)) as InodeId) : undefined;
   }
 
   /** Returns whether the thread is the shell, which opens files but never reads them. */
-  isAsking(pid: number): boolean {
+  isShell(pid: number): boolean {
     return pid === this.#shell?.pid;
   }
 

@@ -149,7 +149,7 @@ export class Passthrough {
   }
 
   /** Starts a new generation if the current node uses passthrough, so that any open succeeds. */
-  makeWay(inode: InodeId): void {
+  retireBackedNode(inode: InodeId): void {
     const node = { inode, generation: this.generationOf(inode) };
     if (this.#backings.has(keyOf(node))) this.#nextGeneration(node);
   }

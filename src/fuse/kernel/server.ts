@@ -7,9 +7,9 @@ import type { Loan } from "../../client/file-system.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Activity, Told } from "../activity.ts";
+import type { Activity, AccessDetails } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
-import { isOwnFile } from "../control-files.ts";
+import { isControlFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
 import { isDying } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
@@ -23,9 +23,9 @@ import {
   type Header,
   type ReadBody,
 } from "./protocol/requests.ts";
-import type { Answer, Served, Service } from "./service.ts";
+import type { KernelResponse, Served, Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
-import { Unanswered } from "./in-flight.ts";
+import { PendingRequests } from "./in-flight.ts";
 
 /** ENOSYS. The kernel falls back and does not send the opcode again. */
 const notServed = -38;
@@ -51,18 +51,18 @@ export interface KernelServerOptions {
   readonly logger: Logger;
   readonly areLocksShared: boolean;
   /** Whether to request passthrough. */
-  readonly isPassing: boolean;
+  readonly isUnlikelyReused: boolean;
   /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
   readonly onReady: (
     error?: WeirError,
-    agreed?: { readonly isPassing: boolean; readonly allowsDirect: boolean },
+    agreed?: { readonly isUnlikelyReused: boolean; readonly allowsDirect: boolean },
   ) => void;
   readonly onGone: () => void;
 }
 
 export class KernelServer implements DeviceListener {
   readonly #options: KernelServerOptions;
-  readonly #unanswered: Unanswered;
+  readonly #unanswered: PendingRequests;
   /** Includes requests that were answered early because their caller was killed. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
@@ -72,7 +72,7 @@ export class KernelServer implements DeviceListener {
   constructor(options: KernelServerOptions) {
     this.#options = options;
     this.#mark = markRequests(options.state ?? new SavedState(), () => this.#unanswered.uniques);
-    this.#unanswered = new Unanswered({
+    this.#unanswered = new PendingRequests({
       clock: options.clock,
       isDying,
       onKilled: (unique) => this.#send(unique, { reply: emptyReply, errno: interrupted }),
@@ -98,7 +98,7 @@ export class KernelServer implements DeviceListener {
     else if (body.kind === "unknown") this.#send(unique, { reply: emptyReply, errno: notServed });
     else if (unique < 0 && !isIdempotent(body)) {
       this.#send(unique, { reply: emptyReply, errno: errnoOf.Unavailable });
-    } else if (body.kind === "setlk" || (body.kind === "read" && isOwnFile(header.node))) {
+    } else if (body.kind === "setlk" || (body.kind === "read" && isControlFile(header.node))) {
       if (this.#parked === undefined) void this.#serve(header, body, message.toString("base64"));
       else this.#parked.push(message.toString("base64"));
     } else if (body.kind === "read") this.#read(header, body);
@@ -175,7 +175,7 @@ export class KernelServer implements DeviceListener {
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
     const ended = (errno: number, size = 0) => {
-      if (isOwnFile(header.node)) return;
+      if (isControlFile(header.node)) return;
       activity.done(body.kind, { startedMs, errno, size }, () => accessDetailsOf(header, body));
     };
     // A write's data is a view of the message buffer, which must be retained.
@@ -188,7 +188,7 @@ export class KernelServer implements DeviceListener {
     this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));
     const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
     this.#inFlight.set(unique, request);
-    let response: Answer;
+    let response: KernelResponse;
     try {
       response = await service.serve(header, body, waiting?.signal);
     } catch (error) {
@@ -216,8 +216,8 @@ export class KernelServer implements DeviceListener {
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
-    const { service, onReady, areLocksShared, isPassing } = this.#options;
-    const agreed = negotiate(offered, { maxBytes, areLocksShared, isPassing });
+    const { service, onReady, areLocksShared, isUnlikelyReused } = this.#options;
+    const agreed = negotiate(offered, { maxBytes, areLocksShared, isUnlikelyReused });
     if (agreed === undefined) {
       const { major, minor } = offered;
       const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`;
@@ -228,11 +228,14 @@ export class KernelServer implements DeviceListener {
     const allowsDirect = (agreed.flags2 & initFlag2.directMmap) !== 0;
     if (allowsDirect) service.allowDirectFiles();
     this.#send(unique, { reply: initReply(protocol.major, agreed) });
-    onReady(undefined, { isPassing: (agreed.flags2 & initFlag2.passthrough) !== 0, allowsDirect });
+    onReady(undefined, {
+      isUnlikelyReused: (agreed.flags2 & initFlag2.passthrough) !== 0,
+      allowsDirect,
+    });
   }
 
   /** Returns whether the reply was delivered. */
-  #send(unique: number, { reply, errno = 0 }: Answer): boolean {
+  #send(unique: number, { reply, errno = 0 }: KernelResponse): boolean {
     const { device, logger } = this.#options;
     seal(reply, unique, errno);
     try {
@@ -268,12 +271,12 @@ class RetainedMessage implements Loan {
 }
 
 /** Returns the number of bytes read or written. */
-function sizeOf(body: Served, { reply }: Answer): number {
+function sizeOf(body: Served, { reply }: KernelResponse): number {
   if (body.kind === "write") return body.data.length;
   return body.kind === "read" ? reply.length - outHeader.bytes : 0;
 }
 
-function accessDetailsOf({ uid, pid, node }: Header, body: Served): Told {
+function accessDetailsOf({ uid, pid, node }: Header, body: Served): AccessDetails {
   const name = "name" in body ? Buffer.from(body.name, "latin1").toString() : undefined;
   const offset = "offset" in body ? body.offset : undefined;
   return { uid, pid, inode: node, name, offset };

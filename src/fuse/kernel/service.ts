@@ -10,7 +10,7 @@ import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
-import { isOwnFile } from "../control-files.ts";
+import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
@@ -46,7 +46,7 @@ import type {
   WriteBody,
 } from "./protocol/requests.ts";
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
-import { SecondTries } from "./open-retries.ts";
+import { OpenRetries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
 
 /** Flags of open(2). */
@@ -60,7 +60,7 @@ const notEnoughSpace = -34;
 const notInFile = -6;
 
 /** A reply whose header is not yet filled in. */
-export interface Answer {
+export interface KernelResponse {
   readonly reply: Buffer;
   /** A negative errno, for failures that are not thrown as a `WeirError`. */
   readonly errno?: number;
@@ -78,7 +78,7 @@ export type Served = Exclude<
 
 type BodyOf<K extends Body["kind"]> = Extract<Body, { kind: K }>;
 
-const done: Answer = { reply: emptyReply };
+const done: KernelResponse = { reply: emptyReply };
 
 /** Dummy handle for opens by the `PageDropper`. */
 const dropperHandle = 0;
@@ -114,7 +114,7 @@ export class Service {
   readonly #onPassed: () => void;
   readonly #locks: KernelLocks;
   readonly #passthrough: Passthrough | undefined;
-  readonly #openRetries: SecondTries;
+  readonly #openRetries: OpenRetries;
   readonly #directories: OpenDirectories;
   readonly #privileges: Privileges;
   /** Handles that use direct I/O. */
@@ -131,7 +131,7 @@ export class Service {
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
-    this.#openRetries = new SecondTries(clock);
+    this.#openRetries = new OpenRetries(clock);
     this.#privileges = new Privileges(operations);
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
@@ -169,7 +169,7 @@ export class Service {
   #restored(handle: number, saved: SavedHandle): boolean {
     const { node, flags, version, isDirect, backing: id } = saved;
     if (id !== undefined) this.#passthrough?.restore(handle, { id, node, version });
-    if (id !== undefined || isOwnFile(node.inode)) return true;
+    if (id !== undefined || isControlFile(node.inode)) return true;
     this.#pages.restore(handle, node.inode, { ...this.#useOf(handle, flags), isDirect });
     if (isDirect) this.#direct.add(handle);
     if ((flags & syncsData) !== 0) this.#synchronous.add(handle);
@@ -178,15 +178,15 @@ export class Service {
 
   /** Records that the kernel supports mmap of direct I/O handles. */
   allowDirectFiles(): void {
-    this.#pages.mayWritePast = true;
+    this.#pages.allowsDirectWrites = true;
   }
 
   /** `signal` cancels a lock wait. @throws WeirError from the underlying operation */
-  serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
+  serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
     return this.saved.during(body, () => this.#serve(header, body, signal));
   }
 
-  async #serve(header: Header, body: Served, signal?: AbortSignal): Promise<Answer> {
+  async #serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
     const { node } = header;
     switch (body.kind) {
       case "read":
@@ -317,7 +317,7 @@ export class Service {
     }
   }
 
-  async #published(node: InodeId, work: Promise<void>): Promise<Answer> {
+  async #published(node: InodeId, work: Promise<void>): Promise<KernelResponse> {
     try {
       await work;
       return done;
@@ -327,7 +327,7 @@ export class Service {
     }
   }
 
-  async #read(node: InodeId, { handle, offset, size }: ReadBody): Promise<Answer> {
+  async #read(node: InodeId, { handle, offset, size }: ReadBody): Promise<KernelResponse> {
     // A failed read may still write to the buffer, so it is only reused after success.
     const buffer = this.#buffers.take(size);
     const target = buffer.subarray(outHeader.bytes, outHeader.bytes + size);
@@ -341,7 +341,7 @@ export class Service {
     };
   }
 
-  async #write(node: InodeId, body: WriteBody): Promise<Answer> {
+  async #write(node: InodeId, body: WriteBody): Promise<KernelResponse> {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
     await this.#privileges.beforeWrite(handle, killsSetId);
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
@@ -355,7 +355,7 @@ export class Service {
   }
 
   /** COPY_FILE_RANGE has no flags for clearing setuid or for syncing, so both are inferred. */
-  async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<Answer> {
+  async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<KernelResponse> {
     await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
     const count = await this.#own.copyRange(body.from, body.to, body.length);
     if (this.#synchronous.has(body.to.handle)) await this.#own.sync(body.to.handle);
@@ -377,7 +377,7 @@ export class Service {
     });
   }
 
-  async #lookup(header: Header, name: string): Promise<Answer> {
+  async #lookup(header: Header, name: string): Promise<KernelResponse> {
     const { node, pid } = header;
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
@@ -387,7 +387,7 @@ export class Service {
     try {
       const status = await this.#asCaller(header).lookup({ parent: node, name });
       const isForSecondTry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
-      if (isForSecondTry) this.#passthrough?.makeWay(status.inode);
+      if (isForSecondTry) this.#passthrough?.retireBackedNode(status.inode);
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
@@ -396,7 +396,7 @@ export class Service {
   }
 
   /** Records whether the kernel will retry an open. */
-  async #trackRetry({ pid }: Header, opening: Promise<Answer>): Promise<Answer> {
+  async #trackRetry({ pid }: Header, opening: Promise<KernelResponse>): Promise<KernelResponse> {
     try {
       const response = await opening;
       this.#openRetries.end(pid);
@@ -408,8 +408,8 @@ export class Service {
     }
   }
 
-  async #open(header: Header, { flags, killsSetId }: OpenBody): Promise<Answer> {
-    if (this.#dropper.isAsking(header.pid)) {
+  async #open(header: Header, { flags, killsSetId }: OpenBody): Promise<KernelResponse> {
+    if (this.#dropper.isShell(header.pid)) {
       return { reply: openReply(dropperHandle, openFlag.directIo | openFlag.noFlush) };
     }
     const handle = await this.#openNamed(header, flags);
@@ -432,7 +432,7 @@ export class Service {
 
   /** Chooses passthrough, page cache or direct I/O for a new handle, and builds the reply. */
   async #opened({ node, generation, pid }: Header, handle: number, flags: number): Promise<Buffer> {
-    if (isOwnFile(node)) return openReply(handle, openFlag.directIo | openFlag.noFlush);
+    if (isControlFile(node)) return openReply(handle, openFlag.directIo | openFlag.noFlush);
     const isReader = (flags & (accessMode | truncates)) === 0;
     const passthrough = this.#passthrough;
     const isWanted = isReader && !this.#pages.isOpen(node);
@@ -469,7 +469,7 @@ export class Service {
     // An open file may be reopened even after it was unlinked.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
     // The file had the name during this open(2) call, which is all that a local disk guarantees.
-    const wasNamed = this.#openRetries.isOf(pid, node);
+    const wasNamed = this.#openRetries.isRetry(pid, node);
     try {
       // O_APPEND is decided per write: fcntl(2) can change it, and mmap writes share the handle.
       return await this.#asCaller(header).open(node, flags & ~appends, {
@@ -481,12 +481,12 @@ export class Service {
     throw new WeirError("Stale", `Cannot open inode ${String(node)}: it was removed or replaced`);
   }
 
-  async #create(header: Header, body: CreateBody): Promise<Answer> {
+  async #create(header: Header, body: CreateBody): Promise<KernelResponse> {
     const place = { parent: header.node, name: body.name };
     const flags = body.flags & ~appends;
     const handle = await this.#asCaller(header).createOrOpen(place, { ...body, flags });
     // The file may already exist and have a passthrough reader.
-    this.#passthrough?.makeWay(this.#own.opened(handle).inode);
+    this.#passthrough?.retireBackedNode(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     this.#save(header, handle, body.flags);
     return {
@@ -543,7 +543,7 @@ export class Service {
     this.#own.release(handle).catch(() => undefined);
   }
 
-  async #setAttributes(header: Header, body: SetattrBody): Promise<Answer> {
+  async #setAttributes(header: Header, body: SetattrBody): Promise<KernelResponse> {
     const { node } = header;
     const { handle, size } = body;
     const by = this.#asCaller(header);
@@ -572,7 +572,7 @@ export class Service {
     };
   }
 
-  async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<Answer> {
+  async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<KernelResponse> {
     // The kernel queries these for writes and permission checks, and they rarely exist.
     const isForKernel = name === capabilities || name.startsWith(accessLists);
     if (!isForKernel) return sized(await this.#asCaller(header).getXattr(header.node, name), size);
@@ -581,7 +581,7 @@ export class Service {
     return sized(await this.#own.getXattr(header.node, name), size);
   }
 
-  async #openDirectory(header: Header): Promise<Answer> {
+  async #openDirectory(header: Header): Promise<KernelResponse> {
     const status = await this.#own.getStatus(header.node).catch((error: unknown) => {
       // If the directory is already removed, READDIR reports that.
       if (hasCode(error, "NotFound")) return undefined;
@@ -596,7 +596,10 @@ export class Service {
     };
   }
 
-  async #readDirectory(node: InodeId, { kind, handle, offset, size }: ReadBody): Promise<Answer> {
+  async #readDirectory(
+    node: InodeId,
+    { kind, handle, offset, size }: ReadBody,
+  ): Promise<KernelResponse> {
     const stream = this.#directories.streamOf(handle);
     const reply = new DirectoryReply(size, kind === "readdirplus" ? this.#lifetimes : undefined);
     const own = { inode: node, kind: "directory" } as const;
@@ -631,12 +634,12 @@ export class Service {
     }
   }
 
-  #attributes(status: FileStatus): Answer {
+  #attributes(status: FileStatus): KernelResponse {
     this.#directories.note(status);
     return { reply: attrReply(status, this.#lifetimes) };
   }
 
-  #entry(status: FileStatus): Answer {
+  #entry(status: FileStatus): KernelResponse {
     this.#directories.note(status);
     return { reply: entryReply(status, this.#lifetimes) };
   }
@@ -647,7 +650,7 @@ export class Service {
 }
 
 /** Builds an xattr reply for a buffer of `size` bytes. A size of 0 asks for the length. */
-function sized(bytes: Uint8Array, size: number): Answer {
+function sized(bytes: Uint8Array, size: number): KernelResponse {
   if (size === 0) return { reply: sizeReply(bytes.length) };
   if (bytes.length > size) return { ...done, errno: notEnoughSpace };
   return { reply: bytesReply(bytes) };

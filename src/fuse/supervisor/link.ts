@@ -17,7 +17,7 @@ export function crash(): void {
 }
 
 /** Resolves when the message is written. Crashes if the supervisor is gone. */
-export function tellSupervisor(message: ToSupervisor): Promise<void> {
+export function notifySupervisor(message: ToSupervisor): Promise<void> {
   return new Promise((resolve) => {
     if (process.send === undefined) resolve();
     else process.send(message, (error: Error | null) => (error === null ? resolve() : crash()));
@@ -28,7 +28,7 @@ export function tellSupervisor(message: ToSupervisor): Promise<void> {
 export function awaitTurn(): Promise<Inheritance> {
   return new Promise((resolve) => {
     process.once("message", resolve);
-    void tellSupervisor({ kind: "prepared", version: handoverVersion });
+    void notifySupervisor({ kind: "prepared", version: handoverVersion });
   });
 }
 

@@ -13,9 +13,9 @@ import type { Readable } from "node:stream";
 import { exitCodeOf } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { listenForRestarts, type RestartOutcome } from "../../lib/os/mount-control.ts";
-import { isOfWeir, mountTable } from "../../lib/os/mount-table.ts";
+import { isWeirMount, mountTable } from "../../lib/os/mount-table.ts";
 import { nodeArguments } from "../../lib/package.ts";
-import { sayReady } from "../../lib/os/process.ts";
+import { reportReady } from "../../lib/os/process.ts";
 import { emptyBacklog } from "../kernel/handover.ts";
 import { removeDeadMounts } from "../mount-point.ts";
 import { collectInto, SavedState } from "../saved-state.ts";
@@ -156,7 +156,7 @@ export class Supervisor {
         this.#options.logger.warn({ error: String(error) }, "`weir fuse restart` is unavailable");
       });
     }
-    sayReady({ mountPoint, transport, pid, supervisorPid: process.pid });
+    reportReady({ mountPoint, transport, pid, supervisorPid: process.pid });
   }
 
   #onExit(server: Server, status: number | null, signal: string | null): void {
@@ -213,7 +213,7 @@ export class Supervisor {
     const hint = "run `weir fuse umount`, then mount again";
     this.#options.logger.error({ mountPoint, hint }, "the mount is dead; calls on it fail");
     setInterval(() => {
-      const isMounted = mountTable().some((each) => isOfWeir(each) && each.device === device);
+      const isMounted = mountTable().some((each) => isWeirMount(each) && each.device === device);
       if (!isMounted && !this.#isStopping) this.#options.exit(exitCodeOf.Internal);
     }, watchEveryMs);
   }

@@ -32,7 +32,7 @@ export function partOf(bytes: Uint8Array, from: number, to: number): Uint8Array 
 }
 
 /** Returns the CRC-32 of a buffer, using cached chunk checksums if available. */
-export function sumOf(bytes: Uint8Array): number {
+export function bufferChecksumOf(bytes: Uint8Array): number {
   const checksums = known.get(bytes);
   if (checksums === undefined) return crc32(bytes);
   const units = Math.floor(bytes.length / unitBytes);

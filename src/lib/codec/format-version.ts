@@ -12,7 +12,7 @@ export const formatVersion = 15;
  * Checks the version of stored data. `subject` names the data in the error.
  * @throws WeirError `NotSupported` for any version but `formatVersion`
  */
-export function needFormatVersion(found: number, subject: string): void {
+export function requireFormatVersion(found: number, subject: string): void {
   if (found === formatVersion) return;
   throw new WeirError(
     "NotSupported",

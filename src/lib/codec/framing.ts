@@ -9,7 +9,7 @@ export const frameHeaderBytes = 8;
 /** Largest payload of one frame, in bytes. */
 export const maxFrameBytes = 64 * 1024 * 1024;
 /** Largest payload accepted from a peer that has not yet sent a valid frame or handshake. */
-export const strangerFrameBytes = 64 * 1024;
+export const untrustedFrameBytes = 64 * 1024;
 
 /** Small frames are gathered in blocks of this size. */
 const blockBytes = 64 * 1024;
@@ -112,7 +112,7 @@ export class FrameGatherer {
  */
 export class FrameReader {
   readonly #maxBytes: number;
-  /** Number of upcoming frames that are limited to `strangerFrameBytes`. */
+  /** Number of upcoming frames that are limited to `untrustedFrameBytes`. */
   #untrustedFrames: number;
   /** The beginning of a frame that is not complete. */
   #chunks: Buffer[] = [];
@@ -120,7 +120,9 @@ export class FrameReader {
   /** Total size of the incomplete frame, or the header size until the header has arrived. */
   #wanted = frameHeaderBytes;
 
-  /** Limits the first `untrustedFrames` frames to `strangerFrameBytes`, until `trust` is called. */
+  /**
+   * Limits the first `untrustedFrames` frames to `untrustedFrameBytes`, until `trust` is called.
+   */
   constructor(maxBytes = maxFrameBytes, untrustedFrames = 0) {
     this.#maxBytes = maxBytes;
     this.#untrustedFrames = untrustedFrames;
@@ -181,7 +183,7 @@ export class FrameReader {
   #lengthAt(bytes: Buffer, at: number): number {
     const length = readUInt32(bytes, at);
     const isUntrusted = this.#untrustedFrames > 0;
-    const maxBytes = isUntrusted ? Math.min(strangerFrameBytes, this.#maxBytes) : this.#maxBytes;
+    const maxBytes = isUntrusted ? Math.min(untrustedFrameBytes, this.#maxBytes) : this.#maxBytes;
     if (length > maxBytes) {
       const first = isUntrusted ? " from an unidentified peer" : "";
       throw new WeirError(

@@ -5,7 +5,10 @@ const path = z.string().startsWith("/");
 const dayMs = 86_400_000;
 const objectName = z
   .string()
-  .regex(/^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$/, "expected a name of lowercase letters, digits, - and .");
+  .regex(
+    /^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$/,
+    "expected a name of lowercase letters, digits, - and .",
+  );
 
 const common = {
   /** Maximum time that a job waits for a node before the attempt is cancelled. */

@@ -13,6 +13,6 @@ export async function isDeadMount(directory: string): Promise<boolean> {
 }
 
 /** Returns false if the mount is dead or hangs. */
-export async function isAnsweringMount(directory: string): Promise<boolean> {
+export async function isResponsiveMount(directory: string): Promise<boolean> {
   return (await runMountTool(process.execPath, ["-e", script, directory])) === 0;
 }

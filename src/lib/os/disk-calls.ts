@@ -18,7 +18,7 @@ export interface DiskLimits {
   readonly maxAtOnce: number;
 }
 
-export const usualDiskLimits: DiskLimits = { callMs: 30_000, maxAtOnce: 3 };
+export const defaultDiskLimits: DiskLimits = { callMs: 30_000, maxAtOnce: 3 };
 
 /** Timeout multiplier for syncs, which may have to flush all dirty pages. */
 const syncFactor = 10;
@@ -78,7 +78,7 @@ export class DiskCalls {
   }
 
   /** Calls `action` as soon as no call hangs, which may be immediately. */
-  whenAnswering(action: () => void): void {
+  whenResponsive(action: () => void): void {
     if (this.hangs) this.#whenAnswering.push(action);
     else action();
   }

@@ -112,7 +112,7 @@ class GuardedFile implements TierFile {
       await this.#calls.run(() => this.#file.close());
     } catch (error) {
       if (!this.#calls.hangs) throw error;
-      this.#calls.whenAnswering(() => void this.#file.close().catch(() => undefined));
+      this.#calls.whenResponsive(() => void this.#file.close().catch(() => undefined));
     }
   }
 }

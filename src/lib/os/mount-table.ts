@@ -22,7 +22,7 @@ export function mountAt(path: string): Mounted | undefined {
   return mountTable().findLast((each) => each.mountPoint === path);
 }
 
-export function isOfWeir(mounted: Pick<Mounted, "type"> | undefined): boolean {
+export function isWeirMount(mounted: Pick<Mounted, "type"> | undefined): boolean {
   return mounted?.type === "fuse.weir";
 }
 

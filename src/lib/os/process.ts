@@ -32,12 +32,12 @@ async function readText(path: string): Promise<string> {
 /** Ends the process with one line on standard error and the exit status of the error's code. */
 export function die(thrown: unknown, operation: string): never {
   const error = toWeirError(thrown, operation);
-  complain(error.message);
+  printErrorLine(error.message);
   process.exit(exitCodeOf[error.code]);
 }
 
 /** Writes one line to standard error, ignoring failures. */
-export function complain(message: string): void {
+export function printErrorLine(message: string): void {
   writeOrLose(process.stderr, `${message}\n`);
 }
 
@@ -78,6 +78,6 @@ export function stopOnSignals(options: {
 }
 
 /** Prints the readiness line that the parent process waits for. */
-export function sayReady(details: Readonly<Record<string, unknown>>): void {
+export function reportReady(details: Readonly<Record<string, unknown>>): void {
   writeOrLose(process.stdout, `READY ${JSON.stringify(details)}\n`);
 }

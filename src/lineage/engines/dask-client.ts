@@ -6,7 +6,7 @@ import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { answerMs } from "./engine.ts";
+import { engineTimeoutMs } from "./engine.ts";
 import { refusals } from "./node-script.ts";
 
 export type DaskSettings = Pick<EngineConfig<"dask">, "scheduler" | "python" | "resources">;
@@ -95,7 +95,7 @@ export class DaskClient {
    */
   async call(name: "ping" | "submit" | "state" | "remove", ...args: unknown[]): Promise<unknown> {
     this.#child.stdin.write(`${JSON.stringify([name, ...args])}\n`);
-    const timer = setTimeout(() => void this.close(), answerMs);
+    const timer = setTimeout(() => void this.close(), engineTimeoutMs);
     const { value: line } = await this.#responses.next().finally(() => clearTimeout(timer));
     if (line === undefined) throw await this.ended;
     const { value, error } = JSON.parse(line) as { value?: unknown; error?: string };

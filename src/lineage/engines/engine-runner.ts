@@ -20,7 +20,7 @@ import {
   removeOutputs,
   startOf,
 } from "../attempt-steps.ts";
-import { type Confinement, isListed, needPermitted } from "../confinement.ts";
+import { type Confinement, isListed, requirePermittedProgram } from "../confinement.ts";
 import { placesOf } from "../find-program.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "../runner.ts";
@@ -87,7 +87,7 @@ export class EngineRunner implements JobRunner {
       (place) => programs === undefined || isListed(place, programs),
     );
     const [path = program] = places;
-    needPermitted({ path, realPath: path }, { programs }, environment);
+    requirePermittedProgram({ path, realPath: path }, { programs }, environment);
     const script = nodeScript({ ...times, start, places, timeoutMs, stdout: capturePath(attempt) });
     const user = owner.user.uid === process.getuid?.() ? undefined : owner.user;
     await handOver(attempt, start.directory, user);
@@ -101,7 +101,8 @@ export class EngineRunner implements JobRunner {
   ): Promise<EngineEnd> {
     const { engine, owner, times, logger } = this.#options;
     const command = nodeCommand(mailbox.scriptPath, owner.user.uid);
-    const lifetimeMs = Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
+    const lifetimeMs =
+      Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
     // Renew on a separate timer, because engine calls can be slow.
     const renewing = setInterval(() => {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());

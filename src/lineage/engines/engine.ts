@@ -52,4 +52,4 @@ export interface Engine {
 }
 
 /** Timeout of one request to an engine. */
-export const answerMs = 30_000;
+export const engineTimeoutMs = 30_000;

@@ -11,7 +11,7 @@ import type { Dispatcher } from "undici";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
-import { answerMs } from "./engine.ts";
+import { engineTimeoutMs } from "./engine.ts";
 
 export type ApiSettings = Pick<EngineConfig<"kubernetes">, "server" | "namespace" | "accountDir">;
 
@@ -67,7 +67,7 @@ export async function callApi(
       dispatcher: agents.get(ca)!,
       headers: { authorization, accept: "application/json", "content-type": "application/json" },
       body: JSON.stringify(body),
-      signal: timeoutSignal(answerMs),
+      signal: timeoutSignal(engineTimeoutMs),
     });
     status = response.statusCode;
     parsed = (await response.body.json()) as typeof parsed;

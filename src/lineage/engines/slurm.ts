@@ -10,7 +10,7 @@ import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { quoted } from "../confinement.ts";
 import { hasLimits, type JobLimits } from "../job-groups.ts";
 import {
-  answerMs,
+  engineTimeoutMs,
   type Engine,
   type EngineJob,
   type EngineOwner,
@@ -92,7 +92,13 @@ export class Slurm implements Engine {
     // sbatch passes its environment to the job, and the worker's environment contains secrets.
     const { PATH, SLURM_CONF, SLURM_CONF_SERVER } = process.env;
     const env = { PATH, SLURM_CONF: this.#settings.configFile ?? SLURM_CONF, SLURM_CONF_SERVER };
-    const options = { ...this.#owner.user, env, cwd: "/", timeout: answerMs, maxBuffer: Infinity };
+    const options = {
+      ...this.#owner.user,
+      env,
+      cwd: "/",
+      timeout: engineTimeoutMs,
+      maxBuffer: Infinity,
+    };
     return new Promise((resolve, reject) => {
       execFile(program, args, options, (cause, stdout, stderr) => {
         const fail = (code: ErrorCode, reason: string) => {

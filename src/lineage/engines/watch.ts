@@ -33,7 +33,7 @@ export async function untilEnd(
   { beatMs, heartbeatTimeoutMs, queueTimeoutMs }: EngineTimes,
 ): Promise<EngineEnd> {
   const [phase, pulse] = [new Unchanged(), new Unchanged()];
-  let askedMs = performance.now();
+  let requestedAtMs = performance.now();
   let detail = "it was submitted";
   const lost = (reason: string): EngineEnd => ({ kind: "lost", detail: `${reason}; ${detail}` });
   while (!signal.aborted) {
@@ -42,16 +42,18 @@ export async function untilEnd(
     const phaseMs = phase.forMs(report.isOver ? "over" : hasBegun);
     const silentMs = Math.min(phaseMs, pulse.forMs(report.pulse));
     const pauseMs = Math.max(report.isOver ? 0 : beatMs, Math.min(phaseMs / 2, longestPauseMs));
-    if (performance.now() - askedMs >= pauseMs) {
+    if (performance.now() - requestedAtMs >= pauseMs) {
       const state = await stateOf().catch(asInFlight);
       if (state.kind !== "inFlight") return state;
-      [askedMs, detail] = [performance.now(), state.detail];
+      [requestedAtMs, detail] = [performance.now(), state.detail];
     }
     if (!hasBegun) {
       if (phaseMs > queueTimeoutMs)
         return lost(`it has not begun within ${queueTimeoutMs} ms (worker.engine.queueTimeoutMs)`);
     } else if (silentMs > heartbeatTimeoutMs) {
-      return lost(`it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`);
+      return lost(
+        `it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`,
+      );
     } else if (phaseMs > lifetimeMs) {
       return lost("it goes on long after its timeout");
     }

@@ -15,7 +15,7 @@ const names = [
 ] as const;
 
 /** Throws `PermissionDenied` unless the caller has every `permission` bit in `wanted`. */
-export function needRight(
+export function requireAccess(
   reader: PointReader,
   caller: Caller | undefined,
   inode: Inode,
@@ -31,8 +31,8 @@ export function needRight(
   throw new WeirError("PermissionDenied", `${operation}: ${nameOf(caller)} may not ${what} it`);
 }
 
-/** Like `needRight`, but also rejects writes to read-only mounts and immutable files. */
-export function needOpenable(
+/** Like `requireAccess`, but also rejects writes to read-only mounts and immutable files. */
+export function requireOpenable(
   reader: PointReader,
   caller: Caller | undefined,
   inode: Inode,
@@ -46,14 +46,14 @@ export function needOpenable(
   if (writes && isMarkedImmutable(reader, inode)) {
     throw new WeirError("NotPermitted", `${operation}: ${immutableHint}`);
   }
-  needRight(reader, caller, inode, wanted, operation);
+  requireAccess(reader, caller, inode, wanted, operation);
 }
 
 /**
  * Throws unless the caller may read the file. An owner who claims to have `opened` the file is
  * trusted, because permissions are checked at open and may have changed since.
  */
-export function needReadable(
+export function requireReadable(
   reader: PointReader,
   caller: Caller | undefined,
   inode: InodeId,
@@ -62,14 +62,14 @@ export function needReadable(
   if (caller === undefined) return;
   const node = inodeOf(reader, inode);
   if (node === undefined || (opened && isOwner(caller, node))) return;
-  needRight(reader, caller, node, permission.read, `Cannot read inode ${inode}`);
+  requireAccess(reader, caller, node, permission.read, `Cannot read inode ${inode}`);
 }
 
 /**
  * Throws unless the caller may search every directory on a path to the inode. `first` checks the
  * primary link, for responses that reveal its ancestors. `any` accepts any hard link.
  */
-export function needReachable(
+export function requireReachable(
   reader: PointReader,
   caller: Caller | undefined,
   inode: InodeId,
@@ -85,7 +85,7 @@ export function needReachable(
 }
 
 /** Throws `NotPermitted` unless the caller is the superuser. */
-export function needSuperuser(caller: Caller | undefined, operation: string): void {
+export function requireSuperuser(caller: Caller | undefined, operation: string): void {
   if (caller === undefined) return;
   throw new WeirError(
     "NotPermitted",

@@ -19,7 +19,7 @@ type Handler<Q, S> = (request: Q, call: CallContext) => S | Promise<S>;
 const hint =
   "Hint: set the worker's \"security.secretFile\" (WEIR_SECURITY_SECRET_FILE) to a copy of the masters' secret, then restart it";
 
-export class WorkerProofs {
+export class WorkerAuth {
   readonly #secret: ClusterSecret | undefined;
   /** Authentication state by connection id. */
   readonly #connections = new Map<number, { nonce: string | undefined; isProved: boolean }>();
@@ -74,7 +74,7 @@ export class WorkerProofs {
   }
 }
 
-export function serveWorkerProofs(server: RpcServer, proofs: WorkerProofs): void {
+export function serveWorkerAuth(server: RpcServer, proofs: WorkerAuth): void {
   server.handle(masterApi.workerChallenge, (_request, { connection }) => ({
     nonce: proofs.challenge(connection),
   }));

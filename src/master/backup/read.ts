@@ -16,7 +16,7 @@ import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import { StateHash } from "../metastore/state-hash.ts";
 import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
-import { needFormatVersion } from "../../lib/codec/format-version.ts";
+import { requireFormatVersion } from "../../lib/codec/format-version.ts";
 
 /** A backup that passed full verification. */
 export interface VerifiedBackup {
@@ -148,7 +148,7 @@ export class BackupReader {
     if (magic?.subarray(0, -1).equals(backupMagic.subarray(0, -1)) !== true) {
       throw this.#corruptionError("the backup magic number is missing");
     }
-    needFormatVersion(magic.at(-1)!, `the backup "${this.#path}"`);
+    requireFormatVersion(magic.at(-1)!, `the backup "${this.#path}"`);
     this.#sha256.update(magic);
     this.offset = magic.length;
     const item = await this.#next();

@@ -54,7 +54,7 @@ export function recordOf<T>(
     context.report({
       check: "row",
       inode: undefined,
-      subject: `row ${shownKey(key)}`,
+      subject: `row ${formatKey(key)}`,
       is: thrown instanceof Error ? thrown.message : String(thrown),
       wanted: "a valid record in the current format",
     });
@@ -63,7 +63,7 @@ export function recordOf<T>(
 }
 
 /** Formats a key for display, escaping non-printable bytes. */
-export function shownKey(key: string): string {
+export function formatKey(key: string): string {
   const shown = key.replace(/[^!-~]|\\/g, (char) => {
     return `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
   });

@@ -1,11 +1,11 @@
 /** Turns mismatches between indexes and primary records into fsck findings. Pure. */
 import type { InodeId } from "../../lib/ids.ts";
-import { shownKey } from "./check-context.ts";
+import { formatKey } from "./check-context.ts";
 import type { Found } from "./finding.ts";
 import type { Difference } from "./relation.ts";
 
 /** Yields one finding per difference, in order. */
-export function* foundIn(differences: readonly Difference[]): Generator<Found, void> {
+export function* describeDifferences(differences: readonly Difference[]): Generator<Found, void> {
   for (const { fact, excess } of differences) {
     const [kind, inode, ...rest] = fact.split("\0");
     const found = describe(kind!, rest, excess);
@@ -21,7 +21,7 @@ function describe(
   if (kind === "name") {
     const [parent, fileKind, mount, name] = rest as [string, string, string, string];
     const where = mount === "0" ? "" : ` on mount ${mount}`;
-    const what = `the name ${shownKey(name)} as a ${fileKind}${where}`;
+    const what = `the name ${formatKey(name)} as a ${fileKind}${where}`;
     return {
       check: "names",
       is:

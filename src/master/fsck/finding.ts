@@ -4,7 +4,7 @@ import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
 /** A finding before its path is resolved. `hint` overrides the default for its kind. */
 export type Found = Omit<Finding, "path" | "hint"> & { readonly hint?: string };
 
-export const hintOfOwnDamage =
+export const localCorruptionHint =
   "this master's on-disk state is corrupt: replace it (weir cluster replace NAME)";
 
 const replicated =

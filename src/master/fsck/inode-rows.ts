@@ -22,7 +22,7 @@ import {
   writeIdOfBlockFile,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
-import { namedSource } from "../state/core/queries.ts";
+import { referencedSourceId } from "../state/core/queries.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
@@ -260,7 +260,7 @@ export class InodeRows {
       this.#report("content", subject, is, `1 to ${blockSizeBytes} bytes of one block`);
     }
     const begin = extent.blockIndex * blockSizeBytes + extent.offset;
-    if (inode.source === undefined || writeId !== namedSource(inode)) {
+    if (inode.source === undefined || writeId !== referencedSourceId(inode)) {
       const use = this.#uses.get(writeId);
       const reach = begin + length;
       if (use === undefined) this.#uses.set(writeId, { count: 1, reach, counts });

@@ -16,7 +16,7 @@ import { type RowSource, runCheck } from "./run-check.ts";
  */
 export async function checkOffline(
   path: string,
-  options: { readonly limit: number; readonly told: (rows: number) => void },
+  options: { readonly limit: number; readonly onProgress: (rows: number) => void },
 ): Promise<FsckEnd> {
   const found = await stat(path).catch((thrown: unknown) => {
     throw toWeirError(thrown, `Cannot check "${path}"`);
@@ -42,10 +42,10 @@ export async function checkOffline(
 async function check(
   source: RowSource,
   master: string,
-  { limit, told }: { readonly limit: number; readonly told: (rows: number) => void },
+  { limit, onProgress }: { readonly limit: number; readonly onProgress: (rows: number) => void },
 ): Promise<FsckEnd> {
   const run = runCheck({ source, limit, rateLimit: () => Promise.resolve() });
   let step = await run.next();
-  for (; step.done !== true; step = await run.next()) told(step.value);
+  for (; step.done !== true; step = await run.next()) onProgress(step.value);
   return { master, index: source.index, ...step.value };
 }

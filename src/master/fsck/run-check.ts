@@ -7,8 +7,8 @@ import { inodeKey, parentKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import type { KeyRange, KeyValue } from "../metastore/types.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
-import { hintOfOwnDamage, hints, type Found } from "./finding.ts";
-import { groupOf, type Reading, StateCheck, type StateCheckOptions } from "./state-check.ts";
+import { localCorruptionHint, hints, type Found } from "./finding.ts";
+import { groupOf, type CheckPass, StateCheck, type StateCheckOptions } from "./state-check.ts";
 
 /** An immutable snapshot of the state. */
 export interface RowSource {
@@ -58,7 +58,7 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   const check = new StateCheck({ index: source.index, holders: options.holders, report });
   let rows = 0;
   let reported = 0;
-  for (const pass of check.readings()) {
+  for (const pass of check.passes()) {
     if (pass === undefined) {
       await options.rateLimit(0);
       continue;
@@ -105,7 +105,7 @@ async function* verifyChecksum(
       subject: "the state",
       is,
       wanted,
-      hint: hintOfOwnDamage,
+      hint: localCorruptionHint,
     });
   }
 }
@@ -120,7 +120,7 @@ interface Head {
 }
 
 /** Merges the ranges of a pass and feeds it their rows. Yields the row count of each step. */
-async function* read(source: RowSource, pass: Reading): AsyncGenerator<number, void> {
+async function* read(source: RowSource, pass: CheckPass): AsyncGenerator<number, void> {
   let heads: Head[] = [];
   for (const [range, each] of pass.ranges.entries()) {
     const pages = source.rows(each)[Symbol.asyncIterator]();
@@ -201,7 +201,7 @@ export function checkRows(
   const found: Found[] = [];
   const check = new StateCheck({ ...options, report: (each) => found.push(each) });
   const sorted = rows.toSorted(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
-  for (const pass of check.readings()) {
+  for (const pass of check.passes()) {
     if (pass === undefined) continue;
     const own = pass.ranges.flatMap(({ from, to }, range) =>
       sorted

@@ -45,7 +45,7 @@ export class SessionRows {
       return;
     }
     if (!this.#exists) this.#orphanCounts.set(table, (this.#orphanCounts.get(table) ?? 0) + 1);
-    if (table === 1) recordOf(this.#context, model.storedAnswers, key, value);
+    if (table === 1) recordOf(this.#context, model.storedResponses, key, value);
     else if (table === 2) recordOf(this.#context, model.storedResults, key, value);
     else if (table === 3) relation.add(facts.lease(id, inodeAtEnd(key)), 1);
     else if (table === 4) relation.add(facts.hold(inodeAtEnd(key)), 1);

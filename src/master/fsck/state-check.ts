@@ -9,19 +9,19 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { everything, type KeyRange, prefixRange } from "../metastore/types.ts";
-import { type CheckContext, shownKey } from "./check-context.ts";
+import { type CheckContext, formatKey } from "./check-context.ts";
 import { DirectoryTree } from "./directory-tree.ts";
 import { FactSet } from "./fact-set.ts";
 import type { Found } from "./finding.ts";
 import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
-import { foundIn } from "./differences.ts";
+import { describeDifferences } from "./differences.ts";
 import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
 
 /** One pass over `ranges`. Rows arrive ordered by the first id in the key, then by range index. */
-export interface Reading {
+export interface CheckPass {
   readonly ranges: readonly KeyRange[];
   row(range: number, key: string, value: Uint8Array): void;
 }
@@ -130,7 +130,7 @@ export class StateCheck {
   }
 
   /** Yields the passes to run, in order. Yields undefined to let the caller pause. */
-  *readings(): Generator<Reading | undefined, void> {
+  *passes(): Generator<CheckPass | undefined, void> {
     const tables = this.#tables;
     yield this.#unknownRows();
     yield passOver(["meta/", "mount/", "worker/", "uuid/", "datapolicy/"], (table, key, value) => {
@@ -162,7 +162,7 @@ export class StateCheck {
   }
 
   /** Returns a pass that reports rows with an unknown key prefix. */
-  #unknownRows(): Reading {
+  #unknownRows(): CheckPass {
     const ranges: KeyRange[] = [];
     let { from } = everything;
     for (const prefix of keyPrefixes) {
@@ -174,7 +174,7 @@ export class StateCheck {
     return {
       ranges,
       row: (_, key) => {
-        const subject = `row ${shownKey(key)}`;
+        const subject = `row ${formatKey(key)}`;
         const is = "has an unknown key";
         this.#report({ check: "row", inode: undefined, subject, is, wanted: "none" });
       },
@@ -182,7 +182,7 @@ export class StateCheck {
   }
 
   /** Yields the passes over the per-inode tables, once per garbage partition. */
-  *#inodePasses(): Generator<Reading, void> {
+  *#inodePasses(): Generator<CheckPass, void> {
     const context = this.#context;
     const { maxGarbage = 4_000_000 } = this.#options;
     let count = 0;
@@ -202,19 +202,19 @@ export class StateCheck {
     context.mode = "check";
   }
 
-  #inodePass(): Reading {
+  #inodePass(): CheckPass {
     return passOver(inodeTables, (table, key, value) => {
       this.#inodes.row(table, key, value);
     });
   }
 
-  *#others(): Generator<Reading, void> {
+  *#others(): Generator<CheckPass, void> {
     yield passOver(sessionTables, (table, key, value) => {
       this.#sessions.row(table, key, value);
     });
     this.#sessions.end();
     yield passOver(["kept/", "short/"], (table, key) => {
-      this.#tables.duty(table === 0 ? "kept" : "short", key);
+      this.#tables.holderIndexRow(table === 0 ? "kept" : "short", key);
     });
   }
 
@@ -229,8 +229,8 @@ export class StateCheck {
       yield undefined;
       if (id === undefined) continue;
       const parent = this.#tree.parentOf(id);
-      const isThere = parent !== undefined && this.#tree.has(parent);
-      const is = isThere
+      const fitsBelowWatermark = parent !== undefined && this.#tree.has(parent);
+      const is = fitsBelowWatermark
         ? "is unreachable from any root"
         : `has parent ${parent ?? "none"}, which is not a directory`;
       const subject = `directory ${id}`;
@@ -249,7 +249,7 @@ export class StateCheck {
   }
 
   /** Yields the passes that identify the facts behind mismatched hash sums. */
-  *#differences(): Generator<Reading, void> {
+  *#differences(): Generator<CheckPass, void> {
     const context = this.#context;
     const { differing, left } = context.relation.collect();
     if (differing === 0) return;
@@ -258,7 +258,7 @@ export class StateCheck {
     this.#inodes.end();
     yield* this.#others();
     context.mode = "check";
-    for (const found of foundIn(context.relation.differences())) this.#report(found);
+    for (const found of describeDifferences(context.relation.differences())) this.#report(found);
     if (left === 0) return;
     this.#report({
       check: "names",
@@ -274,7 +274,7 @@ export class StateCheck {
   }
 }
 
-function passOver(prefixes: readonly string[], row: Reading["row"]): Reading {
+function passOver(prefixes: readonly string[], row: CheckPass["row"]): CheckPass {
   return { ranges: prefixes.map(prefixRange), row };
 }
 

@@ -5,7 +5,7 @@ import {
   clockKey,
   clusterKey,
   configurationKey,
-  blockFileOfKept,
+  blockFileOfKey,
   type CounterName,
   counterKey,
   dataPolicyIdsKey,
@@ -30,7 +30,7 @@ import {
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { isMove } from "../state/writeback/move-index.ts";
-import { type CheckContext, facts, recordOf, shownKey } from "./check-context.ts";
+import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 
 const counterNames: readonly CounterName[] = [
@@ -87,7 +87,7 @@ export class TableRows {
   #metaRow(key: string, value: Uint8Array): void {
     const schema = metaSchemas.get(key);
     if (schema === undefined) {
-      this.#report("row", `row ${shownKey(key)}`, "has an unknown key", "none");
+      this.#report("row", `row ${formatKey(key)}`, "has an unknown key", "none");
       return;
     }
     const record = recordOf(this.#context, schema, key, value);
@@ -107,7 +107,7 @@ export class TableRows {
     if (mountKey(mount.id) !== key) {
       this.#report(
         "row",
-        `row ${shownKey(key)}`,
+        `row ${formatKey(key)}`,
         `records mount id ${mount.id}`,
         "the id in its key",
       );
@@ -134,7 +134,7 @@ export class TableRows {
     if (workerKey(worker.id) !== key) {
       this.#report(
         "row",
-        `row ${shownKey(key)}`,
+        `row ${formatKey(key)}`,
         `records worker id ${worker.id}`,
         "the id in its key",
       );
@@ -148,7 +148,7 @@ export class TableRows {
     this.#policies.push(id);
     recordOf(this.#context, model.dataPolicy, key, value);
     if (dataPolicyKey(id) === key) return;
-    this.#report("row", `row ${shownKey(key)}`, "has a malformed data policy key", "a single id");
+    this.#report("row", `row ${formatKey(key)}`, "has a malformed data policy key", "a single id");
   }
 
   #addUuid(key: string, id: number): void {
@@ -211,7 +211,7 @@ export class TableRows {
     if (writebackOpKey(op.mountId, op.id) !== key) {
       this.#report(
         "row",
-        `row ${shownKey(key)}`,
+        `row ${formatKey(key)}`,
         `records operation id ${op.id}`,
         "the id in its key",
       );
@@ -237,7 +237,7 @@ export class TableRows {
     const { known } = this.#context;
     known.add(facts.indexedMove(key));
     if (known.has(facts.queuedMove(key))) return;
-    this.#report("writeback", `row ${shownKey(key)}`, "indexes no queued move", "no such row");
+    this.#report("writeback", `row ${formatKey(key)}`, "indexes no queued move", "no such row");
   }
 
   /** Checks, in a second pass, that a ufsop/, tombstone/ or arrival/ row has its counterpart. */
@@ -245,7 +245,7 @@ export class TableRows {
     const { known } = this.#context;
     if (table === 0) {
       const op = recordOf(this.#context, model.writebackOp, key, value);
-      const subject = `operation ${shownKey(key)}`;
+      const subject = `operation ${formatKey(key)}`;
       const indexKey = op !== undefined && isMove(op) ? ufsMoveKey(op.mountId, op.id) : undefined;
       if (indexKey !== undefined && !known.has(facts.indexedMove(indexKey))) {
         this.#report("writeback", subject, "is missing from the index of moves", "an index row");
@@ -255,11 +255,11 @@ export class TableRows {
         tombstone !== undefined &&
         !known.has(facts.tombstone(tombstone.directory, tombstone.name))
       ) {
-        const is = `removes ${shownKey(tombstone.name)} from the UFS, but the name is not hidden`;
+        const is = `removes ${formatKey(tombstone.name)} from the UFS, but the name is not hidden`;
         this.#report("writeback", subject, is, "a tombstone", tombstone.directory);
       }
       if (arrival !== undefined && !known.has(facts.arrival(arrival.directory, arrival.name))) {
-        const is = `creates ${shownKey(arrival.name)} in the UFS, but the name is not marked as pending`;
+        const is = `creates ${formatKey(arrival.name)} in the UFS, but the name is not marked as pending`;
         this.#report("writeback", subject, is, "an arrival", arrival.directory);
       }
       return;
@@ -271,7 +271,7 @@ export class TableRows {
       if (op === undefined || known.has(facts.arrivalOf(op, directory, name))) return;
       const is = `awaits creation by operation ${op}`;
       const wanted = "an operation that is queued";
-      this.#report("writeback", `name ${shownKey(name)}`, is, wanted, directory);
+      this.#report("writeback", `name ${formatKey(name)}`, is, wanted, directory);
       return;
     }
     const name = nameOfTombstone(key);
@@ -279,7 +279,7 @@ export class TableRows {
     const is = `is hidden by operation ${op}`;
     this.#report(
       "writeback",
-      `name ${shownKey(name)}`,
+      `name ${formatKey(name)}`,
       is,
       "an operation that is queued",
       directory,
@@ -317,7 +317,7 @@ export class TableRows {
     if (garbage === undefined) {
       this.#report(
         "row",
-        `row ${shownKey(key)}`,
+        `row ${formatKey(key)}`,
         "has a malformed garbage key",
         "a time, an inode id and a write id",
       );
@@ -328,14 +328,14 @@ export class TableRows {
 
   /** Records a staging/ row, which may outlive its block file. */
   staging(key: string, value: Uint8Array): void {
-    const { inode, writeId } = blockFileOfKept(key);
+    const { inode, writeId } = blockFileOfKey(key);
     const row = recordOf(this.#context, model.staging, key, value);
     if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
   }
 
   /** Records a row of the holder index (kept/) or the under-replication index (short/). */
-  duty(kind: "kept" | "short", key: string): void {
-    const { inode, writeId } = blockFileOfKept(key);
+  holderIndexRow(kind: "kept" | "short", key: string): void {
+    const { inode, writeId } = blockFileOfKey(key);
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
   }
 
@@ -358,7 +358,12 @@ export class TableRows {
     }
     for (const [key, difference] of this.#uuids) {
       if (difference === 0) continue;
-      this.#report("counters", `row ${shownKey(key)}`, "points to no worker with that UUID", "one");
+      this.#report(
+        "counters",
+        `row ${formatKey(key)}`,
+        "points to no worker with that UUID",
+        "one",
+      );
     }
   }
 

@@ -9,7 +9,7 @@ import {
 import { xattrBytesOf } from "../../rpc/posix/xattr.ts";
 import { nameOfXattr } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
-import { type CheckContext, recordOf, shownKey } from "./check-context.ts";
+import { type CheckContext, recordOf, formatKey } from "./check-context.ts";
 
 /** The actual state and the expected state. */
 export type Problem = readonly [is: string, wanted: string];
@@ -42,7 +42,7 @@ export class XattrRows {
     this.#aclFlags |= bit;
     const decoded = decodeAcl(value);
     if ("fault" in decoded) {
-      this.#problems.push([`has an invalid ${shownKey(name)}: ${decoded.fault}`, "a valid ACL"]);
+      this.#problems.push([`has an invalid ${formatKey(name)}: ${decoded.fault}`, "a valid ACL"]);
     } else if (bit === model.accessAclBit) {
       const { acl } = decoded;
       this.#modeOf = (mode) => modeOfAcl(acl, mode);

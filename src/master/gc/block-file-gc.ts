@@ -12,13 +12,13 @@ import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
-import { isWorthALook } from "../state/content/block-file-gc.ts";
+import { exceedsGcThreshold } from "../state/content/block-file-gc.ts";
 import { sparseKey } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import {
   type BlockFileRewriter,
-  makeBlockFile,
+  rewriteToBlockFile,
   backOff,
   commit,
   type Retry,
@@ -107,7 +107,7 @@ export class BlockFileCollector {
     const { written } = progress;
     if (written === undefined || written.writeId !== inode.lease?.writeId) return false;
     const lostSince = (inode.blockFileGc?.deadBytes ?? 0) - written.deadBytes;
-    return !isWorthALook(clusterOf(reader)!, lostSince, inode.extentCount);
+    return !exceedsGcThreshold(clusterOf(reader)!, lostSince, inode.extentCount);
   }
 
   async *#pass(node: Inode, progress: Progress): AsyncGenerator<void, void> {
@@ -148,7 +148,7 @@ export class BlockFileCollector {
     try {
       const layout = packedLayoutOf(inode, extents);
       const wanted = { writeId, layout, from: 0, to: layout.status.size };
-      const holders = await makeBlockFile(this.#options, wanted, operation(inode));
+      const holders = await rewriteToBlockFile(this.#options, wanted, operation(inode));
       const { id } = await this.#propose({ kind: "moveExtents", inode, writeId, holders, extents });
       logger.debug({ inode, copied: extents.length, moved: id }, "extents were moved");
     } catch (error) {

@@ -16,7 +16,7 @@ import { clusterOf, inodeOf, isOpen } from "../state/core/queries.ts";
 import { nextRange, type Range } from "./compaction-range.ts";
 import {
   type BlockFileRewriter,
-  makeBlockFile,
+  rewriteToBlockFile,
   backOff,
   commit,
   type Retry,
@@ -151,7 +151,11 @@ export class Compactor {
     const writeId = started.writeId!;
     try {
       const layout = await layoutOf(inode, from, to - from);
-      const holders = await makeBlockFile(this.#options, { writeId, from, to, layout }, operation);
+      const holders = await rewriteToBlockFile(
+        this.#options,
+        { writeId, from, to, layout },
+        operation,
+      );
       if (inodeOf(reader, inode)?.persistOp !== undefined) {
         throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }

@@ -71,7 +71,7 @@ export async function commit(rewriter: BlockFileRewriter, command: Command, oper
  * Writes bytes [from, to) of a layout to the block file `writeId` and returns its holders.
  * @throws WeirError `Unavailable` if there are too few workers, or one fails
  */
-export async function makeBlockFile(
+export async function rewriteToBlockFile(
   rewriter: BlockFileRewriter,
   wanted: ByteRange & { readonly writeId: WriteId; readonly layout: FileLayout },
   operation: string,

@@ -1,7 +1,7 @@
 /** Finds a file's sparse (mostly overwritten) block files and their live extents. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
-import { isOfSource, moveLimit } from "../state/content/block-file-gc.ts";
+import { isSourceWrite, moveLimit } from "../state/content/block-file-gc.ts";
 import { endOf } from "../state/content/extents.ts";
 import type { BlockFile } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
@@ -27,7 +27,7 @@ export async function sparseBlockFiles(
   if (node === undefined) return [];
   return blockFiles.filter(({ writeId, size, holders }) => {
     const bytes = liveBytes.get(writeId) ?? Number.POSITIVE_INFINITY;
-    return 2 * bytes <= size && holders.length > 0 && !isOfSource(node, writeId);
+    return 2 * bytes <= size && holders.length > 0 && !isSourceWrite(node, writeId);
   });
 }
 

@@ -21,12 +21,17 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../rpc/protocol/leader-commands.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock, type StateClock } from "../state/core/model.ts";
-import { endsWhenEmpty, hasEnded, lifetimeIn, lifetimeOf } from "../state/policies/lifetimes.ts";
+import {
+  expiresWhenEmpty,
+  hasExpired,
+  lifetimeIn,
+  lifetimeOf,
+} from "../state/policies/lifetimes.ts";
 import { bitOf, nearestValue, type Ttl } from "../state/policies/path-policies.ts";
-import { firstLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
+import { primaryLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
 import { clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { type Copy, replicasToFree } from "../replication/cached-replicas.ts";
+import { type CachedReplica, replicasToFree } from "../replication/cached-replicas.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { policiesPage } from "../reads/listings.ts";
@@ -49,12 +54,12 @@ const maxIntervalMs = 600_000;
 /** Interval for recording the clock, or for warning that it has jumped. */
 const clockEveryMs = 600_000;
 
-export interface TimeToLiveOptions extends BacklogOptions {
+export interface TtlExpiryOptions extends BacklogOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Asks workers to drop replicas. */
-  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the timestamps that an entry proposed now would carry. */
   readonly now: () => StateClock;
   readonly leaderTerm: LeaderTerm;
@@ -72,8 +77,8 @@ interface Walk extends Found {
   readonly names: TreeWalk;
 }
 
-export class TimeToLive {
-  readonly #options: TimeToLiveOptions;
+export class TtlExpiry {
+  readonly #options: TtlExpiryOptions;
   /** The subtree scan in progress. */
   #walk: Walk | undefined;
   /** Scans suspended because of a write-back backlog. */
@@ -89,7 +94,7 @@ export class TimeToLive {
   #clockLookMs = 0;
   #isTrusted = false;
 
-  constructor(options: TimeToLiveOptions) {
+  constructor(options: TtlExpiryOptions) {
     this.#options = options;
     void repeatWhileLeading(options, {
       operation: "Cannot process expired TTLs",
@@ -205,15 +210,15 @@ export class TimeToLive {
       return;
     }
     const expired: string[] = [];
-    const replicas: Copy[] = [];
+    const replicas: CachedReplica[] = [];
     const { reader } = this.#options;
     const parent = inodeOf(reader, page.directory);
     const lifetime = lifetimeIn(reader, page.directory);
     if (parent === undefined || lifetime === undefined) return;
     for (const { name, of } of page.found) {
-      if (!hasEnded(of, lifetime, this.#wallTime)) continue;
+      if (!hasExpired(of, lifetime, this.#wallTime)) continue;
       if (lifetime.ttl.action === "delete") {
-        const isOver = isEmpty(of) && endsWhenEmpty(of, parent, lifetime);
+        const isOver = isEmpty(of) && expiresWhenEmpty(of, parent, lifetime);
         if (of.kind !== "directory" || isOver) expired.push(name);
       } else replicas.push(...this.#replicasOf(of));
     }
@@ -227,14 +232,14 @@ export class TimeToLive {
   /** Applies a TTL that is set directly on a file. */
   async #expireFile(inode: Inode, ttl: Ttl): Promise<void> {
     const { reader } = this.#options;
-    if (!hasEnded(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
-    const link = firstLinkOf(reader, inode.id);
+    if (!hasExpired(inode, lifetimeOf(inode, ttl), this.#wallTime)) return;
+    const link = primaryLinkOf(reader, inode.id);
     if (link === undefined) return;
     if (ttl.action === "delete") await this.#expire(link.parent, [link.name], []);
     else await this.#expire(link.parent, [], this.#replicasOf(inode));
   }
 
-  #replicasOf(inode: Inode): readonly Copy[] {
+  #replicasOf(inode: Inode): readonly CachedReplica[] {
     const { reader, locations } = this.#options;
     const replicas = replicasToFree(reader, locations, inode);
     if (replicas.length === 0 || (treeOf(reader)?.pins ?? 0) === 0) return replicas;
@@ -245,7 +250,7 @@ export class TimeToLive {
   async #expire(
     directory: InodeId,
     names: readonly string[],
-    replicas: readonly Copy[],
+    replicas: readonly CachedReplica[],
   ): Promise<void> {
     const { propose, drop, leaderTerm } = this.#options;
     if (replicas.length > 0) await drop(replicas, leaderTerm.signal);

@@ -12,7 +12,7 @@ import { clusterOf } from "../state/core/queries.ts";
 import { encodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import type { KeyValue } from "../metastore/types.ts";
 import type { MasterParts } from "./context.ts";
-import { needSuperuser } from "../auth/read-permissions.ts";
+import { requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 /** Target size of a stream item. A full flow-control window must fit the connection's buffer. */
@@ -24,7 +24,7 @@ const longestRowBytes = maxMessageBytes - 1024;
 
 export function serveBackup(server: RpcServer, parts: MasterParts): void {
   server.handleStream(masterApi.backup, ({ caller }) => {
-    needSuperuser(caller, "Cannot back up");
+    requireSuperuser(caller, "Cannot back up");
     return backupOf(parts);
   });
 }

@@ -6,7 +6,7 @@ import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
-import { needSuperuser } from "../auth/read-permissions.ts";
+import { requireSuperuser } from "../auth/read-permissions.ts";
 
 export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
@@ -68,7 +68,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     signal: AbortSignal,
     act: () => Promise<T>,
   ): Promise<T> => {
-    needSuperuser(caller, "Cannot change the masters");
+    requireSuperuser(caller, "Cannot change the masters");
     return asLeader(signal, act);
   };
 

@@ -14,9 +14,9 @@ import type { LeaderServices } from "../runtime/leader-services.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { MachineHost } from "../runtime/machine-host.ts";
-import type { Pauses } from "../runtime/pause-monitor.ts";
+import type { PauseMonitor } from "../runtime/pause-monitor.ts";
 import type { Proposer } from "../runtime/proposer.ts";
-import type { WorkerProofs } from "../auth/worker-auth.ts";
+import type { WorkerAuth } from "../auth/worker-auth.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -37,8 +37,8 @@ export interface MasterParts {
   readonly feed: ChangeFeed;
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
-  readonly pauses: Pauses;
-  readonly proofs: WorkerProofs;
+  readonly pauses: PauseMonitor;
+  readonly proofs: WorkerAuth;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
   readonly clock: Clock;
@@ -57,7 +57,7 @@ export interface MasterParts {
  * on followers too. Stale reads do not wait.
  * @throws WeirError `NotLeader` if no leader confirms the index, or the reason of `signal`
  */
-export async function readPoint(
+export async function readBarrier(
   parts: MasterParts,
   consistency: Consistency,
   call: { readonly signal: AbortSignal },
@@ -75,11 +75,11 @@ export async function readPoint(
 }
 
 /**
- * Calls `read` behind the same barrier as `readPoint`, with fewer allocations. All reads of an
+ * Calls `read` behind the same barrier as `readBarrier`, with fewer allocations. All reads of an
  * event loop iteration share one ReadIndex promise. It needs no abort listener, because it settles
  * at the latest when the leader changes.
  */
-export function answerFrom<T>(
+export function withReadBarrier<T>(
   parts: MasterParts,
   consistency: Consistency,
   call: CallContext,
@@ -88,7 +88,7 @@ export function answerFrom<T>(
   if (consistency === "stale") return read();
   const { leadership, raft, machine } = parts;
   if (leadership.leaderTerm === undefined && leadership.status?.role === "leader") {
-    return readPoint(parts, consistency, call).then(read);
+    return readBarrier(parts, consistency, call).then(read);
   }
   return raft.readIndex().then(
     (index) => {

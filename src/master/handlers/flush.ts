@@ -14,12 +14,12 @@ import type { StateReader } from "../metastore/types.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
 import {
   countObsoleteStaging,
-  filesKeptBy,
+  filesHeldBy,
   pendingWritebackOpsPage,
   sessionsPage,
   stagedFiles,
 } from "../reads/listings.ts";
-import { type MasterParts, readPoint } from "./context.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
 
 const filesPerEntry = 64;
@@ -31,7 +31,7 @@ const sessionsPerPage = 1000;
 export function serveFlush(server: RpcServer, parts: MasterParts): void {
   const { metastore, proofs, proposer, registry, locations } = parts;
   const currentLeader = async (signal: AbortSignal) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     return await parts.leader(signal);
   };
 
@@ -121,8 +121,8 @@ async function* dirtyFilesOf(
   const seen = new Set<InodeId>();
   const sources =
     worker === undefined
-      ? [...workersOf(reader).map(({ id }) => filesKeptBy(reader, id)), stagedFiles(reader)]
-      : [filesKeptBy(reader, worker)];
+      ? [...workersOf(reader).map(({ id }) => filesHeldBy(reader, id)), stagedFiles(reader)]
+      : [filesHeldBy(reader, worker)];
   for (const files of sources) {
     for await (const inode of files) {
       signal.throwIfAborted();

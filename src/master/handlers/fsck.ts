@@ -13,7 +13,7 @@ import { runCheck } from "../fsck/run-check.ts";
 import { blockFileUse, workersOf } from "../state/core/queries.ts";
 import { MissingReplicas } from "./missing-replicas.ts";
 import type { MasterParts } from "./context.ts";
-import { needSuperuser } from "../auth/read-permissions.ts";
+import { requireSuperuser } from "../auth/read-permissions.ts";
 
 /** Inodes whose replicas are checked before yielding to the event loop. */
 const replicasPerStep = 100;
@@ -28,7 +28,7 @@ interface FindingSample {
 
 export function serveFsck(server: RpcServer, parts: MasterParts): void {
   server.handleStream(masterApi.fsck, ({ caller, ...request }, { signal }) => {
-    needSuperuser(caller, "Cannot check the metadata");
+    requireSuperuser(caller, "Cannot check the metadata");
     return checkLive(parts, request, signal);
   });
 }

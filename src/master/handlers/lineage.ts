@@ -8,8 +8,8 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../state/core/queries.ts";
 import { graphOf, nodeOf } from "../lineage/graph.ts";
 import { lineagesPage } from "../reads/listings.ts";
-import { type MasterParts, readPoint } from "./context.ts";
-import { needReadable, needSuperuser } from "../auth/read-permissions.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+import { requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
 
@@ -25,14 +25,14 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   };
 
   server.handle(masterApi.lineageOf, async ({ lineage, caller }, { signal }) => {
-    needSuperuser(caller, `Cannot show lineage ${String(lineage)}`);
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, `Cannot show lineage ${String(lineage)}`);
+    await readBarrier(parts, "linearizable", { signal });
     return { appliedIndex: metastore.appliedIndex, lineage: infoOf(lineage) };
   });
 
   server.handle(masterApi.lineages, async (request, { signal }) => {
-    needSuperuser(request.caller, "Cannot list lineages");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(request.caller, "Cannot list lineages");
+    await readBarrier(parts, "linearizable", { signal });
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
     const appliedIndex = metastore.appliedIndex;
     const { after, labels } = request;
@@ -41,8 +41,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.lineageGraph, async ({ inode, lineage, caller }, { signal }) => {
-    needSuperuser(caller, "Cannot show the lineage graph");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, "Cannot show the lineage graph");
+    await readBarrier(parts, "linearizable", { signal });
     const appliedIndex = metastore.appliedIndex;
     if (lineage !== undefined) infoOf(lineage);
     else if (inode === undefined) {
@@ -53,8 +53,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal }) => {
-    needSuperuser(caller, `Cannot plan the recovery of inode ${String(inode)}`);
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, `Cannot plan the recovery of inode ${String(inode)}`);
+    await readBarrier(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
     const appliedIndex = metastore.appliedIndex;
     const steps = (await leader.recovery.plan(inode)).flatMap(({ lineage, after }) => {
@@ -65,15 +65,15 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.recoveryBound, async ({ caller }, { signal }) => {
-    needSuperuser(caller, "Cannot estimate the recovery time");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, "Cannot estimate the recovery time");
+    await readBarrier(parts, "linearizable", { signal });
     const leader = await parts.leader(signal);
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
   server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal }) => {
-    needSuperuser(caller, `Cannot run lineage ${String(lineage)}`);
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, `Cannot run lineage ${String(lineage)}`);
+    await readBarrier(parts, "linearizable", { signal });
     infoOf(lineage);
     const leader = await parts.leader(signal);
     await leader.recovery.run(lineage, signal);
@@ -81,14 +81,14 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.recover, async ({ inode, caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const node = inodeOf(metastore, inode);
     if (node === undefined) {
       throw new WeirError("NotFound", `Cannot recover inode ${String(inode)}: it does not exist`);
     }
     // Write permission is enough, because a partial write needs the rest of the file.
     if (!may(metastore, caller, node, permission.write))
-      needReadable(metastore, caller, inode, false);
+      requireReadable(metastore, caller, inode, false);
     const leader = await parts.leader(signal);
     const { jobs } = await leader.recovery.recover(inode, signal);
     return { jobs };

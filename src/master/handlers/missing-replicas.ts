@@ -42,7 +42,10 @@ export class MissingReplicas {
   ): boolean => {
     if (this.#isHeld(inode, writeId)) return true;
     const { registry } = this.#parts;
-    const standings = live.map((worker) => ({ worker, standing: registry.standingOf(worker) }));
+    const standings = live.map((worker) => ({
+      worker,
+      standing: registry.reportProgressOf(worker),
+    }));
     // A worker that has not finished its full report may still have the data.
     if (standings.some(({ standing }) => standing === undefined)) return true;
     if (live.length === 0) return false;
@@ -66,7 +69,7 @@ export class MissingReplicas {
     const endMs = clock.monotonicMs() + maxWaitMs;
     const isDecided = ({ decidedBy }: Suspect) =>
       decidedBy.every(({ worker, sequence }) => {
-        const standing = registry.standingOf(worker);
+        const standing = registry.reportProgressOf(worker);
         return standing !== undefined && standing.completeSequence >= sequence;
       });
     while (!this.#suspects.every(isDecided) && clock.monotonicMs() < endMs) {

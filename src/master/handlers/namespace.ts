@@ -4,14 +4,14 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { permission } from "../../rpc/posix/access.ts";
-import { isHeld, obstacleTo } from "../../rpc/posix/locks.ts";
+import { isHeld, firstConflictingLock } from "../../rpc/posix/locks.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Caller, type FileKind, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
 import { locksOf } from "../state/sessions/locks.ts";
 import {
-  firstLinkOf,
+  primaryLinkOf,
   dataPoliciesOf,
   type Found,
   inodeCount,
@@ -22,38 +22,38 @@ import {
   mountTargetOf,
   pathOf,
   statusOf,
-  type Unknown,
+  type UnloadedName,
   xattrOf,
 } from "../state/core/queries.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { tightestQuotas } from "../state/quotas/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-ops/info.ts";
-import { replicasToSpare } from "../replication/target-replicas.ts";
+import { surplusReplicas } from "../replication/target-replicas.ts";
 import { isListed, xattrRefusal } from "../state/access/xattr-permissions.ts";
 import {
   countWritebackOpsAt,
   listDirectory,
   treeOpsPage,
-  turnToList,
+  yieldBeforeListing,
   xattrNames,
 } from "../reads/listings.ts";
 import {
-  answerFrom,
+  withReadBarrier,
   freshen,
   isFresh,
   isNeverSynced,
   type MasterParts,
-  readPoint,
+  readBarrier,
 } from "./context.ts";
 import { dropReplicas } from "../replication/cached-replicas.ts";
 import {
   nameOf,
-  needOpenable,
-  needReachable,
-  needReadable,
-  needRight,
-  needSuperuser,
+  requireOpenable,
+  requireReachable,
+  requireReadable,
+  requireAccess,
+  requireSuperuser,
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { noInode } from "./paths.ts";
@@ -78,7 +78,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, respond);
-    return answerFrom(parts, consistency, call, () =>
+    return withReadBarrier(parts, consistency, call, () =>
       consistency === "stale" || isFresh(parts, parent)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
@@ -95,7 +95,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     checkLength(path);
     const find = () => resolvePath(metastore, path, { caller, follow });
     const read = () => whenLoaded(parts, find, call, respond);
-    return answerFrom(parts, consistency, call, () =>
+    return withReadBarrier(parts, consistency, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
         : freshenAlong(parts, path, { follow }, call.signal).then(read),
@@ -110,14 +110,14 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const respond = () => {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
-      if (access !== undefined) needOpenable(metastore, caller, node, access);
+      if (access !== undefined) requireOpenable(metastore, caller, node, access);
       const status = statusForOpen(metastore, node);
-      return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastTold };
+      return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastPublished };
     };
-    return answerFrom(parts, consistency, call, () => {
+    return withReadBarrier(parts, consistency, call, () => {
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
-      const link = firstLinkOf(metastore, inode);
+      const link = primaryLinkOf(metastore, inode);
       if (link === undefined || isFresh(parts, link.parent)) return read();
       return freshen(parts, link.parent, link.name, call.signal).then(read);
     });
@@ -125,7 +125,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.getXattr, ({ inode, name, consistency, caller }, call) => {
     checkLength(name);
-    return answerFrom(parts, consistency, call, () => {
+    return withReadBarrier(parts, consistency, call, () => {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
       const operation = `Cannot read attribute ${quoted(name)} of inode ${inode}`;
@@ -140,20 +140,20 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.testLock, ({ inode, lock, wait }, call) =>
-    answerFrom(parts, "linearizable", call, () => {
+    withReadBarrier(parts, "linearizable", call, () => {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
       const { held, waiting } = locksOf(metastore, inode);
       return {
         ...{ appliedIndex: appliedIndex(), status: statusOf(node) },
-        ...{ obstacle: obstacleTo(lock, held), isHeld: isHeld(lock, held) },
+        ...{ obstacle: firstConflictingLock(lock, held), isHeld: isHeld(lock, held) },
         isWaiting: waiting.some(({ position }) => position === wait),
       };
     }),
   );
 
   server.handle(masterApi.sessionLocks, ({ inode, session }, call) =>
-    answerFrom(parts, "linearizable", call, () => {
+    withReadBarrier(parts, "linearizable", call, () => {
       const { held, waiting } = locksOf(metastore, inode);
       return {
         appliedIndex: appliedIndex(),
@@ -164,7 +164,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   );
 
   server.handle(masterApi.listXattrs, async ({ inode, consistency, caller }, { signal }) => {
-    await readPoint(parts, consistency, { signal });
+    await readBarrier(parts, consistency, { signal });
     const node = inodeOf(metastore, inode);
     if (node === undefined) throw noInode(inode);
     const readAtIndex = appliedIndex();
@@ -174,7 +174,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.list, async (request, { signal }) => {
     const { directory, after, consistency, caller } = request;
-    await readPoint(parts, consistency, { signal });
+    await readBarrier(parts, consistency, { signal });
     if (caller !== undefined) await loadAttributes(parts, [directory], signal);
     const found = inodeOf(metastore, directory);
     if (found === undefined) throw noInode(directory);
@@ -186,7 +186,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     }
     // Entries include their attributes, which requires search permission.
     const needed = permission.read | permission.execute;
-    needRight(metastore, caller, found, needed, `Cannot list inode ${String(directory)}`);
+    requireAccess(metastore, caller, found, needed, `Cannot list inode ${String(directory)}`);
     // Only the first page of a listing can trigger a UFS sync.
     if (found.loaded && after === undefined && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
@@ -196,9 +196,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       // While the directory is loading, return the entries that have arrived so far.
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
-          ? await (await parts.leader(signal)).loader.reach(directory, after, signal)
+          ? await (await parts.leader(signal)).loader.loadPast(directory, after, signal)
           : undefined;
-      await turnToList(metastore, directory, limit);
+      await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
       const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
       const pending = entries.filter(({ status }) => status.attributesPending === true);
@@ -219,12 +219,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.layout, async (request, { signal }) => {
     const { inode, offset, length, consistency, caller, opened, changed, max, access } = request;
     const { attemptTimeoutMs } = request;
-    await readPoint(parts, consistency, { signal });
+    await readBarrier(parts, consistency, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
     const node = access === undefined ? undefined : inodeOf(metastore, inode);
-    if (node !== undefined) needOpenable(metastore, caller, node, access!);
-    if (length > 0) needReadable(metastore, caller, inode, opened ?? false);
+    if (node !== undefined) requireOpenable(metastore, caller, node, access!);
+    if (length > 0) requireReadable(metastore, caller, inode, opened ?? false);
     const leader = await parts.leader(signal);
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
@@ -250,15 +250,15 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.pathOf, async ({ inode, caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
-    needReachable(metastore, caller, inode, "first");
+    await readBarrier(parts, "linearizable", { signal });
+    requireReachable(metastore, caller, inode, "first");
     const path = pathOf(metastore, inode);
     if (path === undefined) throw noInode(inode);
     return { path };
   });
 
   server.handle(masterApi.mounts, async (_request, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const mounts = mountsOf(metastore).map((mount) => ({
       ...mountInfoOf(metastore, mount),
       unhealthy: parts.registry.unhealthyAt(mount.id, config.master.workerTimeoutMs),
@@ -269,23 +269,23 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.mountTargets,
     parts.proofs.only("mountTargets", async (_request, { signal }) => {
-      await readPoint(parts, "linearizable", { signal });
+      await readBarrier(parts, "linearizable", { signal });
       return { mounts: mountsOf(metastore).map(mountTargetOf) };
     }),
   );
 
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     if (caller !== undefined) await loadAttributes(parts, [inode], signal);
     const node = inodeOf(metastore, inode);
     if (node === undefined) throw noInode(inode);
-    needRight(metastore, caller, node, permission.write, `Cannot free inode ${String(inode)}`);
+    requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${String(inode)}`);
     const blockFiles = await dropCached(parts, inode, signal);
     return { blockFiles };
   });
 
   server.handle(masterApi.pendingWritebackOps, async ({ inode }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     // Callers wait for this count to fall.
     parts.leading()?.writebackDelay.flush();
     if (inode === undefined) {
@@ -297,7 +297,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.treeOps, async ({ caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const readAtIndex = appliedIndex();
     const page = await treeOpsPage(metastore);
     const shown =
@@ -309,14 +309,14 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.dataPolicies, async ({ caller }, { signal }) => {
-    needSuperuser(caller, "Cannot show data policies");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, "Cannot show data policies");
+    await readBarrier(parts, "linearizable", { signal });
     return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(metastore) };
   });
 
   server.handle(masterApi.statFs, async ({ inode, caller, writeType }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
-    if (inode !== undefined) needReachable(metastore, caller, inode, "any");
+    await readBarrier(parts, "linearizable", { signal });
+    if (inode !== undefined) requireReachable(metastore, caller, inode, "any");
     const { bytes, inodes } = inode === undefined ? noQuotas : tightestQuotas(metastore, inode);
     const space =
       bytes === undefined
@@ -343,7 +343,7 @@ async function syncChangedFile(
   signal: AbortSignal,
 ): Promise<void> {
   const { metastore, logger } = parts;
-  const link = firstLinkOf(metastore, inode);
+  const link = primaryLinkOf(metastore, inode);
   if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== known) return;
   const { loader } = await parts.leader(signal);
   try {
@@ -356,7 +356,7 @@ async function syncChangedFile(
       "cannot sync a changed UFS object; serving cached metadata",
     );
   }
-  if (firstLinkOf(metastore, inode) === undefined) {
+  if (primaryLinkOf(metastore, inode) === undefined) {
     throw new WeirError(
       "NotFound",
       `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
@@ -409,7 +409,7 @@ function whenLoaded<T>(
 }
 
 async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
-  for (let asked: Unknown | undefined; ; ) {
+  for (let asked: UnloadedName | undefined; ; ) {
     const { loader, attributes } = await parts.leader(signal);
     const found = find();
     const pending = pendingIn(found);
@@ -421,7 +421,7 @@ async function known(parts: MasterParts, find: () => Found, signal: AbortSignal)
     const { directory, name } = found.unloaded;
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
-    await loader.know(directory, name, signal);
+    await loader.loadName(directory, name, signal);
   }
 }
 
@@ -458,7 +458,7 @@ async function dropCached(
     );
   }
   const leader = await parts.leader(signal);
-  const replicas = replicasToSpare(metastore, locations, file);
+  const replicas = surplusReplicas(metastore, locations, file);
   return await dropReplicas(leader.dispatcher, locations, replicas, signal);
 }
 

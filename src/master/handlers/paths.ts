@@ -14,12 +14,12 @@ import {
   inodeOf,
   inodeUsageOf,
   pathOf,
-  refusalOf,
+  writebackErrorOf,
   treeOf,
 } from "../state/core/queries.ts";
 import { policiesPage } from "../reads/listings.ts";
-import { answerFrom, type MasterParts, readPoint } from "./context.ts";
-import { needReachable, needSuperuser } from "../auth/read-permissions.ts";
+import { withReadBarrier, type MasterParts, readBarrier } from "./context.ts";
+import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 
 /** Maximum inodes per request, and policies per page. */
@@ -29,25 +29,25 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   const { metastore, locations } = parts;
 
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
-    answerFrom(parts, consistency, call, () => {
+    withReadBarrier(parts, consistency, call, () => {
       checkBatchSize(inodes.length);
-      for (const id of inodes) needReachable(metastore, caller, id, "any");
+      for (const id of inodes) requireReachable(metastore, caller, id, "any");
       const usages = inodes.flatMap((id) => inodeUsageOf(metastore, id) ?? []);
       return { appliedIndex: metastore.appliedIndex, usages };
     }),
   );
 
   server.handle(masterApi.policyOf, ({ inode, consistency, caller }, call) =>
-    answerFrom(parts, consistency, call, async () => {
+    withReadBarrier(parts, consistency, call, async () => {
       const node = inodeOf(metastore, inode);
       if (node === undefined) throw noInode(inode);
-      needReachable(metastore, caller, inode, "first");
+      requireReachable(metastore, caller, inode, "first");
       const response = {
         appliedIndex: metastore.appliedIndex,
         own: ownPolicy(metastore, node) ?? noPolicy,
         effective: effectiveOf(metastore, inode),
       };
-      const refusal = refusalOf(metastore, node);
+      const refusal = writebackErrorOf(metastore, node);
       return { ...response, replicas: await fileReplicas(metastore, locations, node), refusal };
     }),
   );
@@ -66,7 +66,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.ttlClock, async (_request, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const from = metastore.read(stateClock, ttlClockKey);
     const now = clockOf(metastore);
     const driftMs = from === undefined ? 0 : clockDriftMs(from, now);
@@ -87,8 +87,8 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.policies, async ({ after, limit, caller }, { signal }) => {
-    needSuperuser(caller, "Cannot list policies");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, "Cannot list policies");
+    await readBarrier(parts, "linearizable", { signal });
     const { appliedIndex } = metastore;
     const page = await policiesPage(metastore, {
       after,

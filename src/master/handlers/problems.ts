@@ -7,12 +7,12 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { Mount } from "../state/core/model.ts";
-import { canBeMadeAgain, inodeOf, mountsOf, pathOf, workersOf } from "../state/core/queries.ts";
+import { canBeRecomputed, inodeOf, mountsOf, pathOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, serveConflicts } from "../writeback/conflicts.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { pathsOf } from "../writeback/mount-queue.ts";
-import { type MasterParts, readPoint } from "./context.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
@@ -45,7 +45,7 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
   const { workerTimeoutMs } = config.master;
   serveConflicts(server, parts);
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const { writeback, staging } = await parts.leader(signal);
     const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
     if (caller === undefined) return { problems };
@@ -82,7 +82,7 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
   for await (const inode of lostFiles(reader)) {
     const path = pathOf(reader, inode);
     if (path === undefined) continue;
-    const detail = canBeMadeAgain(reader, inodeOf(reader, inode)!)
+    const detail = canBeRecomputed(reader, inodeOf(reader, inode)!)
       ? "a recorded job made it, try: weir lineage recover"
       : "no live replica";
     if (examples.set(inode, { path, detail }).size === maxLostFiles) break;

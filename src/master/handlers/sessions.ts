@@ -14,11 +14,11 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
-import { firstLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";
+import { primaryLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
-import { isFresh, type MasterParts, readPoint } from "./context.ts";
+import { isFresh, type MasterParts, readBarrier } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 
@@ -51,7 +51,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.closeSession, async ({ session, clientName }, { signal }) => {
     if (clientName !== undefined) {
-      await readPoint(parts, "linearizable", { signal });
+      await readBarrier(parts, "linearizable", { signal });
       if (sessionOf(metastore, session)?.clientName !== clientName) return {};
     }
     for (;;) {
@@ -85,7 +85,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
       // Omit statuses that are due for a sync: clients would cache them and skip the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
-        const link = firstLinkOf(metastore, inode);
+        const link = primaryLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent);
       });
       return {

@@ -13,8 +13,8 @@ import { inodeOf } from "../state/core/queries.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { noCounts } from "../ufs-sync/directory-sync.ts";
 import { directoriesBelow } from "../reads/listings.ts";
-import { type MasterParts, readPoint } from "./context.ts";
-import { needRight } from "../auth/read-permissions.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+import { requireAccess } from "../auth/read-permissions.ts";
 
 /** Maximum entries scanned for one page of subdirectories. */
 const maxScanned = 10_000;
@@ -25,7 +25,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.syncDirectory, async (request, { signal }) => {
     const { directory, caller } = request;
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const { loader } = await parts.leader(signal);
     const wanted = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
@@ -38,7 +38,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.syncName, async ({ parent, name, caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const { loader } = await parts.leader(signal);
     directoryFor(parts, caller, parent);
     return loader.syncName(parent, name, signal);
@@ -46,7 +46,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.subdirectories, async (request, { signal }) => {
     const { directory, after, limit, caller } = request;
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     directoryFor(parts, caller, directory);
     const below = await directoriesBelow(metastore, directory, maxScanned, after);
     const entries = below.directories.slice(0, Math.max(limit, 1)).map((each) => {
@@ -57,7 +57,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.syncInterval, async ({ directory, caller }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const { syncedAtMs } = directoryFor(parts, caller, directory);
     const interval = syncIntervalOf(metastore, directory, config.master.syncIntervalMs);
     const nowMs = leadership.clusterTimeMs();
@@ -76,6 +76,6 @@ function directoryFor({ metastore }: MasterParts, caller: Caller | undefined, id
     throw new WeirError("NotDirectory", `Cannot use inode ${String(id)}: it is a ${found.kind}`);
   }
   const needed = permission.read | permission.execute;
-  needRight(metastore, caller, found, needed, `Cannot list inode ${String(id)}`);
+  requireAccess(metastore, caller, found, needed, `Cannot list inode ${String(id)}`);
   return found;
 }

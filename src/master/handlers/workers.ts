@@ -15,7 +15,7 @@ import {
   workersOf,
 } from "../state/core/queries.ts";
 import { dutiesOf } from "../reads/listings.ts";
-import { type MasterParts, readPoint } from "./context.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
@@ -105,7 +105,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.stagedObject,
     proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
-      await readPoint(parts, "linearizable", { signal });
+      await readBarrier(parts, "linearizable", { signal });
       return { staged: blockFileOf(metastore, inode, writeId)?.staged };
     }),
   );
@@ -127,7 +127,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.workers, async ({ consistency }, { signal }) => {
-    await readPoint(parts, consistency, { signal });
+    await readBarrier(parts, consistency, { signal });
     const known = workersOf(metastore).filter(({ state }) => state !== "gone");
     const workers = known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
       const used = registry.usedBytes(id);
@@ -149,7 +149,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.dutiesOf, async ({ worker }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     return await dutiesOf(metastore, worker);
   });
 }

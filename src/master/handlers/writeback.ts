@@ -7,8 +7,8 @@ import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.t
 import { inodeOf, mountsOf, pathOf, statusOf, ufsPathOf } from "../state/core/queries.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
-import { type MasterParts, readPoint } from "./context.ts";
-import { needSuperuser } from "../auth/read-permissions.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+import { requireSuperuser } from "../auth/read-permissions.ts";
 import { noInode } from "./paths.ts";
 
 /** Limits on operations per response, per metastore read, and scanned per request. */
@@ -21,8 +21,8 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.writeback, async (request, { signal }) => {
     const { after, onlyFailed, limit, caller } = request;
-    needSuperuser(caller, "Cannot list write-back operations");
-    await readPoint(parts, "linearizable", { signal });
+    requireSuperuser(caller, "Cannot list write-back operations");
+    await readBarrier(parts, "linearizable", { signal });
     const { writeback: queue } = await parts.leader(signal);
     const now = leadership.clusterTimeMs();
     const writeback: WritebackEntry[] = [];
@@ -55,7 +55,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     const { writeback: queue, writebackDelay } = await parts.leader(signal);
     writebackDelay.flush(inode);
     const node = inodeOf(metastore, inode);

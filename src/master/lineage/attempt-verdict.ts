@@ -34,7 +34,7 @@ export interface Fault {
 type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>;
 
 /** The result of a successful job attempt. */
-export interface Made {
+export interface AttemptOutput {
   readonly outputs: JobOutputs;
   readonly durationMs: number;
   /** The tail of the job's stdout and stderr. */
@@ -45,10 +45,10 @@ export interface Made {
 const logCharacters = 500;
 
 /** Checks that the job exited with 0 and that all outputs exist and match the original run. */
-export function judge(
+export function evaluateAttempt(
   result: TaskResult,
   record: Lineage,
-): ({ ok: true } & Made) | { ok: false; fault: Fault } {
+): ({ ok: true } & AttemptOutput) | { ok: false; fault: Fault } {
   if (result.kind === "failed") {
     const { code, message: error } = result;
     const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);

@@ -17,7 +17,7 @@ import {
   type EdgeChoice,
   EdgeSurvey,
   mayRun,
-  nearestToUfs,
+  nearestPersistable,
 } from "../../lineage/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../lineage/recovery-time.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -26,15 +26,15 @@ import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { WritebackOp } from "../state/core/model.ts";
-import { canBeMadeAgain, hasFormer, inodeOf } from "../state/core/queries.ts";
+import { canBeRecomputed, hasFormer, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { KnownJobs } from "./known-jobs.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { PersistHolds } from "../writeback/persist-holds.ts";
-import { TurnTime } from "../runtime/time-slice.ts";
-import { outputsToStore } from "./unpersisted-jobs.ts";
+import { TimeSlice } from "../runtime/time-slice.ts";
+import { outputsToPersist } from "./unpersisted-jobs.ts";
 
 const everyMs = 500;
 /** Jobs scanned per step, during the initial scan and during later scans. */
@@ -74,7 +74,7 @@ export interface CheckpointsOptions {
 export class Checkpoints {
   readonly #options: CheckpointsOptions;
   readonly #rateLimit: RateLimiter;
-  readonly #time: TurnTime;
+  readonly #time: TimeSlice;
   readonly #known: KnownJobs;
   readonly #holds = new PersistHolds();
   /** Scan cursor: the last job visited. */
@@ -90,7 +90,7 @@ export class Checkpoints {
   constructor(options: CheckpointsOptions) {
     this.#options = options;
     this.#rateLimit = new RateLimiter(options.clock);
-    this.#time = new TurnTime(options.clock, turnMs);
+    this.#time = new TimeSlice(options.clock, turnMs);
     this.#known = new KnownJobs(options.reader, this.#time);
     void repeatWhileLeading(options, {
       operation: "Cannot choose checkpoints",
@@ -138,12 +138,12 @@ export class Checkpoints {
     if (isKnown && !this.#known.hasReaders(inode)) return false;
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
-    if (file?.readers === undefined || canBeMadeAgain(reader, file)) return false;
+    if (file?.readers === undefined || canBeRecomputed(reader, file)) return false;
     return !isKnown || this.#known.isNeeded(inode);
   }
 
   /** Returns whether persisting job outputs could free cache space. */
-  mayMakeSpace(): boolean {
+  mayFreeSpace(): boolean {
     this.#known.catchUp();
     for (const { bytes, isStorable } of this.#known.all.values()) {
       if (bytes > 0 && isStorable) return true;
@@ -191,7 +191,7 @@ export class Checkpoints {
     for (;;) {
       const beganMs = clock.monotonicMs();
       if (mayRun(all, id, this.#bound)) return true;
-      const [next] = nearestToUfs(all, id);
+      const [next] = nearestPersistable(all, id);
       if (next === undefined || beganMs >= endMs) return false;
       const tookMs = clock.monotonicMs() - beganMs;
       // Limit polling by all waiting jobs together to a tenth of the time.
@@ -251,16 +251,16 @@ export class Checkpoints {
   #newSurvey(): EdgeSurvey {
     const { all } = this.#known;
     // Skip mounts with a full queue, or jobs for a stalled UFS would crowd out all others.
-    const hasSpace = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasSpace(each));
+    const hasFreeSlot = (id: LineageId) => all.get(id)?.mounts.some((each) => this.#hasSpace(each));
     const isCrowded = this.#options.isCrowded();
     return new EdgeSurvey(all, {
       ...this.#bound,
       isInTransit: (id) => all.get(id)?.isInTransit === true,
-      isUrgent: (id) => hasSpace(id) === true && this.#known.isUrgent(id),
-      isInTheWay: (id) => isCrowded && hasSpace(id) === true,
+      isUrgent: (id) => hasFreeSlot(id) === true && this.#known.isUrgent(id),
+      blocksEviction: (id) => isCrowded && hasFreeSlot(id) === true,
       isSettled: (id) => {
         const madeAtMs = all.get(id)?.madeAtMs ?? 0;
-        return hasSpace(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();
+        return hasFreeSlot(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();
       },
     });
   }
@@ -288,14 +288,14 @@ export class Checkpoints {
   async #persistChosen(): Promise<void> {
     const { reader, propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
     const { next, needed } = this.#choice;
-    const hasSpace = (mount: MountId) => this.#hasSpace(mount);
+    const hasFreeSlot = (mount: MountId) => this.#hasSpace(mount);
     for (const [rank, id] of next.entries()) {
       // Stop once the rate limit is used up until the next step.
       if (rank >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
-      if (job === undefined || job.isInTransit || !job.mounts.some(hasSpace)) continue;
+      if (job === undefined || job.isInTransit || !job.mounts.some(hasFreeSlot)) continue;
       await this.#time.rest(leaderTerm.signal);
-      const files = outputsToStore(reader, id).filter(({ mountId }) => hasSpace(mountId));
+      const files = outputsToPersist(reader, id).filter(({ mountId }) => hasFreeSlot(mountId));
       if (files.length === 0) continue;
       let bytes = 0;
       for (const { size } of files) bytes += size;

@@ -21,7 +21,7 @@ import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { type Fault, judge, type Made } from "./attempt-verdict.ts";
+import { type Fault, evaluateAttempt, type AttemptOutput } from "./attempt-verdict.ts";
 
 /** A request for a worker to run one attempt. */
 export interface JobAssignment {
@@ -140,7 +140,7 @@ export class JobAttempts {
     let fault: Fault;
     try {
       const assignment = { lineage, epoch, job, outputs, worker, ...details };
-      const verdict = judge(await runJob(assignment, cancel.signal), record);
+      const verdict = evaluateAttempt(await runJob(assignment, cancel.signal), record);
       const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
       if (typeof end === "string") return end;
       fault = end;
@@ -160,7 +160,7 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, epoch, worker }: Started,
-    { outputs, durationMs, log }: Made,
+    { outputs, durationMs, log }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, propose, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);

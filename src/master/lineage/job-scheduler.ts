@@ -25,7 +25,7 @@ export interface JobHost {
   readonly mountPoint?: string | undefined;
 }
 
-export interface JobWish {
+export interface JobSlotRequest {
   /** Preferred workers, best first. Other workers are acceptable. */
   readonly prefer: readonly WorkerId[];
   /** The worker on which the last attempt failed. Avoided if possible. */
@@ -42,7 +42,7 @@ export interface JobSlot {
 }
 
 interface Waiting {
-  readonly wish: JobWish;
+  readonly wish: JobSlotRequest;
   readonly sinceMs: number;
   resolve(slot: JobSlot | undefined): void;
   reject(error: Error): void;
@@ -91,7 +91,7 @@ export class JobScheduler {
    * Waits for a free slot. Returns undefined if no worker has accepted jobs for `hostWaitMs`.
    * @throws WeirError `NotLeader` when the leader term ends
    */
-  take(request: JobWish): Promise<JobSlot | undefined> {
+  take(request: JobSlotRequest): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
       this.#waiting.push({ wish: request, sinceMs: this.#clock.monotonicMs(), resolve, reject });
       this.#planRound();
@@ -158,12 +158,15 @@ interface Capacity extends JobHost {
   free: number;
 }
 
-function isLimited({ job }: JobWish): boolean {
+function isLimited({ job }: JobSlotRequest): boolean {
   return (job.cpuMillis ?? job.memoryBytes) !== undefined;
 }
 
 /** Returns the workers that meet the job's requirements. */
-function eligibleWorkers(workers: readonly Capacity[], request: JobWish): readonly Capacity[] {
+function eligibleWorkers(
+  workers: readonly Capacity[],
+  request: JobSlotRequest,
+): readonly Capacity[] {
   const { job } = request;
   const fitting = workers.filter(({ limitsJobs, mountPoint }) => {
     if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
@@ -175,7 +178,7 @@ function eligibleWorkers(workers: readonly Capacity[], request: JobWish): readon
 
 /** Returns the worker that should run the job now, if any. */
 function chooseWorker(
-  request: JobWish,
+  request: JobSlotRequest,
   workers: readonly Capacity[],
   mayWait: boolean,
 ): Capacity | undefined {

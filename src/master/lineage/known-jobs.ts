@@ -6,15 +6,15 @@
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { TurnTime } from "../runtime/time-slice.ts";
-import { type KnownJob, unstoredJobOf } from "./unpersisted-jobs.ts";
+import type { TimeSlice } from "../runtime/time-slice.ts";
+import { type KnownJob, unpersistedJobOf } from "./unpersisted-jobs.ts";
 
 /** Maximum number of ancestors that `isUrgent` examines. */
 const maxAncestors = 20;
 
 export class KnownJobs {
   readonly #reader: PointReader;
-  readonly #time: TurnTime;
+  readonly #time: TimeSlice;
   readonly #jobs = new Map<LineageId, KnownJob>();
   /** Maps each input file to the indexed jobs that read it. */
   readonly #readers = new Map<InodeId, Set<LineageId>>();
@@ -23,7 +23,7 @@ export class KnownJobs {
   readonly #inTransit = new Set<LineageId>();
   readonly #inTransitTo = new Map<MountId, number>();
 
-  constructor(reader: PointReader, time: TurnTime) {
+  constructor(reader: PointReader, time: TimeSlice) {
     this.#reader = reader;
     this.#time = time;
   }
@@ -77,7 +77,7 @@ export class KnownJobs {
   refresh(id: LineageId): void {
     this.#changed.delete(id);
     const before = this.#jobs.get(id);
-    const job = unstoredJobOf(this.#reader, id);
+    const job = unpersistedJobOf(this.#reader, id);
     if (job === undefined) this.#jobs.delete(id);
     else this.#jobs.set(id, job);
     const inputs = new Set(job?.inputs.map(({ inode }) => inode));

@@ -7,7 +7,7 @@ import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { buildGraph, type LineageNode } from "../../lineage/graph.ts";
 import { type Plan, planRecovery, type PlanStep } from "../../lineage/plan.ts";
 import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
-import { inodeOf, isAsRecorded, isUnmade, lineageOf, pathOf } from "../state/core/queries.ts";
+import { inodeOf, isAsRecorded, isUncomputed, lineageOf, pathOf } from "../state/core/queries.ts";
 import type { Lineage } from "../state/core/model.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { shownPath } from "./attempt-verdict.ts";
@@ -75,7 +75,7 @@ export class RecoverySurvey {
   /** Returns whether the file needs recomputing. `first` is its first layout page, if known. */
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const found = inodeOf(this.#reader, inode);
-    if (found === undefined || isUnmade(this.#reader, found)) return true;
+    if (found === undefined || isUncomputed(this.#reader, found)) return true;
     return this.#isLost(inode, first);
   }
 

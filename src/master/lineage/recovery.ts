@@ -26,7 +26,7 @@ import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import { type AttemptEnd, type JobAssignment, JobAttempts } from "./job-attempts.ts";
-import { type JobHost, JobScheduler, type JobSlot, type JobWish } from "./job-scheduler.ts";
+import { type JobHost, JobScheduler, type JobSlot, type JobSlotRequest } from "./job-scheduler.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
@@ -88,7 +88,7 @@ interface JobRun {
   /** Whether a reader is waiting for the outputs. */
   isRead: boolean;
   /** The error that interrupted the last attempt through no fault of the job. */
-  setback: WeirError | undefined;
+  interruption: WeirError | undefined;
 }
 
 /** Number of interrupted attempts after which a run ends. A waiting caller starts a new run. */
@@ -255,10 +255,10 @@ export class RecoveryService {
       if (!isRead && results.includes("noWorker")) {
         throw new WeirError("Unavailable", `Cannot rebuild ${file}: no live worker takes jobs`);
       }
-      const setback = isRead ? undefined : persistentErrorOf(seenRuns);
-      if (setback !== undefined) {
-        const { code, message } = setback;
-        throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: setback });
+      const interruption = isRead ? undefined : persistentErrorOf(seenRuns);
+      if (interruption !== undefined) {
+        const { code, message } = interruption;
+        throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: interruption });
       }
       const isDone = results.every((result) => result === "done");
       // Recheck immediately after a first success. Back off if the outputs keep getting lost.
@@ -298,7 +298,7 @@ export class RecoveryService {
           this.#runs.delete(lineage);
           this.#countInputs(inputs, -1);
         });
-      const start = { result: undefined, isRead: false, setback: undefined };
+      const start = { result: undefined, isRead: false, interruption: undefined };
       const run: JobRun = { ended, parents, ...start };
       // Waiters get the error from `ended`. Log it too, because there may be no waiter left.
       ended.catch((thrown: unknown) => {
@@ -328,9 +328,9 @@ export class RecoveryService {
     const left = [...all].filter(({ result }) => result !== "done").length;
     if (left === 0) return "its jobs are being planned";
     const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to finish`;
-    const setback = [...all].findLast((each) => each.setback !== undefined)?.setback;
-    if (setback === undefined) return progress;
-    return `${progress}, after one was interrupted: ${setback.message}`;
+    const interruption = [...all].findLast((each) => each.interruption !== undefined)?.interruption;
+    if (interruption === undefined) return progress;
+    return `${progress}, after one was interrupted: ${interruption.message}`;
   }
 
   /** Runs a job with retries. `own` returns its record and is only valid after the first await. */
@@ -356,7 +356,7 @@ export class RecoveryService {
       if (end === "inputsGone") return end;
       if (end === "committed") return "done";
       if (end !== "failed") {
-        own().setback = end;
+        own().interruption = end;
         const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
         if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
         // Continue if a reader is waiting, because it would only start another run.
@@ -373,7 +373,7 @@ export class RecoveryService {
 
   async #slotFor(
     record: Lineage,
-    options: Pick<JobWish, "avoid" | "isRead">,
+    options: Pick<JobSlotRequest, "avoid" | "isRead">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
@@ -467,9 +467,9 @@ export class RecoveryService {
 
 /** Returns a non-transient worker error that ended one of these runs, if any. */
 function persistentErrorOf(runs: Iterable<JobRun>): WeirError | undefined {
-  for (const { result, setback } of runs) {
-    if (result !== "cutShort" || setback === undefined) continue;
-    if (!transientCodes.includes(setback.code)) return setback;
+  for (const { result, interruption } of runs) {
+    if (result !== "cutShort" || interruption === undefined) continue;
+    if (!transientCodes.includes(interruption.code)) return interruption;
   }
   return undefined;
 }

@@ -1,11 +1,17 @@
 /** Reads the facts about a job and its outputs that checkpoint selection needs. */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
-import type { UnstoredJob } from "../../lineage/recovery-time.ts";
+import type { UnpersistedJob } from "../../lineage/recovery-time.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, isAsRecorded, lineageOf, mountOf, refusalOf } from "../state/core/queries.ts";
+import {
+  inodeOf,
+  isAsRecorded,
+  lineageOf,
+  mountOf,
+  writebackErrorOf,
+} from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
-export interface KnownJob extends UnstoredJob {
+export interface KnownJob extends UnpersistedJob {
   /** Cluster time at which the last successful run finished, or 0. */
   readonly madeAtMs: number;
   /** True if every output that can be persisted is queued for write-back. */
@@ -21,7 +27,7 @@ export interface KnownJob extends UnstoredJob {
 }
 
 /** Describes a job, or returns undefined if all its outputs are persisted or no longer needed. */
-export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | undefined {
+export function unpersistedJobOf(reader: PointReader, id: LineageId): KnownJob | undefined {
   const record = lineageOf(reader, id);
   if (record === undefined) return undefined;
   const found = { bytes: 0, readers: 0, isStorable: true, isInTransit: record.committed };
@@ -69,7 +75,7 @@ export function unstoredJobOf(reader: PointReader, id: LineageId): KnownJob | un
 }
 
 /** Returns the job's outputs that can be persisted and are not yet queued for write-back. */
-export function outputsToStore(reader: PointReader, id: LineageId): readonly Inode[] {
+export function outputsToPersist(reader: PointReader, id: LineageId): readonly Inode[] {
   const outputs = lineageOf(reader, id)?.outputs ?? [];
   return outputs.flatMap(({ inode }: { inode: InodeId }) => {
     const file = inodeOf(reader, inode);
@@ -84,5 +90,8 @@ function isPersisted({ size, persistence }: Inode): boolean {
 }
 
 function canPersist(reader: PointReader, file: Inode): boolean {
-  return mountOf(reader, file.mountId)?.readOnly === false && refusalOf(reader, file) === undefined;
+  return (
+    mountOf(reader, file.mountId)?.readOnly === false &&
+    writebackErrorOf(reader, file) === undefined
+  );
 }

@@ -16,7 +16,7 @@ type Read = (range: ReachingRange, limit: number) => Promise<readonly KeyValue[]
 /**
  * Returns the rows of the ranges that combined scans cover. The state must not change meanwhile.
  */
-export async function survey(
+export async function scanNearbyRanges(
   ranges: readonly ScanRange[],
   read: Read,
 ): Promise<ReadonlyMap<ScanRange, readonly KeyValue[]>> {

@@ -13,22 +13,27 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { Checkpoint } from "./snapshot/checkpoint.ts";
 import { HeldFiles } from "./leveldb/held-files.ts";
-import { findDamage } from "./leveldb/check.ts";
+import { findCorruption } from "./leveldb/check.ts";
 import { SnapshotThread } from "./snapshot/thread.ts";
 import { hashRow, type RowHash } from "./state-hash.ts";
-import { readHere, rowsOf, SnapshotRows, type SnapshotSource } from "./snapshot/state-snapshot.ts";
+import {
+  readOnCurrentThread,
+  rowsOf,
+  SnapshotRows,
+  type SnapshotSource,
+} from "./snapshot/state-snapshot.ts";
 import {
   appliedKey,
   appliedValue,
   bytesOf,
   type Cursor,
   type CursorOptions,
-  damage,
+  metastoreCorruptError,
   encodings,
   hashKey,
   keyBytes,
   type Ldb,
-  type Place,
+  type StatePosition,
   StoredRows,
 } from "./stored-rows.ts";
 import { rowWithChecksum } from "./row-checksum.ts";
@@ -44,7 +49,7 @@ export interface Batch {
   put(key: string, value: Uint8Array, hash: RowHash): void;
   delete(key: string): void;
   /** Durably writes the changes together with the resulting log position and state hash. */
-  write(place: Place): Promise<void>;
+  write(place: StatePosition): Promise<void>;
 }
 
 export interface DatabaseOptions {
@@ -60,7 +65,7 @@ const scratchHash: RowHash = { low: 0, high: 0 };
 export class Database {
   readonly path: string;
   /** The log position and state hash at the time of opening. */
-  readonly place: Place;
+  readonly place: StatePosition;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #batches: WriteBatches;
@@ -68,7 +73,7 @@ export class Database {
   /** Whether snapshots are read on worker threads. */
   readonly #hasThreads: boolean;
   /** The log position and state hash after the last batch. */
-  #written: Place;
+  #written: StatePosition;
   #scrub: TableScrub | undefined;
   #files: HeldFiles | undefined;
   #users = 0;
@@ -198,7 +203,7 @@ export class Database {
       const { onDamage } = this.#rows;
       const reader = this.#hasThreads
         ? new SnapshotThread(source, onDamage)
-        : readHere(new SnapshotRows(source, onDamage));
+        : readOnCurrentThread(new SnapshotRows(source, onDamage));
       return {
         ...place,
         files: () => checkpoint.chunks((reason) => this.#rows.damaged(reason)),
@@ -229,7 +234,11 @@ export class Database {
     }
   }
 
-  async #checkpoint(): Promise<{ checkpoint: Checkpoint; place: Place; source: SnapshotSource }> {
+  async #checkpoint(): Promise<{
+    checkpoint: Checkpoint;
+    place: StatePosition;
+    source: SnapshotSource;
+  }> {
     const { path } = this;
     let place = this.#written;
     const checkpoint = await Checkpoint.take(path, (work) =>
@@ -282,11 +291,11 @@ export class Database {
 
 /** Checks the files before opening, because LevelDB misses some corruption and crashes on some. */
 async function assertNotCorrupt(path: string, verified: VerifiedTables): Promise<void> {
-  const found = await findDamage(path, verified).catch((thrown: unknown) => {
+  const found = await findCorruption(path, verified).catch((thrown: unknown) => {
     if (thrown instanceof Error && "code" in thrown && thrown.code === "ENOENT") return undefined;
     throw toWeirError(thrown, `Cannot read "${path}"`);
   });
-  if (found !== undefined) throw damage(path, found);
+  if (found !== undefined) throw metastoreCorruptError(path, found);
 }
 
 function openingError(path: string, cause: unknown): WeirError {
@@ -294,6 +303,6 @@ function openingError(path: string, cause: unknown): WeirError {
   if (code === "LEVEL_LOCKED") {
     return new WeirError("Busy", `Cannot open "${path}": another process has it open`, { cause });
   }
-  if (code === "LEVEL_CORRUPTION") return damage(path, String(cause), cause);
+  if (code === "LEVEL_CORRUPTION") return metastoreCorruptError(path, String(cause), cause);
   return toWeirError(cause, `Cannot open "${path}"`);
 }

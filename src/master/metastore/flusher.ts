@@ -223,7 +223,7 @@ export class Flusher {
   }
 
   /** Switches to another database. Flushing must be paused and the overlay reset. */
-  changeOver(fresh: Database, place: { index: number; term: number; hash: StateHash }): void {
+  switchDatabase(fresh: Database, place: { index: number; term: number; hash: StateHash }): void {
     this.#database = fresh;
     this.#hash = place.hash;
     this.#index = place.index;

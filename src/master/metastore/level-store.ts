@@ -4,8 +4,8 @@
  * Raft log provides durability until then.
  *
  * Records stay decoded until flushed, so a row is encoded and hashed at most once per flush. Rows
- * from bulk operations are evicted when flushed (`Cell.isPassing`), because they are rarely read
- * soon and would slow down full garbage collections.
+ * from bulk operations are evicted when flushed (`Cell.isUnlikelyReused`), because they are rarely
+ * read soon and would slow down full garbage collections.
  *
  * Invariant: reads try the row cache, then LevelDB. The cache has at most one cell per key, with
  * the latest contents, and includes every dirty row.
@@ -22,20 +22,20 @@ import { bytesOf, Cell } from "./cache/cell.ts";
 import type { Database, DatabaseOptions } from "./database.ts";
 import { Flusher } from "./flusher.ts";
 import type { Generation } from "./cache/generation.ts";
-import { changesIn, lastLiving, Merge } from "./cache/merge.ts";
+import { changesIn, lastLiveKey, Merge } from "./cache/merge.ts";
 import { Overlay } from "./cache/overlay.ts";
 import { PinnedRanges } from "./pinned-ranges.ts";
-import { survey } from "./batched-scan.ts";
+import { scanNearbyRanges } from "./batched-scan.ts";
 import {
   type Contents,
-  type Named,
+  type NamedDatabase,
   openCurrent,
   openNext,
-  type Wanted,
+  type ExpectedState,
 } from "./snapshot/replacement.ts";
 import { RowTable } from "./cache/row-table.ts";
 import { hashRow, type StateHash } from "./state-hash.ts";
-import { type Cursor, isOwnKey } from "./stored-rows.ts";
+import { type Cursor, isInternalKey } from "./stored-rows.ts";
 import {
   everything,
   type KeyRange,
@@ -110,7 +110,7 @@ class LevelMetastore implements Metastore {
   /** Shared buffer for rows that are cached in encoded form. */
   readonly #writer = new Writer();
   readonly #pins = new PinnedRanges();
-  rowsWaitedFor = 0;
+  blockingReadCount = 0;
   /** While a snapshot is being installed nothing is applied or flushed. */
   #installing: Promise<void> | undefined;
   /** Once set, new operations are rejected. */
@@ -192,7 +192,7 @@ class LevelMetastore implements Metastore {
     const bytes = pinned ?? this.#database.get(key, cell);
     if (bytes !== undefined) {
       cell.setStored(bytes);
-      if (pinned === undefined) this.rowsWaitedFor++;
+      if (pinned === undefined) this.blockingReadCount++;
     }
     this.#rows.set(cell);
     return cell;
@@ -222,7 +222,7 @@ class LevelMetastore implements Metastore {
     }
   }
 
-  leaveBehind(keys: readonly string[]): void {
+  evictReadAhead(keys: readonly string[]): void {
     for (const key of keys) {
       const cell = this.#rows.get(key);
       if (cell?.isReadAhead === true && cell.generation === 0) this.#rows.delete(key);
@@ -284,7 +284,7 @@ class LevelMetastore implements Metastore {
 
   async load(ranges: readonly ScanRange[]): Promise<void> {
     this.#assertOpen();
-    const known = await survey(ranges, (range, limit) => this.iterate(range, limit));
+    const known = await scanNearbyRanges(ranges, (range, limit) => this.iterate(range, limit));
     let next = 0;
     const lane = async () => {
       while (next < ranges.length) {
@@ -317,7 +317,7 @@ class LevelMetastore implements Metastore {
   ): Promise<KeyValue[] | undefined> {
     // Capture the overlay and open the cursor with no await in between, for a consistent view.
     const generations = this.#overlay.generations();
-    const last = lastLiving(generations, this.#newest, { from: since, to: from });
+    const last = lastLiveKey(generations, this.#newest, { from: since, to: from });
     const between = { from: last ?? since, to: from };
     const changes = changesIn(generations, this.#newest, between, Number.MAX_SAFE_INTEGER);
     const hidden = new Set(changes.map(([key]) => key));
@@ -408,7 +408,7 @@ class LevelMetastore implements Metastore {
     return this.#installOnce({ index, term, hash }, { kind: "files", chunks });
   }
 
-  async #installOnce(wanted: Wanted, contents: Contents): Promise<void> {
+  async #installOnce(wanted: ExpectedState, contents: Contents): Promise<void> {
     this.#assertOpen();
     assert(this.#installing === undefined, "two snapshots are being installed");
     this.#installing = this.#install(wanted, contents).finally(() => {
@@ -418,7 +418,7 @@ class LevelMetastore implements Metastore {
     await this.#installing;
   }
 
-  async #install(wanted: Wanted, contents: Contents): Promise<void> {
+  async #install(wanted: ExpectedState, contents: Contents): Promise<void> {
     await this.#flusher.hold();
     const options = databaseOptionsOf(this.#options);
     const next = await openNext(this.#directory, this.#name, options, { wanted, contents });
@@ -426,8 +426,8 @@ class LevelMetastore implements Metastore {
   }
 
   #switchDatabase(
-    { name, database, sum }: Named & { sum: StateHash },
-    { index, term }: Wanted,
+    { name, database, sum }: NamedDatabase & { sum: StateHash },
+    { index, term }: ExpectedState,
   ): void {
     const replaced = this.#database;
     this.#name = name;
@@ -436,7 +436,7 @@ class LevelMetastore implements Metastore {
     this.#rows.clear();
     this.#pins.clear();
     this.#overlay.restart({ index, term });
-    this.#flusher.changeOver(database, { index, term, hash: sum });
+    this.#flusher.switchDatabase(database, { index, term, hash: sum });
     const gone = replaced
       .close()
       .then(() => rm(replaced.path, { recursive: true, force: true }))
@@ -491,6 +491,6 @@ function checkKey(key: string): void {
   const first = key.charCodeAt(0);
   // Fast path: internal keys start with "meta/", so most first bytes need no further check.
   if (first > 0 && first < 0xff && first !== 0x6d) return;
-  if (isOwnKey(key) || key < "\x01" || key >= everything.to)
+  if (isInternalKey(key) || key < "\x01" || key >= everything.to)
     assert.fail(`"${key}" is not a valid key`);
 }

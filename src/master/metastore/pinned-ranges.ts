@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { bytesOf } from "./cache/cell.ts";
 import type { Generation } from "./cache/generation.ts";
-import { changesIn, lastLiving, Merge } from "./cache/merge.ts";
+import { changesIn, lastLiveKey, Merge } from "./cache/merge.ts";
 import type { KeyValue, ScanRange } from "./types.ts";
 
 interface Pin {
@@ -154,7 +154,7 @@ function lastBefore(
   generations: readonly Generation[],
   known: (key: string) => Uint8Array | null | undefined,
 ): string | undefined {
-  const changed = lastLiving(generations, known, { from: since, to: from });
+  const changed = lastLiveKey(generations, known, { from: since, to: from });
   for (let i = lowerBound(rows, from) - 1; i >= 0; i--) {
     const key = rows[i]![0];
     if (key < (changed ?? since)) break;

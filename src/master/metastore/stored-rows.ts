@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { RowHash } from "./state-hash.ts";
 import { checkedValue } from "./row-checksum.ts";
 import type { KeyRange, KeyValue } from "./types.ts";
-import { formatVersion, needFormatVersion } from "../../lib/codec/format-version.ts";
+import { formatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
 
 export const appliedKey = "meta/applied";
 export const hashKey = "meta/hash";
@@ -26,7 +26,7 @@ const rowsPerTurn = 300;
 const heavyPageRows = 64;
 
 /** The log position and hash of the state after a batch. */
-export interface Place {
+export interface StatePosition {
   readonly index: number;
   readonly term: number;
   /** Digest of `StateHash`. */
@@ -55,7 +55,7 @@ export interface CursorOptions {
 export const encodings = { keyEncoding: "view", valueEncoding: "view" } as const;
 
 /** Returns whether a key is internal to the metastore rather than replicated state. */
-export function isOwnKey(key: string): boolean {
+export function isInternalKey(key: string): boolean {
   return key === appliedKey || key === hashKey;
 }
 
@@ -78,7 +78,7 @@ export function keyBytes(key: string): Buffer {
 const scratchHash: RowHash = { low: 0, high: 0 };
 
 /** Returns the message for a corrupt row, escaping the binary parts of its key. */
-export function notWritten(key: string): string {
+export function corruptRowMessage(key: string): string {
   const escaped = (char: string) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
   return `the row "${key.replace(/[^!-~]/g, escaped)}" is not what was written`;
 }
@@ -88,7 +88,7 @@ function stringOf(key: Uint8Array): string {
 }
 
 /** Encodes the value of `meta/applied`. */
-export function appliedValue({ index, term }: Place): Uint8Array {
+export function appliedValue({ index, term }: StatePosition): Uint8Array {
   const applied = Buffer.alloc(appliedBytes);
   applied[0] = formatVersion;
   applied.writeUIntBE(index, 1, 6);
@@ -109,13 +109,13 @@ export class StoredRows {
   }
 
   /** Returns the stored log position and state hash. */
-  place(): Place {
+  place(): StatePosition {
     const applied = this.#level.getSync(bytesOf(appliedKey));
     if (applied === undefined) return { index: 0, term: 0, hash: "0".repeat(hashDigits) };
     const hash = this.#level.getSync(bytesOf(hashKey));
     const bytes = Buffer.from(this.#checked(appliedKey, applied, scratchHash));
     const digits = hash && Buffer.from(this.#checked(hashKey, hash, scratchHash));
-    needFormatVersion(bytes[0] ?? 0, `the state in "${this.path}"`);
+    requireFormatVersion(bytes[0] ?? 0, `the state in "${this.path}"`);
     if (bytes.length !== appliedBytes || digits?.length !== hashDigits) {
       throw this.damaged(`its "${appliedKey}" or "${hashKey}" is malformed`);
     }
@@ -170,7 +170,7 @@ export class StoredRows {
           const rows: KeyValue[] = [];
           for (const [bytes, row] of found) {
             const key = stringOf(bytes);
-            if (isOwnKey(key)) continue;
+            if (isInternalKey(key)) continue;
             rows.push([key, this.#checked(key, row, scratchHash)]);
           }
           if (rows.length > 0 || found.length === 0) return rows;
@@ -184,19 +184,19 @@ export class StoredRows {
 
   #checked(key: string, row: Uint8Array, hash: RowHash): Uint8Array {
     const value = checkedValue(key, row, hash);
-    if (value === undefined) throw this.damaged(notWritten(key));
+    if (value === undefined) throw this.damaged(corruptRowMessage(key));
     return value;
   }
 
   /** Creates a `Corrupt` error and reports it to `onDamage`. */
   damaged(reason: string, cause?: unknown): WeirError {
-    const error = damage(this.path, reason, cause);
+    const error = metastoreCorruptError(this.path, reason, cause);
     this.onDamage?.(error);
     return error;
   }
 }
 
-export function damage(path: string, reason: string, cause?: unknown): WeirError {
+export function metastoreCorruptError(path: string, reason: string, cause?: unknown): WeirError {
   return new WeirError(
     "Corrupt",
     `Cannot read the metadata store "${path}": ${reason}. To recover: ` +

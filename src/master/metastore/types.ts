@@ -52,7 +52,7 @@ export interface StateReader extends PointReader {
   /** Prefetches rows into the cache, best effort. Returns undefined if too few are uncached. */
   readAhead(keys: readonly string[]): Promise<void> | undefined;
   /** Evicts unmodified rows loaded by `readAhead`, so that large scans do not fill the cache. */
-  leaveBehind(keys: readonly string[]): void;
+  evictReadAhead(keys: readonly string[]): void;
 }
 
 /** The state machine's write interface. Values must not be modified after they are passed in. */
@@ -84,7 +84,7 @@ export interface Metastore extends StateReader, StateWriter {
   load(ranges: readonly ScanRange[]): Promise<void>;
   release(ranges: readonly ScanRange[]): void;
   /** Number of rows read from disk synchronously since the metastore was opened. */
-  readonly rowsWaitedFor: number;
+  readonly blockingReadCount: number;
   /** Opens a savepoint. `rollback` undoes all later writes, and `commit` retains them. */
   savepoint(): { rollback(): void; commit(): void };
   /** Attributes all writes since the previous call to this entry, and schedules their flush. */

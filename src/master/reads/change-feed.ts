@@ -12,7 +12,7 @@
  */
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
-import { RateLimitedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { Changes } from "../state/core/context.ts";
 
 export interface Change {
@@ -57,7 +57,7 @@ export class ChangeFeed {
   }
 
   /** Index of the last published change. Later entries changed nothing that clients can see. */
-  get lastTold(): number {
+  get lastPublished(): number {
     return this.#lastPublished;
   }
 

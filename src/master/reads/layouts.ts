@@ -19,9 +19,9 @@ import {
   blockFileOf,
   hasFormer,
   inodeOf,
-  isUnmade,
+  isUncomputed,
   pathInUfs,
-  shownSource,
+  visibleSource,
   statusOf,
   ufsPathOf,
   workerOf,
@@ -76,7 +76,7 @@ export class Layouts {
     const stored = file.form === "source" ? [] : await this.#clippedExtents(file, range);
     const last = stored[stored.length - 1];
     const to = last !== undefined && stored.length === max ? endOf(last) : reach;
-    const extents = withSource(stored, shownSource(file), { from, to, blockSizeBytes });
+    const extents = withSource(stored, visibleSource(file), { from, to, blockSizeBytes });
     if (!isSameContent(inodeOf(this.#reader, inode), file)) {
       // The file changed during the read. Retry with a smaller page, which is read faster.
       const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), minPageExtents);
@@ -190,7 +190,7 @@ export class Layouts {
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined || file.kind !== "file") return false;
-    if (isUnmade(this.#reader, file)) return true;
+    if (isUncomputed(this.#reader, file)) return true;
     if (first !== undefined && first.end === undefined) return hasLostBytes(first);
     for (let from: number | undefined = 0; from !== undefined; ) {
       const layout: FileLayout = await this.layoutOf(inode, from, undefined, layoutPageExtents);
@@ -203,7 +203,7 @@ export class Layouts {
   /** Returns true if a segment is unreadable, or the file is a job output not yet produced. */
   isLost(layout: FileLayout): boolean {
     const file = inodeOf(this.#reader, layout.status.inode);
-    return (file !== undefined && isUnmade(this.#reader, file)) || hasLostBytes(layout);
+    return (file !== undefined && isUncomputed(this.#reader, file)) || hasLostBytes(layout);
   }
 
   #fileOf(inode: InodeId): Inode {

@@ -10,7 +10,7 @@ import type {
   WriteId,
 } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
-import { ownTurn } from "../../lib/turns.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { hasLabels } from "../../rpc/protocol/job-labels.ts";
 import type { Extent, FileKind, FileStatus, LineageInfo } from "../../rpc/protocol/namespace.ts";
 import { maxXattrs } from "../../rpc/posix/xattr.ts";
@@ -26,7 +26,7 @@ import {
   compactKey,
   compactRange,
   blockFileKey,
-  blockFileOfKept,
+  blockFileOfKey,
   blockFileRange,
   edgeKey,
   edgeRange,
@@ -34,8 +34,8 @@ import {
   garbageRange,
   inodeAtEnd,
   inodeKey,
-  keptKey,
-  keptRange,
+  holderIndexKey,
+  holderIndexRange,
   lineageOfKey,
   lineageRange,
   nameOfEdge,
@@ -45,7 +45,7 @@ import {
   sessionKey,
   sessionOfKey,
   sessionRange,
-  shortRange,
+  underReplicatedRange,
   sparseKey,
   sparseRange,
   treeDirectoryRange,
@@ -146,13 +146,13 @@ export async function directoriesBelow(
 }
 
 /** Gives a long listing its own event loop iteration. Await this before `listDirectory`. */
-export async function turnToList(
+export async function yieldBeforeListing(
   reader: StateReader,
   directory: InodeId,
   limit: number,
 ): Promise<void> {
   const names = Math.min(limit, inodeOf(reader, directory)?.childCount ?? 0);
-  if (names > shortList) await ownTurn();
+  if (names > shortList) await ownLoopIteration();
 }
 
 /**
@@ -179,7 +179,7 @@ export async function listDirectory(
     const status = inodeStatus(reader, child);
     if (status !== undefined) entries.push({ name, status });
   }
-  if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.leaveBehind(keys);
+  if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.evictReadAhead(keys);
   return { entries, more: names.length > page.limit };
 }
 
@@ -257,7 +257,7 @@ export async function isLost(reader: StateReader, inode: InodeId): Promise<boole
 }
 
 /** Returns a page of the block files that a worker must retain, in inode order. */
-export async function keptPage(
+export async function heldBlockFilesPage(
   reader: StateReader,
   worker: WorkerId,
   page: {
@@ -266,9 +266,11 @@ export async function keptPage(
   },
 ): Promise<{ inode: InodeId; writeId: WriteId }[]> {
   const last =
-    page.after === undefined ? undefined : keptKey(worker, page.after.inode, page.after.writeId);
-  const keys = await reader.iterate(after(keptRange(worker), last), page.limit);
-  return keys.map(([key]) => blockFileOfKept(key));
+    page.after === undefined
+      ? undefined
+      : holderIndexKey(worker, page.after.inode, page.after.writeId);
+  const keys = await reader.iterate(after(holderIndexRange(worker), last), page.limit);
+  return keys.map(([key]) => blockFileOfKey(key));
 }
 
 /** Counting of a worker's dirty block files stops here. */
@@ -281,12 +283,12 @@ export async function dutiesOf(
 ): Promise<{ blockFiles: number; bytes: number; alone: number; more: boolean }> {
   const duties = { blockFiles: 0, bytes: 0, alone: 0, more: false };
   const rowsFor = (key: string) => {
-    const { inode, writeId } = blockFileOfKept(key);
+    const { inode, writeId } = blockFileOfKey(key);
     return [blockFileKey(inode, writeId), inodeKey(inode)];
   };
-  for await (const [key] of keysOf(reader, keptRange(worker), rowsFor)) {
+  for await (const [key] of keysOf(reader, holderIndexRange(worker), rowsFor)) {
     if (duties.blockFiles === maxDuties) return { ...duties, more: true };
-    const { inode, writeId } = blockFileOfKept(key);
+    const { inode, writeId } = blockFileOfKey(key);
     const usage = blockFileOf(reader, inode, writeId);
     if (usage === undefined || usage.references === 0 || isInodeUnused(inodeOf(reader, inode)))
       continue;
@@ -298,8 +300,8 @@ export async function dutiesOf(
 }
 
 /** Yields the files that have dirty block files on the worker. */
-export function filesKeptBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, keptRange(worker));
+export function filesHeldBy(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
+  return filesOf(reader, holderIndexRange(worker));
 }
 
 /** Files with staging objects. */
@@ -311,7 +313,7 @@ export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> 
 export async function countObsoleteStaging(reader: StateReader): Promise<number> {
   let count = 0;
   for await (const [key] of keysOf(reader, allStagingRange)) {
-    const { inode, writeId } = blockFileOfKept(key);
+    const { inode, writeId } = blockFileOfKey(key);
     const file = inodeOf(reader, inode);
     const isLive = file?.form === "extents" && !isInodeUnused(file);
     if (!isLive || (blockFileOf(reader, inode, writeId)?.references ?? 0) === 0) count++;
@@ -324,13 +326,13 @@ export function underReplicatedFiles(
   reader: StateReader,
   writeReplicas: number,
 ): AsyncGenerator<InodeId, void> {
-  return filesOf(reader, shortRange(writeReplicas));
+  return filesOf(reader, underReplicatedRange(writeReplicas));
 }
 
 async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode } = blockFileOfKept(key);
+    const { inode } = blockFileOfKey(key);
     if (inode !== previous) yield inode;
     previous = inode;
   }
@@ -338,12 +340,12 @@ async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerat
 
 /** Yields the files with data on this worker that has no live holder. */
 export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
-  return lostFilesIn(reader, keptRange(worker));
+  return lostFilesIn(reader, holderIndexRange(worker));
 }
 
 /** All files with unpersisted data that no live worker holds. A file may be listed repeatedly. */
 export async function* lostFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
-  yield* lostFilesIn(reader, shortRange(1));
+  yield* lostFilesIn(reader, underReplicatedRange(1));
   for (const { id, state } of workersOf(reader)) {
     if (state !== "live") yield* lostFilesOf(reader, id);
   }
@@ -355,7 +357,7 @@ async function* lostFilesIn(
 ): AsyncGenerator<InodeId, void> {
   let previous: InodeId | undefined;
   for await (const [key] of keysOf(reader, range)) {
-    const { inode, writeId } = blockFileOfKept(key);
+    const { inode, writeId } = blockFileOfKey(key);
     const row = blockFileOf(reader, inode, writeId);
     if (inode === previous || row === undefined || !isBlockFileLost(reader, row)) continue;
     previous = inode;

@@ -42,7 +42,7 @@ export class TreeWalk {
       if (inode.kind === "directory") this.#open.push({ directory: child, after: undefined });
       found.push({ name, of: inode });
     }
-    this.#reader.leaveBehind(keys);
+    this.#reader.evictReadAhead(keys);
     return { directory: at.directory, found, seen: page.length };
   }
 }

@@ -63,14 +63,14 @@ export interface CopierOptions {
   readonly logger: Logger;
 }
 
-export interface BlockFileOfSize {
+export interface SizedBlockFile {
   readonly inode: InodeId;
   readonly writeId: WriteId;
   readonly size: number;
 }
 
 /** Options for a copy that the caller awaits. */
-export interface CopyTerms {
+export interface ReplicaCopyOptions {
   /** Rate limit for reading from the UFS. */
   readonly bytesPerSecond: number | undefined;
   /** Cancels the copy. */
@@ -157,7 +157,7 @@ export class BlockFileCopier {
     inode: InodeId,
     part: Part,
     range: BlockRange,
-    { bytesPerSecond, signal }: CopyTerms,
+    { bytesPerSecond, signal }: ReplicaCopyOptions,
   ): Promise<WorkerId> {
     signal.throwIfAborted();
     const { blockSizeBytes } = clusterOf(this.#options.reader)!;
@@ -192,7 +192,7 @@ export class BlockFileCopier {
    * Adds one holder for an unpersisted part and returns that worker.
    * @throws WeirError if the copy fails or is cancelled
    */
-  async keep(inode: InodeId, part: Part, { signal }: CopyTerms): Promise<WorkerId> {
+  async keep(inode: InodeId, part: Part, { signal }: ReplicaCopyOptions): Promise<WorkerId> {
     signal.throwIfAborted();
     const [target] = this.#targetsFor(inode, part, undefined);
     if (target === undefined) throw noTargetError(inode, part);
@@ -204,7 +204,7 @@ export class BlockFileCopier {
    * Starts repairing a holder's partial replica from other replicas. Returns false if the holder
    * has no blocks left or is unreachable, there is no source, or the repair keeps failing.
    */
-  repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
+  repair(worker: WorkerId, blockFile: SizedBlockFile): boolean {
     const { clock, targets } = this.#options;
     const { inode, writeId, size } = blockFile;
     if (this.isBeingCopied(worker, inode, writeId)) return true;
@@ -229,7 +229,7 @@ export class BlockFileCopier {
   }
 
   /** Returns the live workers that have any of a block file, complete replicas first. */
-  #holdersOf(blockFile: BlockFileOfSize): WorkerId[] {
+  #holdersOf(blockFile: SizedBlockFile): WorkerId[] {
     const { reader, locations } = this.#options;
     const some = locations
       .workersOf(blockFile)

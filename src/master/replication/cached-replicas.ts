@@ -7,14 +7,18 @@ import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 /** A clean, evictable replica of a block file on one worker. */
-export interface Copy {
+export interface CachedReplica {
   readonly worker: WorkerId;
   readonly inode: InodeId;
   readonly writeId: WriteId;
 }
 
 /** Returns the replicas of a persisted file, except those that workers must retain. */
-export function replicasToFree(reader: PointReader, locations: Locations, inode: Inode): Copy[] {
+export function replicasToFree(
+  reader: PointReader,
+  locations: Locations,
+  inode: Inode,
+): CachedReplica[] {
   if (inode.kind !== "file" || inode.persistence !== "persisted") return [];
   return locations
     .blockFilesOf(inode.id)
@@ -26,10 +30,10 @@ export function replicasToFree(reader: PointReader, locations: Locations, inode:
 export async function dropReplicas(
   dispatcher: TaskDispatcher,
   locations: Locations,
-  replicas: readonly Copy[],
+  replicas: readonly CachedReplica[],
   signal: AbortSignal,
 ): Promise<number> {
-  const byWorker = new Map<WorkerId, Copy[]>();
+  const byWorker = new Map<WorkerId, CachedReplica[]>();
   for (const replica of replicas) {
     const known = byWorker.get(replica.worker);
     if (known === undefined) byWorker.set(replica.worker, [replica]);

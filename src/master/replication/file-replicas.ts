@@ -9,7 +9,7 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BlockFileCopier } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, shortRanges } from "./under-replicated-ranges.ts";
+import { type BlockRange, underReplicatedRanges } from "./under-replicated-ranges.ts";
 import { type Part, partsOf } from "./target-replicas.ts";
 
 /** Maximum consecutive attempts without progress. */
@@ -26,20 +26,23 @@ export interface FileReplicasOptions {
 export interface ReplicasWanted {
   readonly replicas: number;
   /** Whether to replicate unpersisted data too. */
-  readonly isOfAll: boolean;
+  readonly includeDirty: boolean;
   readonly bytesPerSecond: number | undefined;
   /** Resolves when the rate limit allows this many bytes to be transferred. */
   readonly rateLimit: (bytes: number) => Promise<void>;
   /**
    * Takes an extra concurrency slot. Returns its release function, or undefined if none is free.
    */
-  readonly widen: () => (() => void) | undefined;
-  readonly told: Told;
+  readonly tryAcquireSlot: () => (() => void) | undefined;
+  readonly onProgress: CopyProgressCallback;
   readonly signal: AbortSignal;
 }
 
 /** Progress callback with the bytes just copied and the bytes of the file that remain. */
-export type Told = (moved: { readonly bytes: number; readonly leftBytes: number }) => void;
+export type CopyProgressCallback = (moved: {
+  readonly bytes: number;
+  readonly leftBytes: number;
+}) => void;
 
 /** Under-replicated data: a range of persisted blocks, or a whole unpersisted part. */
 interface Piece {
@@ -58,7 +61,7 @@ export async function copyFile(
   wanted: ReplicasWanted,
   options: FileReplicasOptions,
 ): Promise<void> {
-  const { replicas, told, signal } = wanted;
+  const { replicas, onProgress, signal } = wanted;
   let fewestLeft = Infinity;
   for (let attempt = 1; ; attempt++) {
     const pieces = await piecesOf(inode, wanted, options);
@@ -68,12 +71,12 @@ export async function copyFile(
     }, 0);
     if (left < fewestLeft) attempt = 1;
     fewestLeft = Math.min(left, fewestLeft);
-    told({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
+    onProgress({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
     try {
-      await runConcurrently(pieces, wanted.widen, (piece) =>
+      await runConcurrently(pieces, wanted.tryAcquireSlot, (piece) =>
         copyPiece(inode, piece, wanted, options, () => {
           left -= piece.bytes;
-          told({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
+          onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
       // Do not recheck: a delayed block report may not include the last blocks yet.
@@ -89,16 +92,20 @@ export async function copyFile(
 
 async function piecesOf(
   inode: InodeId,
-  { replicas, isOfAll }: ReplicasWanted,
+  { replicas, includeDirty }: ReplicasWanted,
   { reader, locations }: FileReplicasOptions,
 ): Promise<Piece[]> {
   const pieces: Piece[] = [];
   for (const part of await partsOf(reader, locations, inode)) {
     if (part.isStored) {
-      for (const range of await shortRanges(reader, locations, { inode, part, replicas })) {
+      for (const range of await underReplicatedRanges(reader, locations, {
+        inode,
+        part,
+        replicas,
+      })) {
         pieces.push({ part, range, bytes: range.bytes, holders: range.holders });
       }
-    } else if (isOfAll && part.holders.length < replicas) {
+    } else if (includeDirty && part.holders.length < replicas) {
       pieces.push({ part, range: undefined, bytes: part.size, holders: part.holders });
     }
   }
@@ -129,7 +136,7 @@ async function copyPiece(
 /** Processes the pieces with as much concurrency as is available. Stops at the first error. */
 async function runConcurrently(
   pieces: readonly Piece[],
-  widen: ReplicasWanted["widen"],
+  widen: ReplicasWanted["tryAcquireSlot"],
   work: (piece: Piece) => Promise<void>,
 ): Promise<void> {
   const waiting = [...pieces];

@@ -17,10 +17,10 @@ import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { maxKept } from "../../rpc/protocol/leader-commands.ts";
-import { blockFileKey, keptKey } from "../state/core/keys.ts";
+import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
+import { blockFileKey, holderIndexKey } from "../state/core/keys.ts";
 import {
-  canBeMadeAgain,
+  canBeRecomputed,
   clusterOf,
   blockFileOf,
   inodeOf,
@@ -30,11 +30,11 @@ import {
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
-import type { BlockFileOfSize } from "./block-file-copier.ts";
-import { keptPage } from "../reads/listings.ts";
+import type { SizedBlockFile } from "./block-file-copier.ts";
+import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { TurnTime } from "../runtime/time-slice.ts";
-import type { Heartbeat, Standing, WorkerRegistry } from "../workers/registry.ts";
+import { TimeSlice } from "../runtime/time-slice.ts";
+import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/registry.ts";
 
 /** Block files checked per event loop iteration, and pages per worker and step. */
 const pageSize = 1000;
@@ -69,7 +69,7 @@ export interface HolderCheckOptions {
   readonly registry: WorkerRegistry;
   readonly propose: (commands: readonly Command[]) => Promise<CommandResult[]>;
   /** Starts a background repair from other replicas. Returns false if that is impossible. */
-  readonly repair: (worker: WorkerId, blockFileId: BlockFileOfSize) => boolean;
+  readonly repair: (worker: WorkerId, blockFileId: SizedBlockFile) => boolean;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly leaderTerm: LeaderTerm;
@@ -78,11 +78,11 @@ export interface HolderCheckOptions {
 export class HolderCheck {
   readonly #options: HolderCheckOptions;
   readonly #checks = new Map<WorkerId, Check>();
-  readonly #time: TurnTime;
+  readonly #time: TimeSlice;
 
   constructor(options: HolderCheckOptions) {
     this.#options = options;
-    this.#time = new TurnTime(options.clock, decidingMs);
+    this.#time = new TimeSlice(options.clock, decidingMs);
     const stopListening = options.registry.onReport((beat) => this.#reported(beat));
     options.leaderTerm.signal.addEventListener("abort", stopListening);
   }
@@ -102,7 +102,7 @@ export class HolderCheck {
 
   /** Returns the scan state, which each full report resets. Undefined during a full report. */
   #checkOf(worker: WorkerId): Check | undefined {
-    const standing = this.#options.registry.standingOf(worker);
+    const standing = this.#options.registry.reportProgressOf(worker);
     if (standing === undefined) return undefined;
     const known = this.#checks.get(worker);
     if (known?.life === standing.life) return known;
@@ -121,12 +121,12 @@ export class HolderCheck {
     const { registry, leaderTerm } = this.#options;
     const gone: BlockFileName[] = [];
     for (const [name, { inode, writeId, decidedBy }] of check.suspects) {
-      if (gone.length === maxKept || this.#time.isSpent) {
+      if (gone.length === maxHolderBatch || this.#time.isSpent) {
         // Propose before yielding, because the findings may be stale afterwards.
         await this.#proposeGone(worker, gone.splice(0));
         await this.#time.rest(leaderTerm.signal);
       }
-      const standing = registry.standingOf(worker);
+      const standing = registry.reportProgressOf(worker);
       if (standing?.life !== check.life) return;
       if (standing.completeSequence < decidedBy) continue;
       check.suspects.delete(name);
@@ -165,7 +165,7 @@ export class HolderCheck {
       return false;
     }
     const file = inodeOf(reader, inode);
-    if (file !== undefined && canBeMadeAgain(reader, file)) return false;
+    if (file !== undefined && canBeRecomputed(reader, file)) return false;
     const blockCount = Math.ceil(usage.size / blockSizeBytes);
     for (let block = 0; block < blockCount; block++) {
       if (locations.workersWith(inode, writeId, block).includes(worker)) return true;
@@ -177,14 +177,17 @@ export class HolderCheck {
     const { reader, registry, clock } = this.#options;
     if (clock.monotonicMs() < check.walkAtMs) return;
     for (let pages = 0; pages < pagesPerStep && check.suspects.size < maxSuspects; pages++) {
-      const page = await keptPage(reader, worker, { after: check.after, limit: pageSize });
+      const page = await heldBlockFilesPage(reader, worker, {
+        after: check.after,
+        limit: pageSize,
+      });
       await reader.readAhead(
         page.flatMap(({ inode, writeId }) => [
-          keptKey(worker, inode, writeId),
+          holderIndexKey(worker, inode, writeId),
           blockFileKey(inode, writeId),
         ]),
       );
-      const standing = registry.standingOf(worker);
+      const standing = registry.reportProgressOf(worker);
       if (standing?.life !== check.life) return;
       for (const blockFile of page) this.#suspect(worker, blockFile, check, standing);
       if (page.length < pageSize) {
@@ -199,7 +202,7 @@ export class HolderCheck {
   /** Checks the replicas in an incremental report. The scan covers full reports. */
   #reported(beat: Heartbeat): void {
     const check = this.#checks.get(beat.worker);
-    const standing = this.#options.registry.standingOf(beat.worker);
+    const standing = this.#options.registry.reportProgressOf(beat.worker);
     if (beat.full || check === undefined || standing?.life !== check.life) return;
     for (const blockFile of [...beat.removed, ...beat.changed]) {
       if (check.suspects.size >= maxSuspects) return;
@@ -207,7 +210,12 @@ export class HolderCheck {
     }
   }
 
-  #suspect(worker: WorkerId, blockFile: BlockFileName, check: Check, standing: Standing): void {
+  #suspect(
+    worker: WorkerId,
+    blockFile: BlockFileName,
+    check: Check,
+    standing: ReportProgress,
+  ): void {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
     if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;

@@ -21,23 +21,23 @@ import {
   clusterOf,
   inodeOf,
   isReachable,
-  isStaying,
+  acceptsNewReplicas,
   treeOf,
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { type Copy, replicasToFree } from "./cached-replicas.ts";
-import { BlockFileCopier, type BlockFileOfSize, type CopierOptions } from "./block-file-copier.ts";
+import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
+import { BlockFileCopier, type SizedBlockFile, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { filesKeptBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
+import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
 import { RateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import {
   minOf,
   type Part,
   partsOf,
-  saidOfReplicas,
+  replicaPolicyOf,
   type TargetReplicas,
   targetReplicas,
   wholeReplicas,
@@ -54,10 +54,10 @@ const loadTimeoutMs = 60_000;
 /** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
 
-export interface ReplicasOptions extends CopierOptions {
+export interface ReplicatorOptions extends CopierOptions {
   readonly reader: StateReader;
   /** Asks workers to drop replicas. */
-  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
@@ -65,17 +65,17 @@ export interface ReplicasOptions extends CopierOptions {
   readonly isInformed: () => boolean;
 }
 
-type Policies = ReturnType<typeof saidOfReplicas>;
+type Policies = ReturnType<typeof replicaPolicyOf>;
 type Files = AsyncGenerator<{ readonly of: Inode; readonly policies: Policies }, void>;
 
 /** An under-replicated file. */
-export interface ShortFile {
+export interface UnderReplicatedFile {
   readonly inode: InodeId;
   readonly reason: string;
 }
 
-export class Replicas {
-  readonly #options: ReplicasOptions;
+export class Replicator {
+  readonly #options: ReplicatorOptions;
   readonly #copier: BlockFileCopier;
   /** Scans that take priority over the periodic round. */
   readonly #urgent: (() => Files)[] = [];
@@ -85,7 +85,7 @@ export class Replicas {
   #nextShort = new Map<InodeId, string>();
   #resting = new AbortController();
 
-  constructor(options: ReplicasOptions) {
+  constructor(options: ReplicatorOptions) {
     this.#options = options;
     this.#copier = new BlockFileCopier(options);
     new RateLimitedDrains({
@@ -111,7 +111,7 @@ export class Replicas {
   }
 
   /** See `BlockFileCopier.repair`. */
-  repair(worker: WorkerId, blockFile: BlockFileOfSize): boolean {
+  repair(worker: WorkerId, blockFile: SizedBlockFile): boolean {
     return this.#copier.repair(worker, blockFile);
   }
 
@@ -126,7 +126,7 @@ export class Replicas {
   }
 
   /** Files found under-replicated in the previous or the current round. */
-  get short(): readonly ShortFile[] {
+  get short(): readonly UnderReplicatedFile[] {
     const all = new Map([...this.#short, ...this.#nextShort]);
     return [...all].map(([inode, reason]) => ({ inode, reason }));
   }
@@ -195,7 +195,7 @@ export class Replicas {
     const inode = inodeOf(reader, root);
     if (inode === undefined || inode.nlink === 0) return;
     if (inode.kind !== "directory") {
-      yield { of: inode, policies: saidOfReplicas(reader, root) };
+      yield { of: inode, policies: replicaPolicyOf(reader, root) };
       return;
     }
     if (!isReachable(reader, root)) return;
@@ -203,12 +203,12 @@ export class Replicas {
     const walk = new TreeWalk(reader, root, ({ policies = 0 }) => (policies & copyBits) !== 0);
     let seen = 0;
     for (let page = await walk.next(namesPerPage); page !== undefined; ) {
-      const policies = saidOfReplicas(reader, page.directory);
+      const policies = replicaPolicyOf(reader, page.directory);
       for (const { of: each } of page.found) {
         if (each.kind === "directory") await this.#loadPinned(each);
         else if (each.kind === "file") {
           const inherits = each.policies === undefined && each.nlink === 1;
-          yield { of: each, policies: inherits ? policies : saidOfReplicas(reader, each.id) };
+          yield { of: each, policies: inherits ? policies : replicaPolicyOf(reader, each.id) };
         }
       }
       seen += page.seen + 1;
@@ -223,17 +223,17 @@ export class Replicas {
   /** Yields dirty files that may have too few holders and for which more workers are available. */
   async *#underReplicated(): Files {
     const { reader, targets, locations } = this.#options;
-    yield* this.#rateLimited(new Set(locations.endangered.inodes()));
-    for (const id of [...locations.endangered.untold]) yield* this.#heldBy(id);
+    yield* this.#rateLimited(new Set(locations.atRisk.inodes()));
+    for (const id of [...locations.atRisk.incompleteWorkers]) yield* this.#heldBy(id);
     for (const { id } of workersOf(reader)) {
-      if (!isStaying(reader, id)) yield* this.#heldBy(id);
+      if (!acceptsNewReplicas(reader, id)) yield* this.#heldBy(id);
     }
     yield* this.#rateLimited(underReplicatedFiles(reader, targets().length));
   }
 
   /** Yields the files that have dirty block files on the worker. */
   #heldBy(worker: WorkerId): Files {
-    return this.#rateLimited(filesKeptBy(this.#options.reader, worker));
+    return this.#rateLimited(filesHeldBy(this.#options.reader, worker));
   }
 
   async *#rateLimited(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
@@ -241,7 +241,7 @@ export class Replicas {
     let seen = 0;
     for await (const inode of inodes) {
       const node = inodeOf(reader, inode);
-      if (node !== undefined) yield { of: node, policies: saidOfReplicas(reader, inode) };
+      if (node !== undefined) yield { of: node, policies: replicaPolicyOf(reader, inode) };
       if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, leaderTerm.signal);
     }
   }
@@ -249,7 +249,7 @@ export class Replicas {
   /** Loads a pinned directory, because pinned files are cached even before their first access. */
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
     const { reader, load, leaderTerm, logger } = this.#options;
-    if (loaded || !saidOfReplicas(reader, id).has("pin")) return;
+    if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     try {
       await load(id, AbortSignal.any([leaderTerm.signal, timeoutSignal(loadTimeoutMs)]));
     } catch (thrown) {
@@ -265,7 +265,7 @@ export class Replicas {
     const parts = await partsOf(reader, locations, inode);
     const node = inodeOf(reader, inode);
     if (node === undefined || isInodeUnused(node) || !isInformed()) return 0;
-    const wanted = targetReplicas(saidOfReplicas(reader, inode), node, wallTime());
+    const wanted = targetReplicas(replicaPolicyOf(reader, inode), node, wallTime());
     let bytes = 0;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
       const min = minOf(part, wanted);
@@ -321,7 +321,7 @@ export class Replicas {
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
       const { writeId, size, holders, leaving } = part;
       const whole = wholeReplicas(reader, locations, { inode, writeId, size });
-      const staying = workersOf(reader).filter(({ id }) => isStaying(reader, id)).length;
+      const staying = workersOf(reader).filter(({ id }) => acceptsNewReplicas(reader, id)).length;
       const min = Math.max(1, Math.min(minOf(part, wanted), staying));
       if (holders.filter((each) => whole.includes(each)).length < min) continue;
       if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
@@ -337,15 +337,15 @@ export class Replicas {
    * Returns cached replicas beyond `max`, partial or draining ones first. Dirty replicas count
    * towards `max` but are never returned.
    */
-  #surplusOf(node: Inode, max: number): readonly Copy[] {
+  #surplusOf(node: Inode, max: number): readonly CachedReplica[] {
     const { reader, locations } = this.#options;
     const left = new Map<WriteId, number>();
     for (const { writeId } of locations.blockFilesOf(node.id)) {
       left.set(writeId, (left.get(writeId) ?? 0) + 1);
     }
     const { blockSizeBytes } = clusterOf(reader)!;
-    const counts = ({ worker, inode, writeId }: Copy) =>
-      isStaying(reader, worker) &&
+    const counts = ({ worker, inode, writeId }: CachedReplica) =>
+      acceptsNewReplicas(reader, worker) &&
       locations.holds(worker, { inode, writeId }, node.size, blockSizeBytes);
     return replicasToFree(reader, locations, node)
       .sort((a, b) => Number(counts(a)) - Number(counts(b)))

@@ -14,16 +14,16 @@ import {
   clockOf,
   clusterOf,
   inodeOf,
-  isStaying,
+  acceptsNewReplicas,
   liveHoldersOf,
   workerOf,
 } from "../state/core/queries.ts";
-import { isOver } from "../state/policies/ttl.ts";
+import { hasElapsed } from "../state/policies/ttl.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
-import { type Copy, replicasToFree } from "./cached-replicas.ts";
+import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
 import { blockFilesOf } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { shortRanges } from "./under-replicated-ranges.ts";
+import { underReplicatedRanges } from "./under-replicated-ranges.ts";
 
 export interface TargetReplicas {
   /** Minimum replica counts for persisted and for unpersisted data. */
@@ -39,7 +39,7 @@ const keys = ["pin", "replication", "writeReplicas", "ttl"] as const;
 type Policies = ReturnType<typeof nearest<(typeof keys)[number]>>;
 
 /** Returns the inode's own or inherited policies that affect replication. */
-export function saidOfReplicas(reader: PointReader, inode: InodeId): Policies {
+export function replicaPolicyOf(reader: PointReader, inode: InodeId): Policies {
   return nearest(reader, inode, keys);
 }
 
@@ -50,7 +50,7 @@ export function targetReplicas(
 ): TargetReplicas {
   const { min = 0, max } = policies.get("replication")?.policy.replication ?? {};
   const ttl = policies.get("ttl")?.policy.ttl;
-  const isFreed = ttl?.action === "free" && isOver(mtime, ttl.seconds, now);
+  const isFreed = ttl?.action === "free" && hasElapsed(mtime, ttl.seconds, now);
   const pinned = policies.has("pin") ? 1 : 0;
   return {
     stored: Math.max(isFreed ? 0 : min, pinned),
@@ -63,13 +63,13 @@ export function targetReplicas(
 /**
  * Returns the cached replicas above the policy minimum, which would not be recreated if dropped.
  */
-export function replicasToSpare(
+export function surplusReplicas(
   reader: PointReader,
   locations: Locations,
   inode: Inode,
-): readonly Copy[] {
+): readonly CachedReplica[] {
   const { stored } = targetReplicas(
-    saidOfReplicas(reader, inode.id),
+    replicaPolicyOf(reader, inode.id),
     inode,
     clockOf(reader).wallTime,
   );
@@ -122,7 +122,7 @@ export async function partsOf(
     .map(({ writeId, size, ...each }) => {
       const live = liveHoldersOf(reader, { ...each, size });
       const isSafe = (holder: WorkerId) => !locations.isEndangered(holder, { inode, writeId });
-      const holders = live.filter((holder) => isStaying(reader, holder) && isSafe(holder));
+      const holders = live.filter((holder) => acceptsNewReplicas(reader, holder) && isSafe(holder));
       const leaving = live.filter((holder) => !holders.includes(holder));
       // Draining holders are replaced one for one. Replicas on failing disks do not count.
       const before = leaving.length === 0 ? 0 : live.filter(isSafe).length;
@@ -132,7 +132,7 @@ export async function partsOf(
   if (node.source === undefined) return parts;
   const { writeId, size } = node.source;
   const holders = wholeReplicas(reader, locations, { inode, writeId, size }).filter((holder) =>
-    isStaying(reader, holder),
+    acceptsNewReplicas(reader, holder),
   );
   return [...parts, { writeId, size, isStored: true, holders, leaving: [], wanted: 0 }];
 }
@@ -158,12 +158,16 @@ export async function fileReplicas(
 ): Promise<FileReplicas | undefined> {
   const parts = await partsOf(reader, locations, inode.id);
   if (parts.length === 0) return undefined;
-  const wanted = targetReplicas(saidOfReplicas(reader, inode.id), inode, clockOf(reader).wallTime);
+  const wanted = targetReplicas(replicaPolicyOf(reader, inode.id), inode, clockOf(reader).wallTime);
   const present: number[] = [];
   for (const part of parts) {
     // Count per block range, because partial replicas can add up to a complete one.
     const ranges = part.isStored
-      ? await shortRanges(reader, locations, { inode: inode.id, part, replicas: Infinity })
+      ? await underReplicatedRanges(reader, locations, {
+          inode: inode.id,
+          part,
+          replicas: Infinity,
+        })
       : [part];
     for (const { holders } of ranges) present.push(holders.length);
   }

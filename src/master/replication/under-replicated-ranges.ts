@@ -4,7 +4,7 @@
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { clusterOf, isStaying } from "../state/core/queries.ts";
+import { clusterOf, acceptsNewReplicas } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { Part } from "./target-replicas.ts";
@@ -29,7 +29,7 @@ export function blocksInRange(blockSizeBytes: number): number {
 }
 
 /** Returns the ranges of a part that fewer than `replicas` workers have, in order. */
-export async function shortRanges(
+export async function underReplicatedRanges(
   reader: PointReader,
   locations: Locations,
   options: { readonly inode: InodeId; readonly part: Part; readonly replicas: number },
@@ -43,7 +43,7 @@ export async function shortRanges(
   const some = new Set(
     locations
       .blockFilesOf(inode)
-      .filter((each) => each.writeId === writeId && isStaying(reader, each.worker))
+      .filter((each) => each.writeId === writeId && acceptsNewReplicas(reader, each.worker))
       .map(({ worker }) => worker),
   );
   const endOf = (block: number) => Math.min(size, block * blockSizeBytes);

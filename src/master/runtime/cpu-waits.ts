@@ -10,7 +10,7 @@ const tickMs = 10;
 /** Captures the eighth field (`steal`) of each per-CPU line. */
 const stealOfProcessor = /^cpu\d+(?: \d+){7} (\d+)/gm;
 
-export interface ProcessorWaits {
+export interface CpuWaits {
   /** Returns the total time that the thread has waited in the run queue. */
   queuedMs(): number;
   /** Returns each CPU's total time stolen by the hypervisor. Lags by a few milliseconds. */
@@ -19,7 +19,7 @@ export interface ProcessorWaits {
 }
 
 /** Opens the counters for the calling thread. */
-export function processorWaits(): ProcessorWaits {
+export function cpuWaits(): CpuWaits {
   const thread = new ProcFile("/proc/thread-self/schedstat", 128);
   const machine = new ProcFile("/proc/stat", 32 * 1024);
   return {

@@ -4,19 +4,19 @@ import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/core/model.ts";
-import { isStaying, workerOf, workersOf } from "../state/core/queries.ts";
+import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
-import { type Copy, dropReplicas } from "../replication/cached-replicas.ts";
+import { type CachedReplica, dropReplicas } from "../replication/cached-replicas.ts";
 import { Checkpoints } from "../lineage/checkpoints.ts";
 import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
-import { Replicas } from "../replication/replicator.ts";
+import { Replicator } from "../replication/replicator.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
 import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
-import { endingElsewhere } from "../writeback/fence.ts";
+import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
 import { UfsFreeSpace } from "../handlers/free-space.ts";
 import { Housekeeping } from "./housekeeping.ts";
@@ -24,7 +24,7 @@ import type { JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
 import type { Locations } from "../workers/locations.ts";
-import { persistLongWrites } from "../writeback/open-file-writeback.ts";
+import { persistOpenFiles } from "../writeback/open-file-writeback.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { PendingMoves } from "../reads/pending-moves.ts";
 import { PolicySchedule } from "../tree-ops/policy-schedule.ts";
@@ -36,7 +36,7 @@ import { Revalidation } from "../ufs-sync/revalidation.ts";
 import { Spiller } from "../writeback/spiller.ts";
 import { StagingObjects } from "../writeback/staging-objects.ts";
 import { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import { TimeToLive } from "../gc/ttl-expiry.ts";
+import { TtlExpiry } from "../gc/ttl-expiry.ts";
 import { TreeOps } from "../tree-ops/runner.ts";
 import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
@@ -76,7 +76,7 @@ export class LeaderServices {
   readonly recovery: RecoveryService;
   readonly writeback: WritebackQueue;
   readonly writebackDelay: WritebackDelay;
-  readonly replicas: Replicas;
+  readonly replicas: Replicator;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
   readonly ufsFreeSpace: UfsFreeSpace;
@@ -170,7 +170,7 @@ export class LeaderServices {
           ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < returnTimeoutMs,
         ),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
-      mayGetSpace: () => this.checkpoints.mayMakeSpace(),
+      mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>
         this.checkpoints.writeReplicasFor(lineage, durationMs),
       layoutOf: (inode, max) => layouts.layoutOf(inode, 0, undefined, max),
@@ -200,17 +200,16 @@ export class LeaderServices {
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
-      remake: (inode) => this.recovery.recover(inode, leaderTerm.signal),
+      recompute: (inode) => this.recovery.recover(inode, leaderTerm.signal),
       isAwaited: (op) => this.writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
-      endingElsewhere: () =>
-        endingElsewhere({ reader, registry, leaderTerm, clock, workerTimeoutMs }),
+      endingElsewhere: () => fencedOps({ reader, registry, leaderTerm, clock, workerTimeoutMs }),
       clusterTimeMs: () => leadership.clusterTimeMs(),
       clock,
       logger,
       leaderTerm,
     });
-    const stopListening = registry.onAnswer((mount) => {
+    const stopListening = registry.onUfsRecovered((mount) => {
       this.writeback.answers(mount);
       this.revalidation.resume(mount);
     });
@@ -222,13 +221,13 @@ export class LeaderServices {
     // A worker with a hung disk may never complete its block report.
     const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
     const isInformed = () =>
-      reachable().every(({ id }) => registry.hasToldAll(id, leaderTerm.term) || hangs(id));
+      reachable().every(({ id }) => registry.hasFullReport(id, leaderTerm.term) || hangs(id));
     const run = dispatcher.run.bind(dispatcher);
     const copiers = () => staying().map(({ id }) => id);
     const copying = { reader, propose, run, workers: copiers, leaderTerm, clock, logger };
     new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
     new BlockFileCollector({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
-    const drop = (replicas: readonly Copy[], signal: AbortSignal) => {
+    const drop = (replicas: readonly CachedReplica[], signal: AbortSignal) => {
       const attemptTimeout = timeoutSignal(dropTimeoutMs);
       return dropReplicas(
         dispatcher,
@@ -243,7 +242,7 @@ export class LeaderServices {
       return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
     };
     const isBacklogStuck = (mount: MountId) => this.writeback.isBacklogStuck(mount);
-    new TimeToLive({
+    new TtlExpiry({
       reader,
       isBacklogStuck,
       locations,
@@ -254,7 +253,7 @@ export class LeaderServices {
       clock,
       logger,
     });
-    this.replicas = new Replicas({
+    this.replicas = new Replicator({
       reader,
       locations,
       propose,
@@ -288,7 +287,7 @@ export class LeaderServices {
           workers: () => staying().length,
         }),
     });
-    void persistLongWrites({ reader, propose, leaderTerm, clock, logger });
+    void persistOpenFiles({ reader, propose, leaderTerm, clock, logger });
     new Housekeeping({
       reader,
       appliedIndex,
@@ -364,7 +363,7 @@ function quotaOf(tiers: Worker["tiers"]): number {
 /** Returns the workers that can run jobs: live, not draining, and with a recent heartbeat. */
 export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost[] {
   return workersOf(reader)
-    .filter(({ id }) => isStaying(reader, id) && registry.silentMs(id) < 3000)
+    .filter(({ id }) => acceptsNewReplicas(reader, id) && registry.silentMs(id) < 3000)
     .map(({ id }) => ({
       ...{ id, slots: registry.jobSlots(id), limitsJobs: registry.limitsJobs(id) },
       mountPoint: registry.jobMountPoint(id),

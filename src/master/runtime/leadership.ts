@@ -11,7 +11,7 @@ import { setMaxListeners } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { RateLimitedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
 import { abortError } from "./signals.ts";

@@ -7,7 +7,7 @@
  * 2. No other code changes the replicated state.
  */
 import { decode } from "../../lib/codec/schema.ts";
-import { RateLimitedCalls } from "../../lib/turns.ts";
+import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { Entry } from "../../raft/types.ts";
 import type { StateMachineHost } from "../../raft/host/node.ts";
 import type { HeldSnapshot, SnapshotMeta } from "../../raft/host/node-options.ts";
@@ -15,7 +15,7 @@ import { type EntryPayload, entryPayload } from "../../rpc/protocol/commands.ts"
 import { type AppliedEntry, applyEntry, rangesOf } from "../state/machine.ts";
 import { configurationKey } from "../state/core/keys.ts";
 import { storedConfiguration } from "../state/core/model.ts";
-import { RowsAhead } from "../state/prefetch.ts";
+import { PrefetchPlan } from "../state/prefetch.ts";
 import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { abortError } from "./signals.ts";
@@ -70,7 +70,7 @@ export class MachineHost implements StateMachineHost {
       }
       const payload = decode(entryPayload, entry.payload, "entry");
       // Await only if rows must be read from disk. Most entries are applied synchronously.
-      const ahead = new RowsAhead(payload);
+      const ahead = new PrefetchPlan(payload);
       const reading = this.#metastore.readAhead(ahead.named());
       if (reading !== undefined) await reading;
       const ranges = rangesOf(payload, this.#metastore);

@@ -5,7 +5,7 @@
  * this process cannot avoid. Pauses are therefore reported with and without that time.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { type ProcessorWaits, processorWaits } from "./cpu-waits.ts";
+import { type CpuWaits, cpuWaits } from "./cpu-waits.ts";
 
 /**
  * Sampling interval, which bounds the error. Longer when unwatched, to let an idle master sleep.
@@ -24,15 +24,15 @@ interface Window {
   turnMs: number;
 }
 
-export class Pauses {
+export class PauseMonitor {
   readonly #clock: Clock;
-  readonly #waits: ProcessorWaits;
+  readonly #waits: CpuWaits;
   /** Oldest first. A pause counts towards the window in which it began. */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;
   #cancel: () => void;
 
-  constructor(clock: Clock, waits = processorWaits()) {
+  constructor(clock: Clock, waits = cpuWaits()) {
     this.#clock = clock;
     this.#waits = waits;
     const nowMs = clock.monotonicMs();

@@ -1,7 +1,7 @@
 /** A time budget per event loop iteration, so that background work cannot delay Raft heartbeats. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 
-export class TurnTime {
+export class TimeSlice {
   readonly #clock: Clock;
   readonly #maxMs: number;
   #endMs: number | undefined;

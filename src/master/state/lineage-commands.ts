@@ -16,25 +16,25 @@ import { retireInode, setHolders } from "./content/block-files.ts";
 import { setContent } from "./content/content.ts";
 import {
   type Context,
-  makeInode,
-  needDirectory,
-  needInode,
-  needMutable,
-  needWritable,
+  createInode,
+  requireDirectory,
+  requireInode,
+  requireMutable,
+  requireWritable,
   patchInode,
-  patchUnseen,
+  patchInternal,
   refuse,
-  takeId,
+  allocateId,
 } from "./core/context.ts";
 import { validationErrorOf, reachOf } from "./content/extents.ts";
 import { lineageKey } from "./core/keys.ts";
-import { needNoOtherLease } from "./content/leases.ts";
-import { addLink, dropFileLink, needFree } from "./namespace/links.ts";
+import { requireNoOtherLease } from "./content/leases.ts";
+import { addLink, dropFileLink, requireFree } from "./namespace/links.ts";
 import { type Lineage, lineage as lineageSchema } from "./core/model.ts";
-import { needSuperuser } from "./access/permissions.ts";
+import { requireSuperuser } from "./access/permissions.ts";
 import { persistFile } from "./writeback/queue.ts";
 import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./core/queries.ts";
-import { needStorableName } from "./writeback/ufs-limits.ts";
+import { requireStorableName } from "./writeback/ufs-limits.ts";
 import { finishStaging, stagingOf } from "./writeback/staging.ts";
 import { withoutLineage } from "./without-lineage.ts";
 
@@ -54,7 +54,7 @@ function requireLineage(context: Context, id: LineageId): Lineage {
 
 /** Records a job and returns its `id`. Superuser only, as jobs run with the workers' privileges. */
 export function recordLineage(context: Context, command: Of<"recordLineage">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const { inputs, outputs, job, uid, gid } = command;
   if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
   if (outputs.length > maxLineageFiles || inputs.length > maxLineageFiles) {
@@ -64,21 +64,21 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
   const validationError = validateJob(job);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   for (const input of inputs) requireReproducible(context, input);
-  const id = takeId(context, "Lineage") as LineageId;
+  const id = allocateId(context, "Lineage") as LineageId;
   const created = outputs.map((output) => {
-    const parent = needDirectory(context, output.parent);
-    needWritable(context, parent);
-    needFree(context, parent, output.name);
+    const parent = requireDirectory(context, output.parent);
+    requireWritable(context, parent);
+    requireFree(context, parent, output.name);
     if (!isReachable(context.state, parent.id)) {
       refuse("NotFound", `directory ${parent.id} was removed`);
     }
-    const file = makeInode(
+    const file = createInode(
       context,
       { kind: "file", mode: 0o644, uid, gid, mountId: parent.mountId },
       // Recomputable files are persisted only on request.
       { lineageId: id, writeType: "MUST_CACHE" },
     );
-    needStorableName(context.state, file, output);
+    requireStorableName(context.state, file, output);
     addLink(context, file, { parent: parent.id, name: output.name });
     return { path: output.path, inode: file.id, size: undefined, hash: undefined };
   });
@@ -102,14 +102,14 @@ function countReader(context: Context, inputs: readonly LineageInput[], delta: 1
   for (const id of new Set(inputs.map(({ inode }) => inode))) {
     const readers = (inodeOf(context.state, id)?.readers ?? 0) + delta;
     if (readers < 0) continue;
-    patchUnseen(context, id, { readers: readers === 0 ? undefined : readers });
+    patchInternal(context, id, { readers: readers === 0 ? undefined : readers });
     if (readers === 0) retireInode(context, id);
   }
 }
 
 /** Requires an input that is still at the given version and is persisted or recomputable. */
 function requireReproducible(context: Context, input: LineageInput): void {
-  const inode = needInode(context, input.inode);
+  const inode = requireInode(context, input.inode);
   if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
   if (inode.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
   if (inode.version !== input.version) {
@@ -233,7 +233,7 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
 function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
   for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
-    if (file?.lineageId === id) needNoOtherLease(context, file);
+    if (file?.lineageId === id) requireNoOtherLease(context, file);
   }
 }
 
@@ -287,7 +287,7 @@ export function invalidateLineage(
   context: Context,
   { lineage: id, inputs, outputs, placeholders = [] }: Of<"invalidateLineage">,
 ): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const lineage = requireLineage(context, id);
   const isOurs = new Set(outputs);
   if (
@@ -312,7 +312,7 @@ export function invalidateLineage(
   for (const inode of outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
-    needMutable(context, file);
+    requireMutable(context, file);
     setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
     retireInode(context, inode);
   }
@@ -365,7 +365,7 @@ export function resetLineage(context: Context, command: Of<"resetLineage">): Com
  * depends on recomputing it.
  */
 export function deleteLineage(context: Context, command: Of<"deleteLineage">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const lineage = requireLineage(context, command.lineage);
   requireDispensable(context, command.lineage, lineage);
   for (const { inode } of lineage.outputs) {
@@ -373,8 +373,8 @@ export function deleteLineage(context: Context, command: Of<"deleteLineage">): C
     if (file?.lineageId !== command.lineage) continue;
     if (!lineage.committed) dropLinks(context, inode);
     if (inodeOf(context.state, inode) === undefined) continue;
-    const madeVersion = file.version;
-    patchInode(context, inode, { ...withoutLineage(file), madeVersion });
+    const producedVersion = file.version;
+    patchInode(context, inode, { ...withoutLineage(file), producedVersion });
   }
   countReader(context, lineage.inputs, -1);
   context.state.delete(lineageKey(command.lineage));

@@ -60,7 +60,7 @@ import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
 import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
 import { closeSession, openSession, resumeSession, touchSessions } from "./sessions/commands.ts";
-import { admit, remember } from "./sessions/session-table.ts";
+import { admit, cacheResponse } from "./sessions/session-table.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
 import { deleteTree } from "./tree-ops/removal.ts";
 import {
@@ -71,7 +71,7 @@ import {
   ufsFailed,
 } from "./writeback/completion.ts";
 import { clearPathPolicy, setPathPolicy } from "./policies/commands.ts";
-import { limitedCommands, needQuotas } from "./quotas/quotas.ts";
+import { limitedCommands, requireQuotas } from "./quotas/quotas.ts";
 import { expire, setTtlClock } from "./policies/ttl-commands.ts";
 import { UsageLedger } from "./quotas/usage-ledger.ts";
 import { touchAtimes } from "./namespace/times.ts";
@@ -178,7 +178,7 @@ function serve(scope: RequestScope, request: Request): Outcome {
       return { results: admission.results, position: admission.position, replayed: true };
     case "execute": {
       const results = request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
-      remember(scope.state, request, { position, results });
+      cacheResponse(scope.state, request, { position, results });
       return { results, position, replayed: false };
     }
   }
@@ -225,8 +225,8 @@ function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
       scope.notes.undo(mark);
       scope.usage.undo(charged);
       scope.depths.undo(moved);
-      scope.usage.forgetPlaces();
-      scope.depths.forgetPlaces();
+      scope.usage.invalidateAncestors();
+      scope.depths.invalidateAncestors();
       afterwards?.(context);
       const detail = `command ${i} of the same request was refused: ${result.detail}`;
       const cancelled = forAll(request.commands, { ok: false, code: "Cancelled", detail });
@@ -276,7 +276,7 @@ function execute(
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command);
-    if (before !== undefined) needQuotas(context, before);
+    if (before !== undefined) requireQuotas(context, before);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;

@@ -19,7 +19,7 @@ import {
   extentKey,
   inodeAtEnd,
   inodeKey,
-  keptKey,
+  holderIndexKey,
   leaseRange,
   lockerRange,
   lockKey,
@@ -47,7 +47,7 @@ function keyOf({ inode, writeId }: BlockFileName): string {
 }
 
 /** The keys to prefetch for one log entry. */
-export class RowsAhead {
+export class PrefetchPlan {
   readonly #commands: readonly Command[];
   readonly #names: Link[] = [];
   readonly #inodes = new Set<InodeId>();
@@ -136,7 +136,7 @@ export class RowsAhead {
       ...Array.from(this.#inodes, (inode) => relatedKeys(state, inode)).flat(),
       ...this.#blockFiles.flatMap(({ inode, writeId }) => {
         const holders = blockFileOf(state, inode, writeId)?.holders ?? [];
-        return holders.map((worker) => keptKey(worker, inode, writeId));
+        return holders.map((worker) => holderIndexKey(worker, inode, writeId));
       }),
     ];
   }

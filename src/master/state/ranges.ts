@@ -20,7 +20,7 @@ import {
   allDraftsRange,
   allExtents,
   allLeasesRange,
-  answersRange,
+  responsesRange,
   clearingKey,
   blockFileRange,
   draftRange,
@@ -187,7 +187,7 @@ class RangeCollector {
       draftRange,
       lockerRange,
       retainedRange,
-      answersRange,
+      responsesRange,
       resultRange,
     ]) {
       this.ranges.push(limit === undefined ? range(id) : { ...range(id), limit });

@@ -9,16 +9,16 @@
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Of } from "../../rpc/protocol/commands.ts";
-import { maxKept } from "../../rpc/protocol/leader-commands.ts";
+import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
 import { setHolders } from "./content/block-files.ts";
-import { type Context, refuse, takeId } from "./core/context.ts";
+import { type Context, refuse, allocateId } from "./core/context.ts";
 import { workerKey, workerUuidKey } from "./core/keys.ts";
 import { storedId, type Worker, worker } from "./core/model.ts";
-import { needSuperuser } from "./access/permissions.ts";
+import { requireSuperuser } from "./access/permissions.ts";
 import {
   blockFileOf,
   inodeOf,
-  isStaying,
+  acceptsNewReplicas,
   workerByUuid,
   workerOf,
   workersOf,
@@ -38,7 +38,7 @@ export function registerWorker(context: Context, command: Of<"registerWorker">):
     );
   }
   const known = workerByUuid(context.state, uuid);
-  const id = known?.id ?? (takeId(context, "Worker") as WorkerId);
+  const id = known?.id ?? (allocateId(context, "Worker") as WorkerId);
   context.state.write(storedId, workerUuidKey(uuid), id);
   context.state.write(worker, workerKey(id), {
     id,
@@ -70,11 +70,11 @@ export function workerLost(context: Context, command: Of<"workerLost">): Command
 
 /** Starts or cancels draining. Idempotent. The last worker that accepts writes cannot drain. */
 export function drainWorker(context: Context, command: Of<"drainWorker">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const workerRow = requireWorker(context, command.worker);
   if (!command.end && workerRow.draining !== true) {
     const others = workersOf(context.state).filter(({ id }) => id !== workerRow.id);
-    if (!others.some(({ id }) => isStaying(context.state, id))) {
+    if (!others.some(({ id }) => acceptsNewReplicas(context.state, id))) {
       refuse(
         "Unavailable",
         `no other live worker can take over the data of worker ${workerRow.id}`,
@@ -94,7 +94,7 @@ export function drainWorker(context: Context, command: Of<"drainWorker">): Comma
 
 /** Removes a worker permanently. Fails with `Busy` for a live one, which would register again. */
 export function forgetWorker(context: Context, command: Of<"forgetWorker">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const workerRow = requireWorker(context, command.worker);
   if (workerRow.state === "live") refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
   context.state.delete(workerUuidKey(workerRow.uuid));
@@ -131,7 +131,7 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);
-  if (!isStaying(context.state, id)) refuse("Stale", `worker ${id} is lost, or drained`);
+  if (!acceptsNewReplicas(context.state, id)) refuse("Stale", `worker ${id} is lost, or drained`);
   requireBatchLimit(blockFiles);
   let count = 0;
   for (const { inode, writeId, size } of blockFiles) {
@@ -142,7 +142,7 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
     if (!record.holders.includes(id)) {
       const leaving =
         record.holders.find((holder) => workerOf(context.state, holder)?.state !== "live") ??
-        record.holders.find((holder) => !isStaying(context.state, holder));
+        record.holders.find((holder) => !acceptsNewReplicas(context.state, holder));
       const holders = [...record.holders.filter((holder) => holder !== leaving), id];
       setHolders(context, { inode, writeId }, { holders, size });
     }
@@ -152,6 +152,6 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
 }
 
 function requireBatchLimit(blockFiles: readonly unknown[]): void {
-  if (blockFiles.length <= maxKept) return;
-  refuse("InvalidArgument", `${blockFiles.length} block files, expected at most ${maxKept}`);
+  if (blockFiles.length <= maxHolderBatch) return;
+  refuse("InvalidArgument", `${blockFiles.length} block files, expected at most ${maxHolderBatch}`);
 }

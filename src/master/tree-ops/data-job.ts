@@ -20,7 +20,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
-import { FileBytes, type FileBytesOptions } from "./file-actions.ts";
+import { FileActions, type FileActionsOptions } from "./file-actions.ts";
 import {
   directoriesBelow,
   type NameBelow,
@@ -37,7 +37,7 @@ const commitIntervalMs = 100;
 const failurePauseMs = 1000;
 const reportPollMs = 100;
 
-export interface DataJobOptions extends FileBytesOptions {
+export interface DataJobOptions extends FileActionsOptions {
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
@@ -73,7 +73,7 @@ interface OpenDirectory {
   /** Bytes transferred since the last commit. */
   movedBytes: number;
   /** True once the subdirectories are queued and only files remain. */
-  isOfFiles: boolean;
+  isFilePhase: boolean;
   /** Scanned but uncommitted entries, in order. */
   looked: ScannedEntry[];
   isReading: boolean;
@@ -92,7 +92,7 @@ export async function runDataJob(
   if (treeOp?.work.kind !== "data") return;
   setMaxListeners(0, signal);
   const { root, caller, work } = treeOp;
-  await new Run({ id, root, job: work.job, caller }, options, signal).toTheEnd();
+  await new Run({ id, root, job: work.job, caller }, options, signal).runToCompletion();
 }
 
 /** Predicates for the relative paths that match a job, and the directories that may contain any. */
@@ -116,7 +116,7 @@ class Run {
   readonly #id: TreeOpId;
   readonly #root: InodeId;
   readonly #selection: Selection;
-  readonly #bytes: FileBytes;
+  readonly #bytes: FileActions;
   readonly #signal: AbortSignal;
   readonly #options: DataJobOptions;
   readonly #open = new Map<InodeId, OpenDirectory>();
@@ -140,13 +140,13 @@ class Run {
     this.#id = params.id;
     this.#root = params.root;
     this.#selection = selectionOf(params.job.pattern);
-    this.#bytes = new FileBytes(options, { ...params, onSpace: () => this.#work() }, signal);
+    this.#bytes = new FileActions(options, { ...params, onSlotFreed: () => this.#work() }, signal);
     this.#signal = signal;
     this.#options = options;
     signal.addEventListener("abort", () => this.#wake(), { once: true });
   }
 
-  async toTheEnd(): Promise<void> {
+  async runToCompletion(): Promise<void> {
     const { isInformed, logger } = this.#options;
     while (!this.#signal.aborted) {
       try {
@@ -167,12 +167,12 @@ class Run {
   /** Starts scanning directories up to the read-ahead limit. Returns false if none is left. */
   async #read(): Promise<boolean> {
     const left = await openTreeDirectories(this.#options.reader, this.#id, directoriesAtOnce);
-    for (const { directory, after, isOfFiles = false, aheadBytes = 0 } of left) {
+    for (const { directory, after, isFilePhase = false, aheadBytes = 0 } of left) {
       if (this.#ahead >= maxAhead) break;
       let open = this.#open.get(directory);
       if (open === undefined) {
         open = {
-          ...{ directory, after, aheadBytes, movedBytes: 0, isOfFiles, looked: [] },
+          ...{ directory, after, aheadBytes, movedBytes: 0, isFilePhase, looked: [] },
           ...{ isReading: false, isWhole: false, error: undefined },
         };
         this.#open.set(directory, open);
@@ -207,7 +207,7 @@ class Run {
         open.error = await this.#loadNames(directory);
         open.isWhole = open.error !== undefined;
       }
-      if (!open.isWhole && !open.isOfFiles) {
+      if (!open.isWhole && !open.isFilePhase) {
         await this.#openBelow(open, (name) => leadsOn(`${above}${name}`));
       }
       while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
@@ -263,7 +263,7 @@ class Run {
       open.after = upTo;
       if (last) break;
     }
-    open.isOfFiles = true;
+    open.isFilePhase = true;
   }
 
   #enqueue(open: OpenDirectory, page: readonly NameBelow[], fits: (name: string) => boolean): void {
@@ -277,7 +277,7 @@ class Run {
   }
 
   #work(): void {
-    while (this.#bytes.hasSpace && !this.#signal.aborted) {
+    while (this.#bytes.hasFreeSlot && !this.#signal.aborted) {
       const next = this.#waiting.shift();
       if (next === undefined) return;
       this.#inFlight++;

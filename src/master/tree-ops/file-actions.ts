@@ -10,10 +10,14 @@ import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, may } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Copy } from "../replication/cached-replicas.ts";
-import { copyFile, type FileReplicasOptions, type Told } from "../replication/file-replicas.ts";
+import type { CachedReplica } from "../replication/cached-replicas.ts";
+import {
+  copyFile,
+  type FileReplicasOptions,
+  type CopyProgressCallback,
+} from "../replication/file-replicas.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
-import { replicasToSpare, saidOfReplicas } from "../replication/target-replicas.ts";
+import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
 
 /** Concurrent loads per worker: half of its background capacity, or more for small files. */
 const loadsPerWorker = 8;
@@ -24,18 +28,18 @@ const maxPersists = 256;
 const maxDrops = 500;
 const pollIntervalMs = 100;
 
-export interface FileBytesOptions extends FileReplicasOptions {
+export interface FileActionsOptions extends FileReplicasOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Asks workers to drop replicas. */
-  readonly drop: (replicas: readonly Copy[], signal: AbortSignal) => Promise<number>;
+  readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the number of workers available for loading. */
   readonly workers: () => number;
   readonly clock: Clock;
 }
 
-export class FileBytes {
-  readonly #options: FileBytesOptions;
+export class FileActions {
+  readonly #options: FileActionsOptions;
   readonly #job: DataJob;
   readonly #caller: Caller | undefined;
   readonly #signal: AbortSignal;
@@ -43,29 +47,29 @@ export class FileBytes {
   readonly #rateLimit: RateLimiter;
   /** Fraction of the concurrency budget in use. */
   #share = 0;
-  readonly #toDrop: Copy[] = [];
+  readonly #toDrop: CachedReplica[] = [];
   #dropping: Promise<unknown> | undefined;
 
   constructor(
-    options: FileBytesOptions,
+    options: FileActionsOptions,
     params: {
       readonly job: DataJob;
       readonly caller: Caller | undefined;
       /** Called when part of the concurrency budget is released. */
-      readonly onSpace: () => void;
+      readonly onSlotFreed: () => void;
     },
     signal: AbortSignal,
   ) {
     this.#options = options;
     this.#job = params.job;
     this.#caller = params.caller;
-    this.#onSpace = params.onSpace;
+    this.#onSpace = params.onSlotFreed;
     this.#rateLimit = new RateLimiter(options.clock);
     this.#signal = signal;
   }
 
   /** Whether the concurrency budget allows starting another file. */
-  get hasSpace(): boolean {
+  get hasFreeSlot(): boolean {
     return this.#share < 1;
   }
 
@@ -73,7 +77,7 @@ export class FileBytes {
    * Applies the job's action to a file and reports progress through the callback.
    * @throws WeirError if the action fails
    */
-  async settle(inode: InodeId, onProgress: Told): Promise<void> {
+  async settle(inode: InodeId, onProgress: CopyProgressCallback): Promise<void> {
     const node = inodeOf(this.#options.reader, inode);
     // Skip deleted and empty files.
     if (node === undefined || node.nlink === 0 || node.size === 0) return;
@@ -101,7 +105,7 @@ export class FileBytes {
     return 1 / (perWorker * Math.max(1, this.#options.workers()));
   }
 
-  async #settle(node: Inode, onProgress: Told): Promise<void> {
+  async #settle(node: Inode, onProgress: CopyProgressCallback): Promise<void> {
     const { id: inode } = node;
     const { what } = this.#job;
     const isRead = what === "load" || what === "replicate";
@@ -118,14 +122,14 @@ export class FileBytes {
     }
   }
 
-  async #copy(inode: Inode, onProgress: Told): Promise<void> {
+  async #copy(inode: Inode, onProgress: CopyProgressCallback): Promise<void> {
     const { what, replicas = 1, bytesPerSecond } = this.#job;
     if (replicas > 1) this.#checkReplicaLimit(inode, replicas);
     const share = this.#shareOf(inode);
     const wanted = {
-      ...{ replicas, isOfAll: what === "replicate", bytesPerSecond, told: onProgress },
+      ...{ replicas, includeDirty: what === "replicate", bytesPerSecond, onProgress: onProgress },
       rateLimit: (bytes: number) => this.#rateLimited(bytes),
-      widen: () => (this.hasSpace ? this.#begin(share) : undefined),
+      tryAcquireSlot: () => (this.hasFreeSlot ? this.#begin(share) : undefined),
       signal: this.#signal,
     };
     await copyFile(inode.id, wanted, this.#options);
@@ -133,7 +137,7 @@ export class FileBytes {
 
   /** Rejects a count above the policy's maximum, since the surplus would be dropped again. */
   #checkReplicaLimit({ id }: Inode, replicas: number): void {
-    const nearest = saidOfReplicas(this.#options.reader, id).get("replication");
+    const nearest = replicaPolicyOf(this.#options.reader, id).get("replication");
     const max = nearest?.policy.replication?.max;
     if (max === undefined || replicas <= max) return;
     const reason = `a policy allows at most ${max}, see \`weir path get\``;
@@ -145,7 +149,7 @@ export class FileBytes {
 
   async #free(inode: Inode): Promise<number> {
     const { reader, locations } = this.#options;
-    const replicas = replicasToSpare(reader, locations, inode);
+    const replicas = surplusReplicas(reader, locations, inode);
     if (replicas.length === 0) return 0;
     this.#toDrop.push(...replicas);
     this.#dropping ??= this.#dropAll();

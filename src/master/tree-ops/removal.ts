@@ -50,7 +50,7 @@ export async function removeTree(
     try {
       const removal = new TreeRemoval(id, treeOp, signal, options);
       await removal.step({ directory: parent, names: [], last: false });
-      await removal.takeOut(parent, [{ name, child: treeOp.root }]);
+      await removal.removeDirectories(parent, [{ name, child: treeOp.root }]);
     } catch (thrown) {
       if (signal.aborted) return;
       const { message } = toWeirError(thrown, "Cannot continue a tree removal");
@@ -87,7 +87,7 @@ class TreeRemoval {
   }
 
   /** Recursively deletes subdirectories of `parent`, as far as permissions allow. */
-  async takeOut(parent: InodeId, directories: readonly Directory[]): Promise<void> {
+  async removeDirectories(parent: InodeId, directories: readonly Directory[]): Promise<void> {
     // Try them all at once first, because most directories are leaves.
     await this.#stepAll(parent, directories, false);
     for (const each of directories) {
@@ -114,7 +114,7 @@ class TreeRemoval {
     }
     for (let after: string | undefined; ; ) {
       const page = await directoriesBelow(reader, directory, namesPerPage, after);
-      await this.takeOut(directory, page.directories);
+      await this.removeDirectories(directory, page.directories);
       after = page.scanned;
       if (after === undefined) return;
     }

@@ -17,7 +17,12 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import type { StateEvent } from "../state/core/context.ts";
-import { fitsMigration, isLeft, mayMigrate, unlistedMoveOf } from "../state/policies/migrations.ts";
+import {
+  fitsMigration,
+  isDeferred,
+  mayMigrate,
+  unlistedMoveOf,
+} from "../state/policies/migrations.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -303,7 +308,7 @@ function wantedNames(
     if (kind === "directory") return true;
     const file = inodeOf(reader, child);
     if (file === undefined) return false;
-    const isFit = isLeft(file, work) || (mayMigrate(file) && fitsMigration(file, work));
+    const isFit = isDeferred(file, work) || (mayMigrate(file) && fitsMigration(file, work));
     return isFit && fits(`${above}${name}`);
   };
 }

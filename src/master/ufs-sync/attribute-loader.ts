@@ -13,7 +13,7 @@ import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import {
   ancestorsOf,
-  firstLinkOf,
+  primaryLinkOf,
   inodeOf,
   mountOf,
   mountTargetOf,
@@ -83,7 +83,7 @@ export class AttributeLoader {
   /** Like `load`. Each request that continues a scan of the directory doubles the read-ahead. */
   async loadWithReadAhead(inode: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
-    const link = firstLinkOf(reader, inode);
+    const link = primaryLinkOf(reader, inode);
     if (link === undefined || this.#inFlight.has(inode)) return this.load([inode], signal);
     const scan = this.#scans.get(link.parent);
     const count = scan?.next === inode ? scan.count : 1;
@@ -161,7 +161,7 @@ export class AttributeLoader {
     const isSame =
       entry !== undefined &&
       (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
-    const link = firstLinkOf(reader, inode.id);
+    const link = primaryLinkOf(reader, inode.id);
     if (!isSame && link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
   }
 

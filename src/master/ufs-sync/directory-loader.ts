@@ -16,7 +16,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
-import { edgeOf, firstLinkOf, inodeOf, ufsPathOf } from "../state/core/queries.ts";
+import { edgeOf, primaryLinkOf, inodeOf, ufsPathOf } from "../state/core/queries.ts";
 import { ChangedNames } from "./changed-names.ts";
 import {
   DirectorySync,
@@ -128,7 +128,7 @@ export class DirectoryLoader {
    * is loaded, or undefined if it is complete.
    * @throws WeirError as `load`
    */
-  async reach(
+  async loadPast(
     directory: InodeId,
     after: string | undefined,
     signal: AbortSignal,
@@ -150,7 +150,7 @@ export class DirectoryLoader {
    * Resolves when it is known whether the name exists. A small directory is loaded fully.
    * @throws WeirError as `load`
    */
-  async know(directory: InodeId, name: string, signal: AbortSignal): Promise<void> {
+  async loadName(directory: InodeId, name: string, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     while (this.#isUnloaded(directory) && edgeOf(reader, directory, name) === undefined) {
       if (this.#large.get(directory) !== undefined) {
@@ -174,7 +174,7 @@ export class DirectoryLoader {
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
     const isOpen = () =>
       this.#isUnloaded(directory) && edgeOf(this.#options.reader, directory, name) === undefined;
-    if (this.#large.get(directory) === undefined) await this.know(directory, name, signal);
+    if (this.#large.get(directory) === undefined) await this.loadName(directory, name, signal);
     if (!isOpen()) return false;
     const creations = (this.#creations.get(directory) ?? 0) + 1;
     this.#creations.set(directory, creations);
@@ -365,7 +365,7 @@ export class DirectoryLoader {
       const flight = this.#startOrJoin(directory, true);
       const end = await flight.ended;
       if (end === "gone") {
-        const link = firstLinkOf(reader, directory);
+        const link = primaryLinkOf(reader, directory);
         if (link !== undefined) await this.#lookUp(link.parent, link.name, leaderTerm.signal);
       }
       if (flight.startedAtMs >= since && end !== "partial") return flight.counts;

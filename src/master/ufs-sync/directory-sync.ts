@@ -10,7 +10,7 @@
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
-import { mayBeElsewhere } from "../../lib/escaped-names.ts";
+import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -20,10 +20,10 @@ import { hasDiverged } from "../state/writeback/hard-links.ts";
 import { arrivalKey } from "../state/core/keys.ts";
 import {
   isCacheDirectory,
-  isContentName,
+  isPrimaryLink,
   isRefreshable,
   isSameKind,
-  staysWithout,
+  survivesUfsRemoval,
 } from "../state/mounts/load-commands.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -210,13 +210,13 @@ export class DirectorySync {
         const isChanged =
           isRefreshable(inode) &&
           inode.source?.fingerprint !== entry.fingerprint &&
-          isContentName(reader, inode, { parent: run.directory, name });
+          isPrimaryLink(reader, inode, { parent: run.directory, name });
         if (isChanged || isCacheDirectory(inode)) difference.entries.push(entry);
         continue;
       }
       const mount = mountOf(reader, inode.mountId);
       const isReplaced = entry !== undefined;
-      if (mount === undefined || staysWithout(inode, mount, { isReplaced })) {
+      if (mount === undefined || survivesUfsRemoval(inode, mount, { isReplaced })) {
         if (entry === undefined && !inode.mountPoint) run.counts.kept++;
         continue;
       }
@@ -241,7 +241,7 @@ export class DirectorySync {
     name: string,
     signal: AbortSignal,
   ): Promise<UfsEntry | undefined> {
-    return mayBeElsewhere(name) ? this.#lookUp(directory, name, signal) : undefined;
+    return mayListOutOfOrder(name) ? this.#lookUp(directory, name, signal) : undefined;
   }
 
   async #lookUp(

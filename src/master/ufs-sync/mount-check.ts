@@ -11,10 +11,10 @@ import { unmountedId } from "../../rpc/protocol/tasks.ts";
 import { edgeOf, inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
 import {
   validateLayers,
-  type Stores,
-  storesAfter,
-  storesOf,
-  storesOfMount,
+  type UfsSpec,
+  ufsSpecAfter,
+  ufsSpecOf,
+  ufsSpecOfCommand,
 } from "../state/mounts/layers.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { failureOf } from "./ufs-lister.ts";
@@ -24,19 +24,19 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 const checkTimeoutMs = 8000;
 
 /** Returns the UFS settings that a command adds or changes, or undefined if none need checking. */
-export function ufsToCheck(reader: StateReader, command: Command): Stores | undefined {
+export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | undefined {
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
     // Already mounted, perhaps by an earlier attempt of this request. The state machine decides.
     if (existing !== undefined && inodeOf(reader, existing.child)?.mountPoint === true) return;
-    const ufs = storesOfMount(command);
+    const ufs = ufsSpecOfCommand(command);
     return validateLayers(ufs) === undefined ? ufs : undefined;
   }
   if (command.kind !== "updateMount") return undefined;
   const mount = mountOf(reader, command.mount);
   if (mount === undefined) return undefined;
-  const after = storesAfter(mount, command);
-  const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, storesOf(mount));
+  const after = ufsSpecAfter(mount, command);
+  const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, ufsSpecOf(mount));
   const becomesWritable = mount.readOnly && !after.readOnly;
   return (isSame && !becomesWritable) || validateLayers(after) !== undefined ? undefined : after;
 }
@@ -47,7 +47,7 @@ export function ufsToCheck(reader: StateReader, command: Command): Stores | unde
  */
 export async function checkUfs(
   leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
-  ufs: Stores,
+  ufs: UfsSpec,
   signal: AbortSignal,
 ): Promise<void> {
   const { reader, dispatcher } = leader;

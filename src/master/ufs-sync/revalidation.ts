@@ -15,7 +15,7 @@ import { tombstoneKey } from "../state/core/keys.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import type { Link } from "../state/core/model.ts";
-import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../state/core/queries.ts";
+import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
@@ -44,7 +44,7 @@ export interface RevalidationOptions {
 /** Returns the name to check before modifying a file; undefined unless the file is clean. */
 export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | undefined {
   const file = inodeOf(reader, inode);
-  return file !== undefined && isRefreshable(file) ? firstLinkOf(reader, inode) : undefined;
+  return file !== undefined && isRefreshable(file) ? primaryLinkOf(reader, inode) : undefined;
 }
 
 export class Revalidation {

@@ -92,8 +92,8 @@ export class UfsLister {
       { urgent: true },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
-    const isThere = this.#locationOf(directory)?.path === path;
-    const isSteady = isThere && moveOf(mount.id, path) === undefined;
+    const fitsBelowWatermark = this.#locationOf(directory)?.path === path;
+    const isSteady = fitsBelowWatermark && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
       const { entries, last } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);

@@ -8,7 +8,7 @@ interface BlockFileName {
 
 export class AtRiskReplicas {
   /** Workers whose block report is incomplete because a disk has hung since they started. */
-  readonly untold = new Set<WorkerId>();
+  readonly incompleteWorkers = new Set<WorkerId>();
   /** For each worker, maps block file names to their inodes. */
   readonly #byWorker = new Map<WorkerId, Map<string, InodeId>>();
 
@@ -25,7 +25,7 @@ export class AtRiskReplicas {
 
   removeWorker(worker: WorkerId): void {
     this.#byWorker.delete(worker);
-    this.untold.delete(worker);
+    this.incompleteWorkers.delete(worker);
   }
 
   /** Yields the affected files, possibly repeatedly. Concurrent additions may be missed. */

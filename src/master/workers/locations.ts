@@ -50,7 +50,7 @@ interface Replica {
 }
 
 export class Locations {
-  readonly endangered = new AtRiskReplicas();
+  readonly atRisk = new AtRiskReplicas();
   readonly #chunks: Chunk[] = [];
   /** Number of slots ever allocated. */
   #end = 0;
@@ -121,7 +121,7 @@ export class Locations {
   }
 
   remove(worker: WorkerId, inode: InodeId, writeId: WriteId): void {
-    this.endangered.note(worker, { inode, writeId }, false);
+    this.atRisk.note(worker, { inode, writeId }, false);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
     this.#drop(inode, writeId, (slot) => this.#isReplica(slot, life.id, writeId));
@@ -129,8 +129,8 @@ export class Locations {
 
   /** Returns true if a worker's dirty replica is, or may be, on a failing or hung disk. */
   isEndangered(worker: WorkerId, blockFile: { inode: InodeId; writeId: WriteId }): boolean {
-    if (this.endangered.has(worker, blockFile)) return true;
-    return this.endangered.untold.has(worker) && !this.workersOf(blockFile).includes(worker);
+    if (this.atRisk.has(worker, blockFile)) return true;
+    return this.atRisk.incompleteWorkers.has(worker) && !this.workersOf(blockFile).includes(worker);
   }
 
   /** Returns the workers that reported any part of a block file. */
@@ -140,7 +140,7 @@ export class Locations {
 
   /** Forgets all of a worker's replicas. */
   removeWorker(worker: WorkerId): void {
-    this.endangered.removeWorker(worker);
+    this.atRisk.removeWorker(worker);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
     this.#lifeOf.delete(worker);

@@ -33,7 +33,7 @@ export interface Poll {
 }
 
 /** Report progress of a worker that has completed a full block report. */
-export interface Standing {
+export interface ReportProgress {
   /** Generation, unique for each full report. Sequences compare only within one generation. */
   readonly life: number;
   /** Sequence of the next report. */
@@ -63,7 +63,7 @@ interface WorkerReport {
   term: number | undefined;
   ending: readonly WritebackOpId[];
   /** Operations that a task result marked as still running, and how many reports may omit them. */
-  readonly goingOn: Map<WritebackOpId, number>;
+  readonly stillRunning: Map<WritebackOpId, number>;
   /** Monotonic time of the last heartbeat. */
   lastMs: number;
   usedBytes: readonly number[];
@@ -112,9 +112,9 @@ export class WorkerRegistry {
     state.arriving = beat.arriving ?? [];
     state.term = beat.term;
     state.ending = beat.ending ?? [];
-    for (const [op, reports] of state.goingOn) {
-      if (reports === 0 || state.ending.includes(op)) state.goingOn.delete(op);
-      else state.goingOn.set(op, reports - 1);
+    for (const [op, reports] of state.stillRunning) {
+      if (reports === 0 || state.ending.includes(op)) state.stillRunning.delete(op);
+      else state.stillRunning.set(op, reports - 1);
     }
     if (beat.slot === "wanted") {
       // Keep the previous locations until the worker gets a slot for its full report.
@@ -122,7 +122,7 @@ export class WorkerRegistry {
       state.nextSequence = undefined;
       return true;
     }
-    this.#slots.heard(beat.worker, { goesOn: beat.slot === "held" });
+    this.#slots.heard(beat.worker, { isStillRunning: beat.slot === "held" });
     const isNew = state.incarnation !== beat.incarnation;
     const repeats = beat.sequence + 1 === state.nextSequence;
     const follows = beat.sequence === state.nextSequence;
@@ -145,15 +145,15 @@ export class WorkerRegistry {
     }
     for (const { inode, writeId, blocks, length, isEndangered = false } of beat.changed) {
       this.#locations.put(beat.worker, inode, writeId, blocks, length);
-      this.#locations.endangered.note(beat.worker, { inode, writeId }, isEndangered);
+      this.#locations.atRisk.note(beat.worker, { inode, writeId }, isEndangered);
     }
     for (const { inode, writeId } of beat.removed) {
       this.#locations.remove(beat.worker, inode, writeId);
     }
     const hangs = beat.disks?.failing.some((each) => each.hangs) === true;
-    const { untold } = this.#locations.endangered;
-    if (hangs && state.completeSequence === undefined) untold.add(beat.worker);
-    else untold.delete(beat.worker);
+    const { incompleteWorkers } = this.#locations.atRisk;
+    if (hangs && state.completeSequence === undefined) incompleteWorkers.add(beat.worker);
+    else incompleteWorkers.delete(beat.worker);
     for (const listener of this.#reportListeners) listener(beat);
     return true;
   }
@@ -208,13 +208,13 @@ export class WorkerRegistry {
   }
 
   /** Calls `listener` when a worker can reach a UFS again. Returns an unsubscribe function. */
-  onAnswer(listener: (mount: MountId) => void): () => void {
+  onUfsRecovered(listener: (mount: MountId) => void): () => void {
     this.#recoveryListeners.add(listener);
     return () => this.#recoveryListeners.delete(listener);
   }
 
   /** Returns the worker's report progress, or undefined until its full report is complete. */
-  standingOf(worker: WorkerId): Standing | undefined {
+  reportProgressOf(worker: WorkerId): ReportProgress | undefined {
     const { life, nextSequence, completeSequence } = this.#reports.get(worker) ?? {};
     if (life === undefined || nextSequence === undefined || completeSequence === undefined) {
       return undefined;
@@ -226,9 +226,9 @@ export class WorkerRegistry {
    * Returns true if the worker has sent a complete report in `term` or later, which implies that
    * its tasks from earlier leaders have ended.
    */
-  hasToldAll(worker: WorkerId, term: number): boolean {
+  hasFullReport(worker: WorkerId, term: number): boolean {
     const { completeTerm = term } = this.#reports.get(worker) ?? {};
-    return this.standingOf(worker) !== undefined && completeTerm >= term;
+    return this.reportProgressOf(worker) !== undefined && completeTerm >= term;
   }
 
   /** How many jobs the worker runs at once, or the default until it has reported. */
@@ -259,12 +259,14 @@ export class WorkerRegistry {
   endingAt(worker: WorkerId, term: number): readonly WritebackOpId[] | undefined {
     const state = this.#reports.get(worker);
     if (state === undefined || (state.term !== undefined && state.term < term)) return undefined;
-    return state.goingOn.size === 0 ? state.ending : [...state.ending, ...state.goingOn.keys()];
+    return state.stillRunning.size === 0
+      ? state.ending
+      : [...state.ending, ...state.stillRunning.keys()];
   }
 
   /** Marks an operation as still running. One report in flight may omit it (invariant 3). */
-  goesOn(worker: WorkerId, op: WritebackOpId): void {
-    this.#reports.get(worker)?.goingOn.set(op, 1);
+  isStillRunning(worker: WorkerId, op: WritebackOpId): void {
+    this.#reports.get(worker)?.stillRunning.set(op, 1);
   }
 
   pollOf(worker: WorkerId): Poll | undefined {
@@ -351,7 +353,7 @@ export class WorkerRegistry {
       arriving: beat.arriving ?? [],
       term: beat.term,
       ending: beat.ending ?? [],
-      goingOn: new Map(),
+      stillRunning: new Map(),
       lastMs: this.#clock.monotonicMs(),
       usedBytes: beat.usedBytes,
       disks: beat.disks,

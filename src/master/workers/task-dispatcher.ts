@@ -54,7 +54,7 @@ interface Queued {
   readonly placement: Placement;
   readonly queuedMs: number;
   /** True if the task was sent before, so a worker may already be running it. */
-  readonly mayGoOn?: boolean;
+  readonly mayBeRunning?: boolean;
   resolve(result: TaskResult): void;
   reject(error: WeirError): void;
 }
@@ -163,7 +163,7 @@ export class TaskDispatcher {
     const queued = this.#queue.find((each) => each.task.taskId === taskId);
     if (queued !== undefined) {
       // The task may be running, so it must be resent and cancelled on the worker.
-      if (queued.mayGoOn === true) return;
+      if (queued.mayBeRunning === true) return;
       this.#queue = this.#queue.filter((each) => each !== queued);
       queued.reject(abortError(queued.placement.cancel!, "Cannot wait for a task"));
       return;
@@ -186,8 +186,12 @@ export class TaskDispatcher {
       if (assigned === undefined || assigned.worker !== worker) continue;
       this.#assigned.delete(result.taskId);
       const { task } = assigned.queued;
-      if (result.kind === "failed" && result.goesOn === true && task.kind === "writebackOp") {
-        for (const op of opsOf(task)) this.#registry.goesOn(worker, op);
+      if (
+        result.kind === "failed" &&
+        result.isStillRunning === true &&
+        task.kind === "writebackOp"
+      ) {
+        for (const op of opsOf(task)) this.#registry.isStillRunning(worker, op);
       }
       if (poll !== undefined && takesSlot(assigned.queued)) poll.freeSlots++;
       assigned.queued.resolve(result);
@@ -386,7 +390,7 @@ function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assign
 /** Prepares a task for resending. Tasks that write to a UFS must go to the same worker. */
 function forResend({ queued, worker }: Assigned): Queued {
   if (queued.task.kind !== "writebackOp" && queued.task.kind !== "stage") return queued;
-  return { ...queued, placement: { ...queued.placement, only: worker }, mayGoOn: true };
+  return { ...queued, placement: { ...queued.placement, only: worker }, mayBeRunning: true };
 }
 
 function gone(worker: WorkerId, reason: string): WeirError {

@@ -19,7 +19,7 @@ interface FilesRemoved {
 }
 
 /** @throws WeirError if the task failed as a whole, leaving every file's outcome unknown */
-export async function removeTogether(
+export async function deleteFileBatch(
   ops: readonly WritebackOp[],
   mount: Mount,
   options: {

@@ -15,7 +15,7 @@ import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/qu
 import { prefixRange, type StateReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { pendingWritebackOps } from "../reads/listings.ts";
-import { type MasterParts, readPoint } from "../handlers/context.ts";
+import { type MasterParts, readBarrier } from "../handlers/context.ts";
 
 const pageLength = 1000;
 
@@ -133,7 +133,7 @@ export function serveConflicts(server: RpcServer, parts: MasterParts): void {
     if (caller !== undefined) {
       throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
     }
-    await readPoint(parts, "linearizable", { signal });
+    await readBarrier(parts, "linearizable", { signal });
     return conflictsPage(parts.metastore, after);
   });
 }

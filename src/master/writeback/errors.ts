@@ -18,7 +18,7 @@ export function isNothingToDo(reader: StateReader, op: WritebackOp, code: ErrorC
 }
 
 /** Returns true if the UFS will reject every retry. */
-export function isHopeless(code: ErrorCode): boolean {
+export function isPermanentUfsError(code: ErrorCode): boolean {
   return permanentCodes.has(code);
 }
 

@@ -28,9 +28,7 @@ export interface WritebackFenceOptions {
 }
 
 /** Returns operations still running for earlier leaders; undefined until workers have reported. */
-export function endingElsewhere(
-  options: WritebackFenceOptions,
-): ReadonlySet<WritebackOpId> | undefined {
+export function fencedOps(options: WritebackFenceOptions): ReadonlySet<WritebackOpId> | undefined {
   const { reader, registry, leaderTerm, clock, workerTimeoutMs } = options;
   const isOld = clock.monotonicMs() - leaderTerm.sinceMs > workerTimeoutMs;
   const ending = new Set<WritebackOpId>();

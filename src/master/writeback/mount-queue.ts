@@ -49,7 +49,7 @@ export interface PendingWriteback {
   /** The current backoff. Zero resets it to the initial value. */
   pauseMs: number;
   /** True for a file deletion that can be batched. */
-  isWithOthers: boolean;
+  isBatchable: boolean;
   /** Cancels the attempt in flight. */
   cancel: AbortController | undefined;
 }
@@ -161,7 +161,7 @@ export class MountQueue {
       notBeforeMs,
       beganMs: 0,
       pauseMs: 0,
-      isWithOthers: op.action.kind === "delete" && op.action.of === "file",
+      isBatchable: op.action.kind === "delete" && op.action.of === "file",
       cancel: undefined,
     };
     this.#pending.set(op.id, pending);
@@ -231,14 +231,14 @@ export class MountQueue {
 
   start(pending: PendingWriteback): void {
     this.#failed.delete(pending);
-    (pending.isWithOthers ? this.#startedFiles : this.#started).add(pending);
+    (pending.isBatchable ? this.#startedFiles : this.#started).add(pending);
     pending.phase = "inFlight";
   }
 
   /** Takes a deletion out of its batch and requeues it to run individually. */
   separate(pending: PendingWriteback): void {
     this.#forget(pending);
-    pending.isWithOthers = false;
+    pending.isBatchable = false;
     this.#makeReady(pending);
   }
 
@@ -313,8 +313,8 @@ export class MountQueue {
     this.#readyOf(pending).add(pending.op.id);
   }
 
-  #readyOf({ isWithOthers, attempts }: PendingWriteback): ReadyIds {
-    if (isWithOthers) return this.#readyFiles;
+  #readyOf({ isBatchable, attempts }: PendingWriteback): ReadyIds {
+    if (isBatchable) return this.#readyFiles;
     return attempts > 0 ? this.#retries : this.#ready;
   }
 

@@ -27,7 +27,7 @@ const bytesPerSecond = 16 * 1024 ** 2;
 /** Approximate limit on hard links per log entry. Each queues one write-back operation. */
 const linksPerEntry = 64;
 
-export interface LongWritesOptions {
+export interface OpenFileWritebackOptions {
   readonly reader: StateReader;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly leaderTerm: LeaderTerm;
@@ -44,7 +44,7 @@ interface Written {
 }
 
 /** Runs until the leader term ends. */
-export function persistLongWrites(options: LongWritesOptions): Promise<void> {
+export function persistOpenFiles(options: OpenFileWritebackOptions): Promise<void> {
   const { reader, propose, leaderTerm, clock } = options;
   let written = new Map<InodeId, Written>();
 

@@ -27,10 +27,10 @@ import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.t
 import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
-import { type WritebackWork, isReadStill, laterVersion, workOf } from "./task-builder.ts";
-import { isHopeless, isNothingToDo } from "./errors.ts";
+import { type WritebackWork, isStillRead, laterVersion, workOf } from "./task-builder.ts";
+import { isPermanentUfsError, isNothingToDo } from "./errors.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
-import { removeTogether } from "./batch-delete.ts";
+import { deleteFileBatch } from "./batch-delete.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { MountQueue, pathsOf, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
@@ -79,7 +79,7 @@ interface MountState {
   complete: boolean;
   /** Operations queued during a refill. Undefined when no refill is running. */
   late: WritebackOpId[] | undefined;
-  isUnanswered: boolean;
+  isUfsUnreachable: boolean;
   /** Number of batch delete tasks in flight. */
   removals: number;
   /** Time of the next check for superseded stuck operations. */
@@ -102,7 +102,7 @@ export interface WritebackQueueOptions {
    */
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
-  readonly remake: (inode: InodeId) => Promise<unknown>;
+  readonly recompute: (inode: InodeId) => Promise<unknown>;
   /** Whether the operation is delayed, or a job needs the object it replaces. Asked again soon. */
   readonly isAwaited: (op: WritebackOp) => boolean;
   /** Whether recorded jobs need the content of a deleted file. */
@@ -209,7 +209,7 @@ export class WritebackQueue {
   /** Tells whether a mount's backlog is due to stuck operations, while its UFS could take more. */
   isBacklogStuck(mount: MountId): boolean {
     const queue = this.#queues.get(mount);
-    if (queue === undefined || queue.isUnanswered || !queue.complete) return false;
+    if (queue === undefined || queue.isUfsUnreachable || !queue.complete) return false;
     return queue.writeback.hasStuck && !queue.writeback.isFull;
   }
 
@@ -299,7 +299,7 @@ export class WritebackQueue {
         writeback: new MountQueue(),
         complete: false,
         late: undefined,
-        isUnanswered: false,
+        isUfsUnreachable: false,
         removals: 0,
         lookMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
@@ -352,8 +352,9 @@ export class WritebackQueue {
 
   /** Starts the ready operations and returns the time at which the next pause ends. */
   #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined): number {
-    const { writeback, isUnanswered } = queue;
-    const max = ending === undefined ? 0 : isUnanswered ? inFlightUnreachable : inFlightPerMount;
+    const { writeback, isUfsUnreachable } = queue;
+    const max =
+      ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
     for (const pending of writeback.startReady(now, max, barred)) void this.#execute(pending);
     if (ending !== undefined) this.#startFiles(queue, now, barred);
@@ -366,9 +367,9 @@ export class WritebackQueue {
       const started = writeback.startFiles(now, filesPerDeleteTask, barred);
       if (started.length === 0) return;
       // The UFS may have to copy a file that is still open. Do not delay the batch for that.
-      const isHeld = ({ op }: PendingWriteback) => isReadStill(this.#options, op);
+      const isHeld = ({ op }: PendingWriteback) => isStillRead(this.#options, op);
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
-      const files = started.filter(({ isWithOthers }) => isWithOthers);
+      const files = started.filter(({ isBatchable }) => isBatchable);
       queue.removals++;
       void this.#removeFiles(queue, files).finally(() => {
         queue.removals--;
@@ -510,7 +511,7 @@ export class WritebackQueue {
     }
     try {
       const ops = files.map(({ op }) => op);
-      const { errors, ...ends } = await removeTogether(ops, mount, this.#options);
+      const { errors, ...ends } = await deleteFileBatch(ops, mount, this.#options);
       this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
       for (let from = 0; from < gone.length; from += resultsPerEntry) {
@@ -535,7 +536,7 @@ export class WritebackQueue {
   #setReachable({ mountId }: WritebackOp, answers: boolean): void {
     const queue = this.#queues.get(mountId);
     if (queue === undefined) return;
-    queue.isUnanswered = !answers;
+    queue.isUfsUnreachable = !answers;
     if (answers) queue.endedMs = this.#options.clock.monotonicMs();
   }
 
@@ -561,7 +562,7 @@ export class WritebackQueue {
     pending.isLost = error.code === "Lost";
     if (pending.isLost) void this.#recompute(pending);
     // Retry outside the batch to isolate the cause of the failure.
-    if (error.code !== "Cancelled") pending.isWithOthers = false;
+    if (error.code !== "Cancelled") pending.isBatchable = false;
     const { attempts } = pending;
     // A worker cancels tasks when it loses the leader. That is no reason to back off further.
     const growth = error.code === "Cancelled" ? 1 : 2;
@@ -572,7 +573,7 @@ export class WritebackQueue {
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
       return;
     }
-    const isPermanent = isHopeless(error.code) && attempts >= permanentErrorAttempts;
+    const isPermanent = isPermanentUfsError(error.code) && attempts >= permanentErrorAttempts;
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;
@@ -590,14 +591,14 @@ export class WritebackQueue {
   /** Recomputes a file that was lost before write-back, since no reader may ever trigger that. */
   async #recompute(pending: PendingWriteback): Promise<void> {
     const { op } = pending;
-    const { reader, remake, clock, leaderTerm } = this.#options;
+    const { reader, recompute, clock, leaderTerm } = this.#options;
     if (op.action.kind !== "persist" || producerOf(reader, op) === undefined) return;
     const { inode } = op.action;
     if (this.#recomputing.has(inode)) return;
     this.#recomputing.add(inode);
     try {
       await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
-      await remake(inode);
+      await recompute(inode);
       pending.isLost = false;
       this.#queues.get(op.mountId)?.writeback.tryAgain([pending]);
       this.#planRound();

@@ -11,7 +11,7 @@ import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import { type BlockFileName, isInodeUnused } from "../state/content/block-files.ts";
-import { blockFileKey, blockFileOfKept, inodeKey, keptRange } from "../state/core/keys.ts";
+import { blockFileKey, blockFileOfKey, inodeKey, holderIndexRange } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";
 import { blockFileOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
@@ -118,7 +118,9 @@ export class Spiller {
     const found = new Map<string, BlockFileName>();
     for (const worker of workers) {
       if (!this.#walks.has(worker)) this.#walks.set(worker, new RangeWalk(reader));
-      const ids = (await this.#walks.get(worker)!.next(keptRange(worker))).map(blockFileOfKept);
+      const ids = (await this.#walks.get(worker)!.next(holderIndexRange(worker))).map(
+        blockFileOfKey,
+      );
       await reader.readAhead(
         ids.flatMap(({ inode, writeId }) => [inodeKey(inode), blockFileKey(inode, writeId)]),
       );

@@ -16,7 +16,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
 import { writebackLeasePart, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { wholeBlocks } from "../state/content/extents.ts";
-import { allStagingRange, blockFileKey, blockFileOfKept } from "../state/core/keys.ts";
+import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
 import { clusterOf, blockFileOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -133,7 +133,7 @@ export class StagingObjects {
   async #sweep(): Promise<void> {
     const { reader, clock } = this.#options;
     if (clock.monotonicMs() < this.#sweepFromMs) return;
-    const ids = (await this.#walk.next(allStagingRange)).map(blockFileOfKept);
+    const ids = (await this.#walk.next(allStagingRange)).map(blockFileOfKey);
     await reader.readAhead(ids.map(({ inode, writeId }) => blockFileKey(inode, writeId)));
     const unused = new Map<MountId, Unused[]>();
     for (const id of ids) {

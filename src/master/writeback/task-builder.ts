@@ -10,7 +10,7 @@ import {
   targetPathOf,
 } from "../state/writeback/base-versions.ts";
 import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
-import { currentReplicas } from "../state/writeback/hard-links.ts";
+import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { inodeOf, ufsPathOfLink } from "../state/core/queries.ts";
@@ -121,7 +121,7 @@ export async function workOf(
 const maxReplicas = 8;
 
 function replicasOf(reader: StateReader, file: Inode) {
-  const replicas = currentReplicas(reader, file)
+  const replicas = currentLinkObjects(reader, file)
     .slice(0, maxReplicas)
     .flatMap(({ link, object: { fingerprint } }) => {
       const path = ufsPathOfLink(reader, link);
@@ -151,7 +151,7 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
 }
 
 /** Whether a client or a job still needs the file that an operation deletes. */
-export function isReadStill(context: TaskContext, op: WritebackOp): boolean {
+export function isStillRead(context: TaskContext, op: WritebackOp): boolean {
   return op.action.kind === "delete" && objectOf(context, op).aside?.must === true;
 }
 

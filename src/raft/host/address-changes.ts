@@ -9,7 +9,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { type Move, type Place, whyNotMoved } from "../member-change.ts";
+import { type Move, type MemberAddress, validateMove } from "../member-change.ts";
 import type { Transport } from "./transport.ts";
 import type { Member, NodeId } from "../types.ts";
 import type { Driver } from "./driver.ts";
@@ -20,24 +20,27 @@ const pauseMs = 1000;
 /** Loopback and wildcard hosts, which other machines cannot use. */
 const ownMachine = /^(localhost|127\..*|::1|0\.0\.0\.0|::)$/;
 
-export interface MovesOptions {
+export interface AddressChangesOptions {
   readonly self: NodeId;
   readonly members: Members;
   readonly changes: MemberChanges;
   readonly driver: Driver;
-  readonly transport: Pick<Transport, "claims" | "place" | "connect" | "complain">;
+  readonly transport: Pick<
+    Transport,
+    "advertisedAddresses" | "place" | "connect" | "logPeerProblem"
+  >;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-export class Moves {
-  readonly #options: MovesOptions;
+export class AddressChanges {
+  readonly #options: AddressChangesOptions;
   #isChecking = false;
   /** Reasons why the previous check rejected address changes. */
   #refused: ReadonlySet<string> = new Set();
   #nextCheckMs = 0;
 
-  constructor(options: MovesOptions) {
+  constructor(options: AddressChangesOptions) {
     this.#options = options;
   }
 
@@ -55,7 +58,7 @@ export class Moves {
 
   async #check(): Promise<void> {
     const { members, transport, self } = this.#options;
-    const claims = new Map(transport.claims);
+    const claims = new Map(transport.advertisedAddresses);
     if (transport.place !== undefined) claims.set(self, transport.place);
     const moves: Move[] = [];
     for (const [nodeId, place] of claims) {
@@ -75,12 +78,12 @@ export class Moves {
     this.#refused = refused;
     for (let all = moves; ; ) {
       const possible = all.filter((move) => {
-        const reason = whyNotMoved(members.active, move, all);
+        const reason = validateMove(members.active, move, all);
         if (reason === undefined) return true;
         refused.add(reason);
         // Report only repeated conflicts: the other member may have moved and be about to connect.
         const { nodeId } = move;
-        if (before.has(reason)) transport.complain(members.nameOf(nodeId) ?? nodeId, reason);
+        if (before.has(reason)) transport.logPeerProblem(members.nameOf(nodeId) ?? nodeId, reason);
         return false;
       });
       if (possible.length === all.length) return possible;
@@ -102,7 +105,7 @@ export class Moves {
     }
   }
 
-  async #hasMoved(member: Member, claimed: Place): Promise<boolean> {
+  async #hasMoved(member: Member, claimed: MemberAddress): Promise<boolean> {
     const { host, raftPort } = member;
     if (ownMachine.test(claimed.host) && !ownMachine.test(host)) return false;
     // The Raft address is unchanged, so trust the advertised RPC port.
@@ -110,7 +113,7 @@ export class Moves {
     return !(await this.#isAt(member, member)) && (await this.#isAt(member, claimed));
   }
 
-  async #isAt({ nodeId, name }: Member, { host, raftPort: port }: Place): Promise<boolean> {
+  async #isAt({ nodeId, name }: Member, { host, raftPort: port }: MemberAddress): Promise<boolean> {
     const { transport } = this.#options;
     if (host === "") return false;
     try {
@@ -123,6 +126,6 @@ export class Moves {
   }
 }
 
-function isSame(a: Place, b: Place): boolean {
+function isSame(a: MemberAddress, b: MemberAddress): boolean {
   return a.host === b.host && a.raftPort === b.raftPort && a.rpcPort === b.rpcPort;
 }

@@ -41,22 +41,22 @@ type PollResult =
   | { readonly kind: "refused"; reason: string };
 
 /** Whether an empty master will bootstrap a new cluster or join an existing one. */
-export type Prospect = "forming" | "joining";
+export type StartupMode = "forming" | "joining";
 
-export interface FormingOptions {
+export interface BootstrapperOptions {
   readonly name: string;
   readonly clusterName: string;
   readonly peers: readonly Peer[];
   readonly journal: Journal;
   readonly logger: Logger;
   /** Called after each poll of the other masters, until this node is a member. */
-  readonly onProspect: (prospect: Prospect) => void;
+  readonly onStartupMode: (prospect: StartupMode) => void;
   /** Returns whether this node id is or was a member. Undefined until the log has been read. */
   readonly wasMember: () => boolean | undefined;
 }
 
-export class Forming {
-  readonly #options: FormingOptions;
+export class Bootstrapper {
+  readonly #options: BootstrapperOptions;
   #identity: Identity;
   #isWriting = false;
   /** True if the node was admitted since this process started, so its log has no history yet. */
@@ -65,7 +65,7 @@ export class Forming {
   readonly #logged = new Set<string>();
 
   /** @throws WeirError `ConfigInvalid` when the journal belongs to a master of another name */
-  constructor(options: FormingOptions) {
+  constructor(options: BootstrapperOptions) {
     this.#options = options;
     const { name, clusterName, journal } = options;
     const { nodeId, clusterId, members, hardState } = journal.state;
@@ -145,7 +145,7 @@ export class Forming {
     this.#checkNotRefused(all);
     if (this.#identity.stage === "empty") {
       const isFormed = this.#reportExistingCluster(views);
-      this.#options.onProspect(isFormed ? "joining" : "forming");
+      this.#options.onStartupMode(isFormed ? "joining" : "forming");
       if (isFormed || all.some((view) => view.kind !== "accepted" || view.stage !== "empty")) {
         return false;
       }
@@ -153,7 +153,7 @@ export class Forming {
       if (!this.#isFirst) return false;
       await this.#adopt(this.#assignIds());
     } else {
-      this.#options.onProspect("forming");
+      this.#options.onStartupMode("forming");
     }
     const { clusterId } = this.#identity;
     const isBound = (view: PollResult) => view.kind === "accepted" && view.clusterId === clusterId;
@@ -253,7 +253,7 @@ export class Forming {
       return accepted;
     } catch (error) {
       if (!(error instanceof Refusal)) return { kind: "away" };
-      transport.complain(peer.name, error.message);
+      transport.logPeerProblem(peer.name, error.message);
       return error.permanent ? { kind: "refused", reason: error.message } : { kind: "away" };
     }
   }

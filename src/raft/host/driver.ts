@@ -18,7 +18,7 @@ import type { TransferStarted } from "../transfer.ts";
 import type { Entry, Index, Message, NodeId } from "../types.ts";
 import { Applier } from "./applier.ts";
 import type { LogOverflow } from "./log-overflow.ts";
-import { LogWeight } from "./log-size.ts";
+import { LogSize } from "./log-size.ts";
 import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
 
@@ -79,9 +79,9 @@ export class Driver {
   readonly #persister: Persister;
   readonly #applier: Applier;
   /** Tracks the size of applied entries against `retainedBytes`. */
-  readonly #weight: LogWeight;
+  readonly #weight: LogSize;
   /** Tracks the same entries against the larger limit for snapshot recipients. */
-  readonly #heldWeight: LogWeight;
+  readonly #heldWeight: LogSize;
   #inbox: Message[] = [];
   /** Members whose process has ended. */
   #gone: NodeId[] = [];
@@ -120,8 +120,8 @@ export class Driver {
         this.step({ kind: "applied", index });
       },
     });
-    this.#weight = new LogWeight(options.retainedBytes);
-    this.#heldWeight = new LogWeight(heldFactor * options.retainedBytes);
+    this.#weight = new LogSize(options.retainedBytes);
+    this.#heldWeight = new LogSize(heldFactor * options.retainedBytes);
     for (const entry of journal.state.entries) {
       if (entry.index <= machine.appliedIndex) this.#weigh(entry);
     }
@@ -297,10 +297,10 @@ export class Driver {
     const flushed = machine.flushedIndex().index;
     const limit = Math.min(flushed, core.appliedIndex);
     if (journal.diskFull) this.#compactJournal(limit as Index);
-    const byBytes = this.#weight.forgettable(limit);
+    const byBytes = this.#weight.compactableIndex(limit);
     const tail = Math.max(Math.min(flushed - retainedEntries, limit), byBytes);
     // Followers catching up from a snapshot delay compaction, up to a memory limit.
-    const atMostHeld = this.#heldWeight.forgettable(limit);
+    const atMostHeld = this.#heldWeight.compactableIndex(limit);
     const needed = snapshotFloor((tail + core.lastIndex) / 2);
     overflow?.forget(needed);
     const floor = Math.max(needed, atMostHeld);

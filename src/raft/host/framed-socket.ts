@@ -11,7 +11,7 @@ import { FrameGatherer, FrameReader, maxFrameBytes } from "../../lib/codec/frami
 
 /** Frames that may wait to be pulled before the socket is paused. */
 const maxWaitingFrames = 4;
-/** `writeSlowly` waits while more than this many bytes are unsent. */
+/** `writeWithBackpressure` waits while more than this many bytes are unsent. */
 const highWaterBytes = 1024 * 1024;
 
 /** Idle time before TCP keep-alive probes start. */
@@ -105,7 +105,7 @@ export class FramedSocket {
   }
 
   /** Sends one frame, then waits if the send buffer is above the high-water mark. */
-  async writeSlowly(payload: Uint8Array, timeoutMs: number): Promise<void> {
+  async writeWithBackpressure(payload: Uint8Array, timeoutMs: number): Promise<void> {
     this.write([payload]);
     if (this.unsentBytes > highWaterBytes) await this.#drained(timeoutMs);
     if (this.#isClosed) throw new WeirError("Unavailable", "Cannot write: the connection ended");

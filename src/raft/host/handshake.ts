@@ -20,7 +20,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import type { Place } from "../member-change.ts";
+import type { MemberAddress } from "../member-change.ts";
 import type { NodeId } from "../types.ts";
 import { formatVersion } from "../../lib/codec/format-version.ts";
 
@@ -112,7 +112,7 @@ export function helloOf(
   self: Identity,
   purpose: Hello["purpose"],
   to: string,
-  rest: { knownAt: number | undefined; place?: Place | undefined },
+  rest: { knownAt: number | undefined; place?: MemberAddress | undefined },
 ): Hello {
   const { clusterName, clusterId, nodeId, name } = self;
   const version = formatVersion;

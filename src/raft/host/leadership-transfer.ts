@@ -5,7 +5,7 @@ import type { RaftCore } from "../core.ts";
 import type { TransferStarted } from "../transfer.ts";
 import type { NodeId } from "../types.ts";
 
-export class HandOver {
+export class LeadershipTransfer {
   readonly #clock: Clock;
   readonly #longestMs: number;
   #heir: { readonly nodeId: NodeId; readonly untilMs: number } | undefined;
@@ -18,7 +18,7 @@ export class HandOver {
   }
 
   /** The transfer target, until a new leader is known or the transfer times out. */
-  get heir(): NodeId | undefined {
+  get successor(): NodeId | undefined {
     const heir = this.#heir;
     return heir === undefined || this.#clock.monotonicMs() > heir.untilMs ? undefined : heir.nodeId;
   }

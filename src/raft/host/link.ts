@@ -47,7 +47,7 @@ export interface LinkOptions {
   /** Called when a previously connected peer refuses connections, so its process has exited. */
   readonly onGone: () => void;
   /** Called when the master at the address has an unexpected node id. */
-  readonly onStranger: (accepted: Accepted) => void;
+  readonly onWrongNode: (accepted: Accepted) => void;
 }
 
 export class Link {
@@ -83,7 +83,7 @@ export class Link {
   }
 
   /** Reconnects without waiting for the backoff, because the peer is known to be up. */
-  hurry(): void {
+  reconnectNow(): void {
     this.#refusal = undefined;
     this.#retryMs = firstRetryMs;
     if (this.#cancelRetry === undefined) return;
@@ -99,7 +99,7 @@ export class Link {
   }
 
   async #open(): Promise<void> {
-    const { nodeId, connect, onFailure, onStranger, onGone, isRefusal } = this.#options;
+    const { nodeId, connect, onFailure, onWrongNode, onGone, isRefusal } = this.#options;
     try {
       const { socket, accepted } = await connect();
       this.#refusal = undefined;
@@ -110,7 +110,7 @@ export class Link {
       } else {
         // Retry, because either side may have a stale configuration.
         socket.close();
-        onStranger(accepted);
+        onWrongNode(accepted);
         this.#retry();
       }
     } catch (error) {

@@ -38,7 +38,7 @@ export interface LogOverflowOptions {
 }
 
 /** A non-empty range of compacted entries that follows `prevIndex` and `prevTerm`. */
-export interface Stretch {
+export interface EntryRange {
   readonly prevIndex: Index;
   readonly prevTerm: Term;
   readonly lastIndex: Index;
@@ -78,7 +78,7 @@ export class LogOverflow {
   }
 
   /** Stores entries being compacted. The slowest follower needs the entries after `needed`. */
-  keep(stretch: Stretch, needed: number): void {
+  keep(stretch: EntryRange, needed: number): void {
     const { prevIndex, lastIndex } = stretch;
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
     // These entries are useless if earlier ones that the follower needs are already gone.
@@ -105,7 +105,7 @@ export class LogOverflow {
   /**
    * Yields the stored appends after `match`. The caller must set their sender, receiver and term.
    */
-  async *appendsBehind(match: number): AsyncGenerator<Append, void, undefined> {
+  async *appendsAfter(match: number): AsyncGenerator<Append, void, undefined> {
     for (let part = this.#partAfter(match); part !== undefined; ) {
       try {
         for await (const chunk of (await part.spool)?.chunks() ?? []) {
@@ -132,7 +132,7 @@ export class LogOverflow {
     return this.#parts.find(({ prevIndex, lastIndex }) => prevIndex <= index && index < lastIndex);
   }
 
-  async #write(stretch: Stretch): Promise<SnapshotSpool | undefined> {
+  async #write(stretch: EntryRange): Promise<SnapshotSpool | undefined> {
     // The part was discarded while queued.
     if (!this.follows(stretch.prevIndex)) return undefined;
     const path = join(this.#options.directory, "log.overflow");
@@ -179,7 +179,7 @@ export class LogOverflow {
 }
 
 /** Splits a range into append messages, each marking its own entries as committed. */
-function* appendsOf(stretch: Stretch): Generator<Append, void, undefined> {
+function* appendsOf(stretch: EntryRange): Generator<Append, void, undefined> {
   let { prevIndex, prevTerm } = stretch;
   let entries: Entry[] = [];
   let bytes = 0;

@@ -10,7 +10,7 @@ interface Mark {
   readonly bytes: number;
 }
 
-export class LogWeight {
+export class LogSize {
   readonly #retainedBytes: number;
   /** In ascending order. */
   #marks: Mark[] = [];
@@ -34,7 +34,7 @@ export class LogWeight {
    * Returns the highest sampled index up to `limit` that can be compacted, or 0. Drops older
    * samples.
    */
-  forgettable(limit: number): number {
+  compactableIndex(limit: number): number {
     let place = -1;
     for (const { index, bytes } of this.#marks) {
       if (index > limit || this.#bytes - bytes < this.#retainedBytes) break;

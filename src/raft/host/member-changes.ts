@@ -7,7 +7,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { membersOf } from "../configuration.ts";
-import type { MemberChange, Move, Place } from "../member-change.ts";
+import type { MemberChange, Move, MemberAddress } from "../member-change.ts";
 import type { Transport } from "./transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
 import { admit } from "./admission.ts";
@@ -116,7 +116,7 @@ export class MemberChanges {
   }
 
   /** See RaftNode.replaceMember. */
-  async replace(name: string, place: Place): Promise<Member> {
+  async replace(name: string, place: MemberAddress): Promise<Member> {
     this.#requireLead();
     const { nodeId: old } = this.#find(name, "replace");
     if (old === this.#options.self) {

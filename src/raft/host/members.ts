@@ -26,7 +26,7 @@ export interface MemberStatus extends Member {
 }
 
 /** A configuration and its log index (0 for the bootstrap configuration). */
-export interface PlacedConfiguration {
+export interface IndexedConfiguration {
   readonly index: Index;
   readonly configuration: Configuration;
 }
@@ -36,7 +36,7 @@ export function startingConfiguration(
   stored: { readonly index: number; readonly payload: Uint8Array } | undefined,
   bindings: readonly Binding[],
   peers: readonly Peer[],
-): PlacedConfiguration {
+): IndexedConfiguration {
   if (stored !== undefined) {
     return {
       index: stored.index as Index,
@@ -55,7 +55,7 @@ export function startingConfiguration(
 
 export interface MembersOptions {
   readonly self: NodeId;
-  readonly start: PlacedConfiguration;
+  readonly start: IndexedConfiguration;
   /** The members journaled at bootstrap or when this node was admitted. */
   readonly bindings: readonly Binding[];
   /** Returns the log index of the active configuration (0 for the bootstrap configuration). */
@@ -71,7 +71,7 @@ export interface MembersOptions {
 export class Members implements Roster {
   readonly #options: MembersOptions;
   #active: Configuration;
-  #committed: PlacedConfiguration;
+  #committed: IndexedConfiguration;
   /** Index of the newest committed configuration that has this node. */
   #memberAt: number | undefined;
   #wasMember: boolean;
@@ -88,7 +88,7 @@ export class Members implements Roster {
   get active(): Configuration {
     return this.#active;
   }
-  get committed(): PlacedConfiguration {
+  get committed(): IndexedConfiguration {
     return this.#committed;
   }
   /** Whether the committed configuration has this node. */

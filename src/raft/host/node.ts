@@ -8,11 +8,11 @@
 import { WeirError } from "../../lib/errors.ts";
 import { hasQuorum } from "../configuration.ts";
 import { checkState } from "./startup-check.ts";
-import { Forming } from "./bootstrap.ts";
+import { Bootstrapper } from "./bootstrap.ts";
 import type { Roster } from "./handshake.ts";
 import type { NewMember } from "./member-changes.ts";
 import type { MemberStatus } from "./members.ts";
-import { leavingTimeouts, Part } from "./participant.ts";
+import { leavingTimeouts, Participant } from "./participant.ts";
 import type { RaftNodeOptions, RaftStatus } from "./node-options.ts";
 import { type Refusal, Transport } from "./transport.ts";
 import { type Index, type Member, type Term, zeroIndex, zeroTerm } from "../types.ts";
@@ -36,12 +36,12 @@ export class RaftNode {
   /** Resolves once the node is a member or is bootstrapping, but not while it waits to be added. */
   readonly ready: Promise<void>;
   readonly #options: RaftNodeOptions;
-  readonly #forming: Forming;
+  readonly #forming: Bootstrapper;
   readonly #stopping = new AbortController();
   #setReady: () => void = () => undefined;
   #isJoining = false;
   #transport!: Transport;
-  #participant: Part | undefined;
+  #participant: Participant | undefined;
   #starting: Promise<void> = Promise.resolve();
   #isFailed = false;
   /** Set once this node has learned that it was removed. */
@@ -52,9 +52,9 @@ export class RaftNode {
     this.ready = new Promise((resolve) => {
       this.#setReady = resolve;
     });
-    this.#forming = new Forming({
+    this.#forming = new Bootstrapper({
       ...options,
-      onProspect: (prospect) => {
+      onStartupMode: (prospect) => {
         this.#isJoining = prospect === "joining";
         if (!this.#isJoining) this.#setReady();
       },
@@ -123,7 +123,7 @@ export class RaftNode {
       role: core?.role ?? "follower",
       term: core?.term ?? zeroTerm,
       leaderName: leader === undefined ? undefined : members?.nameOf(leader),
-      leaderRpcAddress: members?.rpcAddressOf(leader ?? this.#participant?.handOver.heir),
+      leaderRpcAddress: members?.rpcAddressOf(leader ?? this.#participant?.handOver.successor),
       commitIndex: core?.commitIndex ?? zeroIndex,
       lastIndex: core?.lastIndex ?? zeroIndex,
       appliedIndex: core?.appliedIndex ?? zeroIndex,
@@ -234,7 +234,7 @@ export class RaftNode {
 
   /** Whether a leadership transfer is in progress. Proposals are rejected meanwhile. */
   get isHandingOver(): boolean {
-    return this.#participant?.handOver.heir !== undefined;
+    return this.#participant?.handOver.successor !== undefined;
   }
 
   /** Stops without notifying peers, then waits until the journal and state machine are idle. */
@@ -254,7 +254,7 @@ export class RaftNode {
     return this.#options.electionTicks * this.#options.tickMs;
   }
 
-  #leading(): Part {
+  #leading(): Participant {
     if (this.#participant?.driver.core.role !== "leader" || this.#isStopped)
       throw this.#notLeader();
     return this.#participant;
@@ -271,7 +271,7 @@ export class RaftNode {
   }
 
   async #takePart(): Promise<void> {
-    this.#participant = await Part.take({
+    this.#participant = await Participant.take({
       ...this.#options,
       identity: this.#forming.identity,
       transport: this.#transport,

@@ -10,13 +10,13 @@ import type { StartingLog } from "../starting-log.ts";
 import type { Transport } from "./transport.ts";
 import { type Index, type Term, zeroIndex } from "../types.ts";
 import { Driver } from "./driver.ts";
-import { fittingLog } from "./startup-check.ts";
-import { HandOver } from "./leadership-transfer.ts";
+import { reconcileLog } from "./startup-check.ts";
+import { LeadershipTransfer } from "./leadership-transfer.ts";
 import type { Identity } from "./handshake.ts";
 import { LogOverflow } from "./log-overflow.ts";
 import { MemberChanges } from "./member-changes.ts";
-import { Members, type PlacedConfiguration, startingConfiguration } from "./members.ts";
-import { Moves } from "./address-changes.ts";
+import { Members, type IndexedConfiguration, startingConfiguration } from "./members.ts";
+import { AddressChanges } from "./address-changes.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 
@@ -27,7 +27,7 @@ export const leavingTimeouts = 3;
 /** Size limit of the on-disk log overflow, as a multiple of `retainedBytes`. */
 const overflowFactor = 32;
 
-export interface PartOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
+export interface ParticipantOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
   /** Must be in stage `member`. */
   readonly identity: Identity;
   readonly transport: Transport;
@@ -40,37 +40,37 @@ export interface PartOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal
   readonly onFatal: (error: unknown) => void;
 }
 
-export class Part {
+export class Participant {
   readonly driver: Driver;
   readonly members: Members;
   readonly changes: MemberChanges;
-  readonly moves: Moves;
+  readonly moves: AddressChanges;
   readonly sender: SnapshotSender;
   readonly receiver: SnapshotReceiver;
-  readonly handOver: HandOver;
-  readonly #options: PartOptions;
-  readonly #start: PlacedConfiguration;
+  readonly handOver: LeadershipTransfer;
+  readonly #options: ParticipantOptions;
+  readonly #start: IndexedConfiguration;
   readonly #overflow: LogOverflow;
   #cancelPruning: () => void = () => undefined;
   #cancelWatch: () => void = () => undefined;
 
   /** @throws WeirError `Corrupt` when journal and state do not fit together */
-  static async take(options: PartOptions): Promise<Part> {
+  static async take(options: ParticipantOptions): Promise<Participant> {
     const { journal, machine, peers, logger, identity } = options;
     const { members: bindings = [] } = identity;
     const start = startingConfiguration(machine.configuration(), bindings, peers);
     await SnapshotReceiver.clear(options.snapshotDirectory);
-    const log = await fittingLog(journal, machine, logger);
+    const log = await reconcileLog(journal, machine, logger);
     // No await may follow: the caller needs the instance before its first cycle can elect it.
-    return new Part(options, start, log);
+    return new Participant(options, start, log);
   }
 
-  private constructor(options: PartOptions, start: PlacedConfiguration, log: StartingLog) {
+  private constructor(options: ParticipantOptions, start: IndexedConfiguration, log: StartingLog) {
     this.#options = options;
     this.#start = start;
     const { identity, transport, machine, clock, notLeader, onRemoved, onFatal } = options;
     const { nodeId, clusterId, members: bindings = [] } = identity;
-    this.handOver = new HandOver({ clock, longestMs: 2 * this.#electionMs });
+    this.handOver = new LeadershipTransfer({ clock, longestMs: 2 * this.#electionMs });
     this.#overflow = new LogOverflow({
       directory: options.snapshotDirectory,
       maxBytes: overflowFactor * options.retainedBytes,
@@ -85,7 +85,7 @@ export class Part {
       bindings,
       activeIndex: () => driver.core.configurationIndex,
       onActive: () => this.#followMembers(),
-      onCommitted: () => transport.dropUnfit(),
+      onCommitted: () => transport.disconnectRemoved(),
       onRemoved: () => onRemoved("by a change of the members that is in its log"),
     });
     this.receiver = new SnapshotReceiver({
@@ -115,7 +115,7 @@ export class Part {
       notLeader,
     });
     const { members, changes } = this;
-    this.moves = new Moves({ ...options, self: nodeId!, members, changes, driver });
+    this.moves = new AddressChanges({ ...options, self: nodeId!, members, changes, driver });
   }
 
   /** Connects to the other members. Call once incoming messages can be handled. */
@@ -161,7 +161,7 @@ export class Part {
     this.#cancelWatch = clock.after(idleTimeouts * this.#electionMs, () => {
       const isLost = this.driver.core.leader === undefined && !this.members.isMember;
       for (const peer of isLost ? transport.disowning : []) {
-        transport.complain(
+        transport.logPeerProblem(
           peer,
           `it does not know "${name}" with this data as a member; if it is not being added now, run ` +
             `"weir cluster add ${name}", or remove its data directory if it was replaced`,
@@ -218,7 +218,7 @@ export class Part {
       if (!targets.has(id) && id !== this.driver.core.id) targets.set(id, peer);
     }
     transport.setLinks(targets);
-    transport.dropUnfit();
+    transport.disconnectRemoved();
     this.#cancelPruning();
     this.#cancelPruning = clock.after(leavingTimeouts * this.#electionMs, () => {
       transport.setLinks(this.members.peers);

@@ -78,10 +78,7 @@ export class SnapshotReceiver {
     this.#sockets.add(socket);
     const arriving = this.#arrive(socket, from)
       .catch((error: unknown) => {
-        this.#options.logger.warn(
-          { from, error: String(error) },
-          "failed to receive a snapshot",
-        );
+        this.#options.logger.warn({ from, error: String(error) }, "failed to receive a snapshot");
       })
       .finally(() => {
         this.#arriving.delete(arriving);

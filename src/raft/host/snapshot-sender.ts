@@ -33,7 +33,7 @@ import {
 } from "./snapshot-protocol.ts";
 
 /** Combined rate limit for all snapshot transfers while commands are arriving. */
-export const besideCommandsBytesPerSecond = 6 * 1024 * 1024;
+export const throttledBytesPerSecond = 6 * 1024 * 1024;
 /** Maximum scheduling delay that later chunks may compensate for by bursting. */
 const burstMs = 50;
 /** Poll interval and minimum resend delay for overflow appends, which a busy follower may drop. */
@@ -52,7 +52,7 @@ export interface SnapshotSenderOptions {
   /** The bounds of this node's log. */
   readonly baseIndex: () => Index;
   readonly lastIndex: () => Index;
-  readonly overflow: Pick<LogOverflow, "follows" | "isFilling" | "appendsBehind">;
+  readonly overflow: Pick<LogOverflow, "follows" | "isFilling" | "appendsAfter">;
   readonly self: NodeId;
   /** Called when a transfer ends, successfully or not. */
   readonly onOver: (to: NodeId) => void;
@@ -158,7 +158,7 @@ export class SnapshotSender {
     const known = this.#catchingUp.get(to);
     this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
     let tookMs = 0;
-    for await (const append of overflow.appendsBehind(from)) {
+    for await (const append of overflow.appendsAfter(from)) {
       const beganMs = clock.monotonicMs();
       for (let dueMs = 0; ; ) {
         const match = matchOf(to);
@@ -204,7 +204,7 @@ export class SnapshotSender {
     const isFiles = files !== undefined;
     const { index, term: indexTerm, hash } = snapshot.meta;
     const header = { term: this.#options.term(), index, indexTerm, id, hash, isFiles };
-    await socket.writeSlowly(encode(snapshotHeader, header), stallTimeoutMs);
+    await socket.writeWithBackpressure(encode(snapshotHeader, header), stallTimeoutMs);
     const reply = await socket.next(stallTimeoutMs);
     const { chunks: skip, crc } = decode(snapshotResume, reply, "snapshotResume");
     this.#options.logger.info({ to, index, fromChunk: skip, isFiles }, "sending a snapshot");
@@ -217,7 +217,7 @@ export class SnapshotSender {
       if (position++ >= skip) {
         // Skipped chunks are not rate-limited, because the follower would time out meanwhile.
         await this.#throttle(held, chunk.length);
-        await socket.writeSlowly(chunk, stallTimeoutMs);
+        await socket.writeWithBackpressure(chunk, stallTimeoutMs);
         this.#advanced(held, position);
         continue;
       }
@@ -262,7 +262,7 @@ export class SnapshotSender {
       held.dueMs = nowMs;
       return;
     }
-    const seconds = (bytes * this.#running.size) / besideCommandsBytesPerSecond;
+    const seconds = (bytes * this.#running.size) / throttledBytesPerSecond;
     held.dueMs = Math.max(held.dueMs, nowMs - burstMs) + seconds * 1000;
     if (held.dueMs > nowMs) await sleepOn(clock, held.dueMs - nowMs, this.#stopping.signal);
   }

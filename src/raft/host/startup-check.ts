@@ -39,7 +39,7 @@ export function checkState(options: {
 }
 
 /** Returns the initial log, resetting the journal if it does not match the applied state. */
-export async function fittingLog(
+export async function reconcileLog(
   journal: Journal,
   machine: AppliedState,
   logger: Logger,

@@ -32,7 +32,7 @@ import {
   versionRefusal,
 } from "./handshake.ts";
 import { beat, Link, type Peer, takesMessages, watchSilence } from "./link.ts";
-import type { Place } from "../member-change.ts";
+import type { MemberAddress } from "../member-change.ts";
 import { decodeMessage, encodeMessage, haveSameBytes } from "../messages.ts";
 import type { Message, NodeId } from "../types.ts";
 
@@ -89,7 +89,7 @@ interface Inbound {
   /** The caller's `Roster.knownAt` when it connected. */
   readonly knownAt: number | undefined;
   /** The caller's advertised address. */
-  readonly place: Place | undefined;
+  readonly place: MemberAddress | undefined;
 }
 
 export class Transport {
@@ -168,7 +168,7 @@ export class Transport {
   }
 
   /** Disconnects removed members. They learn of their removal when they reconnect. */
-  dropUnfit(): void {
+  disconnectRemoved(): void {
     const roster = this.#options.roster();
     for (const [id, { socket, knownAt }] of this.#inbound) {
       if (roster.wasRemoved(id, knownAt)) socket.close();
@@ -222,7 +222,7 @@ export class Transport {
   }
 
   /** This node's address according to its configuration file. */
-  get place(): Place | undefined {
+  get place(): MemberAddress | undefined {
     const { name } = this.#options.identity();
     const own = this.#options.peers.find((peer) => peer.name === name);
     if (own?.rpcPort === undefined) return undefined;
@@ -230,8 +230,8 @@ export class Transport {
   }
 
   /** The addresses advertised by connected peers. */
-  get claims(): ReadonlyMap<NodeId, Place> {
-    const claims = new Map<NodeId, Place>();
+  get advertisedAddresses(): ReadonlyMap<NodeId, MemberAddress> {
+    const claims = new Map<NodeId, MemberAddress>();
     for (const [id, { place }] of this.#inbound) if (place !== undefined) claims.set(id, place);
     return claims;
   }
@@ -295,7 +295,7 @@ export class Transport {
   }
 
   /** Logs an error about an incompatible peer, once per distinct reason. */
-  complain(peer: string, reason: string): void {
+  logPeerProblem(peer: string, reason: string): void {
     const who = shortened(peer);
     const why = shortened(reason, longestReason);
     if (!this.#isFirstOccurrence(`${who}: ${why}`)) return;
@@ -353,7 +353,7 @@ export class Transport {
 
   async #refuse(socket: FramedSocket, name: string, reply: Refused): Promise<void> {
     socket.write([encode(helloReply, reply)]);
-    if (reply.permanent) this.complain(name, reply.reason);
+    if (reply.permanent) this.logPeerProblem(name, reply.reason);
     // The caller closes the connection after reading the reason.
     await socket.next(handshakeTimeoutMs).catch(() => undefined);
     socket.close();
@@ -376,7 +376,7 @@ export class Transport {
     switch (caller.purpose) {
       case "bootstrap":
         if (caller.nodeId === undefined && reply.boundTo !== undefined) {
-          this.complain(
+          this.logPeerProblem(
             caller.name,
             `it comes without data, but its name is bound to node ${reply.boundTo}: ` +
               `restore its data directory, or run "weir cluster replace ${caller.name}"`,
@@ -410,7 +410,7 @@ export class Transport {
       if (this.#inbound.get(from) === inbound) this.#inbound.delete(from);
     });
     // The peer is up again, so skip the reconnect backoff.
-    this.#links.get(from)?.hurry();
+    this.#links.get(from)?.reconnectNow();
     const heard = watchSilence(socket, clock, () => undefined);
     socket.onFrame((payload) => {
       heard();
@@ -437,13 +437,13 @@ export class Transport {
         if (!(error instanceof Refusal)) {
           logger.warn({ peer: peer.name, error: String(error) }, "invalid response from a peer");
         } else if (error.permanent) {
-          this.complain(peer.name, error.message);
+          this.logPeerProblem(peer.name, error.message);
           onRefused(peer.name, error);
         }
       },
       onGone: () => this.#options.onGone(nodeId),
-      onStranger: (accepted) => {
-        this.complain(
+      onWrongNode: (accepted) => {
+        this.logPeerProblem(
           peer.name,
           accepted.nodeId === undefined
             ? `it has no data, but its name is bound to node ${nodeId}: restore its data directory, or ` +

@@ -9,7 +9,7 @@ import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { type Introduce, RpcClient } from "../transport/client.ts";
+import { type Handshake, RpcClient } from "../transport/client.ts";
 import type { Method } from "../transport/method.ts";
 import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
@@ -39,7 +39,7 @@ export interface MasterConnectionOptions {
   /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
   readonly reader?: number | undefined;
   /** Handshake that runs first on each new connection. */
-  readonly introduce?: Introduce | undefined;
+  readonly introduce?: Handshake | undefined;
 }
 
 export class MasterConnection {

@@ -13,7 +13,7 @@ import type { Caller, FileKind } from "../protocol/namespace.ts";
 export const permission = { execute: 1, write: 2, read: 4 } as const;
 
 /** The inode attributes that an access check uses. */
-export interface Guarded {
+export interface AccessAttributes {
   readonly kind: FileKind;
   /** Permission bits with setuid, setgid and sticky: 0 … 0o7777. */
   readonly mode: number;
@@ -33,14 +33,14 @@ export function isMember(caller: Caller, gid: number): boolean {
 }
 
 /** Whether the caller is the owner or the superuser, and so may change mode, times and ACLs. */
-export function isOwner(caller: Caller | undefined, inode: Pick<Guarded, "uid">): boolean {
+export function isOwner(caller: Caller | undefined, inode: Pick<AccessAttributes, "uid">): boolean {
   return caller === undefined || caller.uid === inode.uid;
 }
 
 /** Checks that the caller has all `permission` bits in `wanted`, by `acl` or else by the mode. */
 export function mayAccess(
   caller: Caller | undefined,
-  inode: Guarded,
+  inode: AccessAttributes,
   wanted: number,
   acl?: readonly AclEntry[],
 ): boolean {
@@ -54,7 +54,12 @@ export function mayAccess(
 }
 
 /** Implements acl(5): the first class of entries that matches the caller decides. */
-function grants(caller: Caller, inode: Guarded, wanted: number, acl: readonly AclEntry[]): boolean {
+function grants(
+  caller: Caller,
+  inode: AccessAttributes,
+  wanted: number,
+  acl: readonly AclEntry[],
+): boolean {
   const entryOf = (tag: AclEntry["tag"]) => acl.find((entry) => entry.tag === tag);
   const allows = (permissions: number) => (permissions & wanted) === wanted;
   const mask = entryOf("mask")?.permissions ?? 7;
@@ -72,10 +77,10 @@ function grants(caller: Caller, inode: Guarded, wanted: number, acl: readonly Ac
 }
 
 /** Whether the directory's sticky bit forbids the caller to remove or rename `child`. */
-export function isKeptBySticky(
+export function isDeniedBySticky(
   caller: Caller | undefined,
-  directory: Pick<Guarded, "mode" | "uid">,
-  child: Pick<Guarded, "uid">,
+  directory: Pick<AccessAttributes, "mode" | "uid">,
+  child: Pick<AccessAttributes, "uid">,
 ): boolean {
   if ((directory.mode & sticky) === 0) return false;
   return !isOwner(caller, child) && !isOwner(caller, directory);
@@ -90,7 +95,7 @@ export function chmodMode(caller: Caller | undefined, mode: number, gid: number)
  * Clears setuid and setgid, as required after a chown or an unprivileged write. Setgid stays on
  * directories and on files without group execute permission, where it grants no privilege.
  */
-export function withoutSetId(inode: Guarded): number {
+export function withoutSetId(inode: AccessAttributes): number {
   if (inode.kind === "directory") return inode.mode;
   const isSetGroup = (inode.mode & groupExecute) !== 0;
   return inode.mode & ~(isSetGroup ? setUserId | setGroupId : setUserId);

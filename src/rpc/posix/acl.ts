@@ -51,7 +51,7 @@ export function isNamed(tag: AclTag): boolean {
 }
 
 /** Returns the reason why `acl` is invalid, or undefined if it is valid. */
-export function aclFault(acl: Acl): string | undefined {
+export function validateAcl(acl: Acl): string | undefined {
   if (acl.length > maxAclEntries) {
     return `it has ${acl.length} entries, expected at most ${maxAclEntries}`;
   }
@@ -122,7 +122,7 @@ export function decodeAcl(encoded: Uint8Array): { readonly acl: Acl } | { readon
       isNamed(tag) ? { tag, id: view.getUint32(at + 4, true), permissions } : { tag, permissions },
     );
   }
-  const fault = acl.length === 0 ? undefined : aclFault(acl);
+  const fault = acl.length === 0 ? undefined : validateAcl(acl);
   return fault === undefined ? { acl } : { fault };
 }
 

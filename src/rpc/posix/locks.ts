@@ -41,7 +41,7 @@ export function isWhole({ from, to }: Pick<LockRange, "from" | "to">): boolean {
 }
 
 /** Whether `other` belongs to a different owner and conflicts with `lock`. */
-export function isInWay(other: FileLock, lock: FileLock): boolean {
+export function conflictsWithLock(other: FileLock, lock: FileLock): boolean {
   return (
     overlap(lock, other) &&
     (lock.isExclusive || other.isExclusive) &&
@@ -51,10 +51,14 @@ export function isInWay(other: FileLock, lock: FileLock): boolean {
 }
 
 /** Returns the conflicting lock with the lowest offset, as F_GETLK does. */
-export function obstacleTo(lock: FileLock, held: readonly FileLock[]): FileLock | undefined {
+export function firstConflictingLock(
+  lock: FileLock,
+  held: readonly FileLock[],
+): FileLock | undefined {
   let first: FileLock | undefined;
   for (const each of held) {
-    if ((first === undefined || each.from < first.from) && isInWay(each, lock)) first = each;
+    if ((first === undefined || each.from < first.from) && conflictsWithLock(each, lock))
+      first = each;
   }
   return first;
 }

@@ -12,7 +12,7 @@ export function laterOf(a: Timestamp, b: Timestamp): Timestamp {
 }
 
 /** Whether a read should update atime: it is a day old, or not later than mtime or ctime. */
-export function lagsBehind(
+export function needsAtimeUpdate(
   options: { readonly atime: Timestamp; readonly mtime: Timestamp; readonly ctime: Timestamp },
   now: Timestamp,
 ): boolean {

@@ -96,7 +96,7 @@ export function withSealedCredentials<C extends Command>(command: C, secret: Clu
  * Decrypts the credentials in UFS options. Plaintext values are returned unchanged.
  * @throws WeirError `PermissionDenied` if they were encrypted with a different secret
  */
-export function openedOptions(
+export function decryptedOptions(
   { uri, options }: { readonly uri: string; readonly options: Options },
   secret: ClusterSecret | undefined,
 ): Record<string, string> {

@@ -39,7 +39,7 @@ export type UfsEntry = Infer<typeof ufsEntry>;
 export const maxExpired = 250;
 
 /** Maximum number of block files in one `holderGone` or `addHolder`. */
-export const maxKept = 500;
+export const maxHolderBatch = 500;
 
 /** Maximum number of names in one `stepTreeOp`. */
 export const maxTreeStep = 200;
@@ -95,14 +95,15 @@ export const leaderCommands = {
   },
   workerLost: { worker: workerId },
   /**
-   * Removes the worker as a holder of up to `maxKept` block files, because its replicas are
+   * Removes the worker as a holder of up to `maxHolderBatch` block files, because its replicas are
    * missing, incomplete or no longer needed. Skips block files that are being written.
    */
   holderGone: { worker: workerId, blockFiles: list(struct({ inode, writeId })) },
   /**
-   * Adds the worker as a holder of up to `maxKept` dirty block files that it has fully replicated,
-   * replacing a lost or draining holder if any. Skips block files that changed size, are being
-   * written or are no longer needed. Result: `id` is the number that the worker now holds.
+   * Adds the worker as a holder of up to `maxHolderBatch` dirty block files that it has fully
+   * replicated, replacing a lost or draining holder if any. Skips block files that changed size,
+   * are being written or are no longer needed. Result: `id` is the number that the worker now
+   * holds.
    */
   addHolder: {
     worker: workerId,

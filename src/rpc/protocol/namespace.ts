@@ -119,8 +119,8 @@ export const treeWork = union({
     after: optional(timestamp),
     before: optional(timestamp),
     /** First inode id created since the last complete run. `after` does not apply from here. */
-    madeFrom: appended(unsigned<InodeId>()),
-    /** The `madeFrom` for the next run, if this run completes. */
+    newInodesFrom: appended(unsigned<InodeId>()),
+    /** The `newInodesFrom` for the next run, if this run completes. */
     nextMadeFrom: appended(unsigned<InodeId>()),
   },
   /** Recursively removes the entry `name` of `parent`. */

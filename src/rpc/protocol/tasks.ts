@@ -291,7 +291,7 @@ export const taskResult = union({
     code: text,
     message: text,
     /** The UFS call is hung and may still take effect. Heartbeats list it in `ending`. */
-    goesOn: appended(boolean),
+    isStillRunning: appended(boolean),
   },
 });
 export type TaskResult = Infer<typeof taskResult>;

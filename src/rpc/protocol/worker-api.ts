@@ -98,7 +98,7 @@ export const workerApi = {
     "beginBlockFile",
     struct({
       blockFile,
-      /** The client's `currentMachineRun`. */
+      /** The client's `currentBootId`. */
       machineRun: unsigned(),
     }),
     struct({

@@ -7,7 +7,7 @@
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { Introduce } from "../transport/client.ts";
+import type { Handshake } from "../transport/client.ts";
 import { masterApi } from "./master-api.ts";
 
 /** Domain separation from other uses of the secret. */
@@ -32,7 +32,7 @@ export function isProof(secret: ClusterSecret, nonce: string, proof: string): bo
 }
 
 /** Returns the handshake for a worker's connections. It sends a proof only if one is required. */
-export function proveWorker(secret: ClusterSecret): Introduce {
+export function proveWorker(secret: ClusterSecret): Handshake {
   return async (call) => {
     let nonce: string | undefined;
     try {

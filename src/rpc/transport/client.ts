@@ -53,7 +53,7 @@ interface Pending {
 }
 
 /** The handshake for each new connection. Other calls wait for it, and fail if it fails. */
-export type Introduce = (
+export type Handshake = (
   call: <Q, S>(method: Method<Q, S>, request: Q) => Promise<S>,
 ) => Promise<void>;
 
@@ -136,7 +136,7 @@ export class RpcClient {
   readonly #port: number;
   readonly #logger: Logger;
   readonly #onSilent: () => void;
-  readonly #introduce: Introduce | undefined;
+  readonly #introduce: Handshake | undefined;
   #link: Link | undefined;
   #closed = false;
 
@@ -146,7 +146,7 @@ export class RpcClient {
     port: number;
     logger: Logger;
     onSilent?: () => void;
-    introduce?: Introduce | undefined;
+    introduce?: Handshake | undefined;
   }) {
     this.#host = options.host;
     this.#port = options.port;
@@ -312,7 +312,7 @@ class Link {
   #watcher: NodeJS.Timeout | undefined;
 
   constructor(
-    to: { host: string; port: number; introduce: Introduce | undefined },
+    to: { host: string; port: number; introduce: Handshake | undefined },
     callbacks: { onClose: (error: WeirError) => void; onSilent: () => void },
   ) {
     const { host, port, introduce } = to;
@@ -351,7 +351,7 @@ class Link {
     if (introduce !== undefined) this.#begin(introduce);
   }
 
-  #begin(introduce: Introduce): void {
+  #begin(introduce: Handshake): void {
     this.#held = [];
     const first = <Q, S>(method: Method<Q, S>, request: Q) =>
       new Promise<S>((resolve, reject) => {

@@ -8,7 +8,7 @@ import type { WeirError } from "../../lib/errors.ts";
  * Returns Node's root certificates plus those in `caFile`, or undefined if no file is given.
  * @throws WeirError created by `refuse` if the file is unreadable or contains no certificate
  */
-export async function authoritiesOf(
+export async function loadCaCertificates(
   caFile: string | undefined,
   refuse: (reason: string) => WeirError,
 ): Promise<string[] | undefined> {

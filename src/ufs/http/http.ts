@@ -10,12 +10,12 @@
 import type { IncomingHttpHeaders } from "node:http";
 import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
-import { authoritiesOf } from "./ca-certificates.ts";
+import { loadCaCertificates } from "./ca-certificates.ts";
 import { connectionError, refuseIfAborted, statusError } from "../errors.ts";
 import { discard, type HttpResponse, HttpClient, readBody, redirectOf } from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../retries.ts";
-import { cannot, placesOf } from "../paths.ts";
+import { cannot, internalComponentsOf } from "../paths.ts";
 import { readOnlyView } from "../read-only.ts";
 import type {
   ListOptions,
@@ -62,7 +62,7 @@ export async function openHttp(
   const authorization = token === undefined ? basic : `Bearer ${token}`;
   const credentials =
     (user ?? token) === undefined ? undefined : { origin: url.origin, authorization };
-  const client = await HttpClient.create(await authoritiesOf(caFile, refuse), credentials);
+  const client = await HttpClient.create(await loadCaCertificates(caFile, refuse), credentials);
   const files = new HttpFiles(uri, url, client, index);
   return readOnlyView(files, "HTTP mounts are read-only");
 }
@@ -115,7 +115,7 @@ class HttpFiles implements Readable {
 
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    placesOf(path, operation);
+    internalComponentsOf(path, operation);
     if (path === "") return directory;
     if (this.#index === undefined) return this.#head(path, operation);
     const directories = await this.#directories(operation);
@@ -254,7 +254,7 @@ class HttpFiles implements Readable {
   }
 
   #urlOf(path: string, operation: string): URL {
-    const below = placesOf(path, operation).map(escapedName).join("/");
+    const below = internalComponentsOf(path, operation).map(escapedName).join("/");
     return new URL(this.#root.href + below);
   }
 }

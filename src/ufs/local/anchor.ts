@@ -93,7 +93,7 @@ function symlinkInPathError(operation: string): WeirError {
  * Opens a file without following a symbolic link, and returns a host path for the handle. Changing
  * attributes through that path is safe even if a link replaces the file.
  */
-export async function openItself(
+export async function openNoFollow(
   path: Buffer,
 ): Promise<{ handle: FileHandle; path: Buffer } | undefined> {
   if (!hasDescriptorPaths) return undefined;

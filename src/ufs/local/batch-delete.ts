@@ -1,36 +1,36 @@
 /** Deletes many local files, opening and syncing each directory only once. */
 import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
-import { needAnswers } from "../batch-delete.ts";
+import { requireNoBatchError } from "../batch-delete.ts";
 import {
-  hasShelf,
+  ensureUnlinkedDirectory,
   type LocalChanges,
   lstatIfAny,
   type PutAway,
   systemCode,
-  takeOut,
-  whereAllowed,
-  whereThere,
+  unlinkOrRetain,
+  tryIfPermitted,
+  ignoreMissingPath,
 } from "./removal.ts";
 import { splitPath } from "../paths.ts";
-import type { FileEnd, FileToRemove, Going } from "../types.ts";
+import type { FileDeleteResult, FileToRemove, OperationControl } from "../types.ts";
 
 /** Deletes the files. `validate` checks a path and returns the prefix for its error messages. */
 export async function removeFiles(
   changes: LocalChanges,
   files: readonly FileToRemove[],
-  control: Going,
+  control: OperationControl,
   validate: (path: string) => string,
-): Promise<readonly FileEnd[]> {
+): Promise<readonly FileDeleteResult[]> {
   const retained = files.find(({ aside }) => aside !== undefined)?.aside;
   const shelf = retained && splitPath(retained.path).parent;
   const results =
-    shelf !== undefined && (await hasShelf(changes, shelf))
+    shelf !== undefined && (await ensureUnlinkedDirectory(changes, shelf))
       ? await changes.changing(shelf, (anchor) =>
           removeAll(changes, { files, validate, shelf: anchor }, control),
         )
       : await removeAll(changes, { files, validate, shelf: undefined }, control);
-  return needAnswers(results);
+  return requireNoBatchError(results);
 }
 
 interface Batch {
@@ -43,8 +43,8 @@ interface Batch {
 async function removeAll(
   changes: LocalChanges,
   { files, validate, shelf }: Batch,
-  control: Going,
-): Promise<readonly FileEnd[]> {
+  control: OperationControl,
+): Promise<readonly FileDeleteResult[]> {
   const errors = new Map<FileToRemove, WeirError | "changed">();
   const directories = new Map<string, FileToRemove[]>();
   for (const file of files) {
@@ -62,11 +62,11 @@ async function removeAll(
       if (shelf !== undefined) await changes.sync(shelf);
       await changes.sync(anchor);
     });
-    await whereThere(() => removal).catch((thrown: unknown) => {
+    await ignoreMissingPath(() => removal).catch((thrown: unknown) => {
       for (const file of group) errors.set(file, toWeirError(thrown, changes.operation));
     });
   }
-  const results: FileEnd[] = [];
+  const results: FileDeleteResult[] = [];
   for (const file of files) {
     const error = errors.get(file);
     const retained = file.aside && shelf?.child(splitPath(file.aside.path).name);
@@ -82,15 +82,15 @@ async function removeAll(
 async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
-  { validate, shelf, control }: Omit<Batch, "files"> & { readonly control: Going },
+  { validate, shelf, control }: Omit<Batch, "files"> & { readonly control: OperationControl },
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
   const retained = aside && shelf?.child(splitPath(aside.path).name);
-  const keep = retained && ((put: PutAway) => whereAllowed(() => put(retained)));
+  const keep = retained && ((put: PutAway) => tryIfPermitted(() => put(retained)));
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);
-    const isRemoved = await takeOut({ anchor, name, fingerprint, keep }, control, operation);
+    const isRemoved = await unlinkOrRetain({ anchor, name, fingerprint, keep }, control, operation);
     return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {
     const isGone =

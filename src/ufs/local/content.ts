@@ -7,12 +7,12 @@ import { writeAll } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
-import { needExpected } from "../conditions.ts";
-import { needPermit, refuseIfAborted } from "../errors.ts";
+import { requireExpected } from "../conditions.ts";
+import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
 import { syncDirectory } from "./directories.ts";
 import { keepReplaced } from "./replaced.ts";
-import { entryOf, fingerprintOf, isOf } from "./stat.ts";
+import { entryOf, fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
 import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "../types.ts";
@@ -58,7 +58,7 @@ export async function* readOpened(
     const buffer = Buffer.allocUnsafe(Math.min(readChunkBytes, end - offset));
     const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
     const now = await handle.stat({ bigint: true });
-    if (!isOf(expected, now)) {
+    if (!statMatchesFingerprint(expected, now)) {
       const actual = fingerprintOf(now);
       throw new WeirError(
         "Stale",
@@ -119,14 +119,14 @@ export async function replaceFile(
     await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
     await handle.sync();
     const written = await handle.stat({ bigint: true });
-    needPermit(options, operation);
+    requirePermit(options, operation);
     await keepReplaced(anchor, name, options.keeps);
     await publish(hidden, { anchor, name }, options, operation);
     placed = true;
     await syncDirectory(anchor);
     // Publishing changes ctime. An outside write since then must not become part of our version.
     const now = await handle.stat({ bigint: true });
-    return fingerprintOf(isOf(fingerprintOf(written), now) ? now : written);
+    return fingerprintOf(statMatchesFingerprint(fingerprintOf(written), now) ? now : written);
   } catch (thrown) {
     throw toWeirError(thrown, operation);
   } finally {
@@ -136,14 +136,14 @@ export async function replaceFile(
 }
 
 /** Checks a precondition on a name in an opened directory. @throws WeirError `Conflict` */
-export async function needEntry(
+export async function requireExpectedEntry(
   anchor: Anchor,
   name: string,
   expected: Expected,
   operation: string,
 ): Promise<void> {
   if (expected === undefined) return;
-  needExpected(expected, (await entryOf(anchor, name))?.fingerprint, operation);
+  requireExpected(expected, (await entryOf(anchor, name))?.fingerprint, operation);
 }
 
 /** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */
@@ -154,7 +154,7 @@ export async function publish(
   operation: string,
 ): Promise<void> {
   if (options.expected === null) {
-    needPermit(options, operation);
+    requirePermit(options, operation);
     // Unlike rename(2), link(2) never replaces. Not every file system supports it.
     const isLinked = await link(hidden, anchor.child(name)).then(
       () => true,
@@ -162,8 +162,8 @@ export async function publish(
     );
     if (isLinked) return unlink(hidden);
   }
-  await needEntry(anchor, name, options.expected, operation);
-  needPermit(options, operation);
+  await requireExpectedEntry(anchor, name, options.expected, operation);
+  requirePermit(options, operation);
   await rename(hidden, anchor.child(name));
 }
 

@@ -6,11 +6,11 @@ import { lstat, mkdir } from "node:fs/promises";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError } from "../../lib/errors.ts";
 import { type Anchor, openAnchor } from "./anchor.ts";
-import { needPermit } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
-import { placesOf, splitPath } from "../paths.ts";
-import type { Going } from "../types.ts";
+import { internalComponentsOf, splitPath } from "../paths.ts";
+import type { OperationControl } from "../types.ts";
 import { stagingDirectory } from "../../lib/reserved-names.ts";
 
 export class LocalDirectories {
@@ -28,7 +28,7 @@ export class LocalDirectories {
     operation: string,
     use: (anchor: Anchor) => Promise<T>,
   ): Promise<T> {
-    placesOf(path, operation);
+    internalComponentsOf(path, operation);
     try {
       const anchor = await openAnchor(this.#root, path, operation);
       try {
@@ -60,13 +60,13 @@ export class LocalDirectories {
         use(Buffer.concat([anchor.self, dot]), anchor, ""),
       );
     }
-    placesOf(path, operation);
+    internalComponentsOf(path, operation);
     const { parent, name } = splitPath(path);
     return this.within(parent, operation, (anchor) => use(anchor.child(name), anchor, name));
   }
 
   /** Creates the directory and any missing ancestors. */
-  async makeParents(path: string, operation: string, control: Going): Promise<void> {
+  async makeParents(path: string, operation: string, control: OperationControl): Promise<void> {
     if (path === "") return;
     try {
       await this.within(path, operation, () => Promise.resolve());
@@ -78,11 +78,11 @@ export class LocalDirectories {
   }
 
   /** Creates a directory unless it already exists. */
-  async make(path: string, operation: string, control: Going): Promise<void> {
+  async make(path: string, operation: string, control: OperationControl): Promise<void> {
     const { parent, name } = splitPath(path);
     await this.changing(parent, operation, async (anchor) => {
       const host = anchor.child(name);
-      needPermit(control, operation);
+      requirePermit(control, operation);
       try {
         await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
         await syncDirectory(anchor);

@@ -12,12 +12,12 @@
 import { lstat, opendir, realpath, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
-import { type Anchor, openItself } from "./anchor.ts";
-import { needExpected } from "../conditions.ts";
-import { needPermit, refuseIfAborted } from "../errors.ts";
+import { type Anchor, openNoFollow } from "./anchor.ts";
+import { requireExpected } from "../conditions.ts";
+import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToLink, applyToPath } from "./attributes.ts";
 import {
-  needEntry,
+  requireExpectedEntry,
   openRegular,
   publish,
   readOpened,
@@ -30,22 +30,22 @@ import { readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { entryOf, fingerprintOf, toStat } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
-import { isThere, keepAside, removeEmpty, removeFile } from "./removal.ts";
+import { fitsBelowWatermark, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
   cannot,
   cannotRename,
   componentsOf,
-  needBelowRoot,
-  needLasting,
-  needOutside,
-  shown,
+  requireBelowRoot,
+  rejectExchangePath,
+  requireTargetOutsideSource,
+  quoteUfsPath,
   splitPath,
 } from "../paths.ts";
 import type {
   Conditional,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   LinkOptions,
   ListOptions,
   Move,
@@ -178,7 +178,7 @@ export class LocalFileSystem implements UnderFileSystem {
     options: WriteOptions,
   ): Promise<string> {
     const operation = cannot(this, "write", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, options);
     return this.#directories.changing(parent, operation, (anchor) =>
@@ -194,7 +194,7 @@ export class LocalFileSystem implements UnderFileSystem {
     );
   }
 
-  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     const operation = cannot(this, "delete", path);
     if (!isUnlinkedPath(path)) this.#target(path, operation);
     const changes = this.#directories.changes(operation);
@@ -207,7 +207,10 @@ export class LocalFileSystem implements UnderFileSystem {
     }
   }
 
-  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     const changes = this.#directories.changes(cannot(this, "delete files under", ""));
     return removeFiles(changes, files, control, (path) => {
       const operation = cannot(this, "delete", path);
@@ -216,21 +219,25 @@ export class LocalFileSystem implements UnderFileSystem {
     });
   }
 
-  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
+  async rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const source = this.#target(from, operation);
     const target = this.#target(to, operation);
-    needOutside(from, to, operation);
+    requireTargetOutsideSource(from, to, operation);
     const changes = this.#directories.changes(operation);
     const { aside } = options;
     const done = async () => ({
-      aside: aside !== undefined && (await isThere(changes, aside.path)),
+      aside: aside !== undefined && (await fitsBelowWatermark(changes, aside.path)),
     });
     const present = await this.stat(from);
     if (present === undefined) {
-      needExpected(options.source, undefined, operation);
+      requireExpected(options.source, undefined, operation);
       if ((await this.stat(to)) !== undefined) return done();
-      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
     await this.#directories.makeParents(target.parent, operation, options);
     const move = () =>
@@ -239,18 +246,22 @@ export class LocalFileSystem implements UnderFileSystem {
           const check = async () => {
             // rename(2) itself refuses to replace anything but an empty directory with a directory.
             if (options.of === "directory") return;
-            await needEntry(sourceAnchor, source.name, options.source, operation);
-            await needEntry(targetAnchor, target.name, options.expected, operation);
+            await requireExpectedEntry(sourceAnchor, source.name, options.source, operation);
+            await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);
           };
-          needPermit(options, operation);
+          requirePermit(options, operation);
           if (aside !== undefined) {
             await check();
-            await keepAside(changes, { anchor: targetAnchor, name: target.name }, aside.path);
+            await retainRenameTarget(
+              changes,
+              { anchor: targetAnchor, name: target.name },
+              aside.path,
+            );
           }
           // Move the retained previous version first: a retry after the rename would miss it.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
-          needPermit(options, operation);
+          requirePermit(options, operation);
           await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
           await syncDirectory(targetAnchor);
           if (source.parent !== target.parent) await syncDirectory(sourceAnchor);
@@ -262,9 +273,13 @@ export class LocalFileSystem implements UnderFileSystem {
     return done();
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+  async mkdir(
+    path: string,
+    attributes?: UfsAttributes,
+    control: OperationControl = {},
+  ): Promise<void> {
     const operation = cannot(this, "make directory", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const { parent } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, control);
     await this.#directories.make(path, operation, control);
@@ -273,7 +288,7 @@ export class LocalFileSystem implements UnderFileSystem {
 
   async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, control);
     await this.#directories.changing(parent, operation, async (anchor) => {
@@ -299,11 +314,11 @@ export class LocalFileSystem implements UnderFileSystem {
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     return this.#directories.at(path, operation, async (host) => {
-      const itself = await openItself(host);
+      const itself = await openNoFollow(host);
       try {
         const stat = await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true }));
-        needExpected(control.expected, fingerprintOf(stat), operation);
-        needPermit(control, operation);
+        requireExpected(control.expected, fingerprintOf(stat), operation);
+        requirePermit(control, operation);
         if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
         else await applyToPath(itself?.path ?? host, stat, attributes);
         return fingerprintOf(
@@ -328,7 +343,7 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   #target(path: string, operation: string): { parent: string; name: string } {
-    needBelowRoot(path, operation);
+    requireBelowRoot(path, operation);
     componentsOf(path, operation);
     return splitPath(path);
   }

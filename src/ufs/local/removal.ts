@@ -10,11 +10,11 @@ import { link, lstat, mkdir, opendir, rename, rmdir, unlink } from "node:fs/prom
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
-import { needPermit } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
-import { isOf } from "./stat.ts";
+import { statMatchesFingerprint } from "./stat.ts";
 import { splitPath } from "../paths.ts";
-import type { FileEnd, Going, Removal } from "../types.ts";
+import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
 
 /** Maximum number of hidden names collected in one directory scan. */
 const namesAtOnce = 1000;
@@ -37,26 +37,33 @@ export interface LocalChanges {
   readonly operation: string;
 }
 
-type FileRemoval = Extract<Removal, { of: "file" }> & Going;
+type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
 /** Deletes a file. Leaves a directory, or a file with a different fingerprint, in place. */
 export async function removeFile(
   changes: LocalChanges,
   path: string,
   what: FileRemoval,
-): Promise<FileEnd> {
+): Promise<FileDeleteResult> {
   const { parent, name } = splitPath(path);
   const { aside, fingerprint } = what;
   const keep = aside && ((put: PutAway) => putAside(changes, aside.path, put));
-  let changed: Pick<FileEnd, "isChanged"> = {};
-  await whereThere(async () => {
+  let changed: Pick<FileDeleteResult, "isChanged"> = {};
+  await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
-      const isRemoved = await takeOut({ anchor, name, fingerprint, keep }, what, changes.operation);
+      const isRemoved = await unlinkOrRetain(
+        { anchor, name, fingerprint, keep },
+        what,
+        changes.operation,
+      );
       if (isRemoved) await changes.sync(anchor);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
-  return { aside: aside !== undefined && (await isThere(changes, aside.path)), ...changed };
+  return {
+    aside: aside !== undefined && (await fitsBelowWatermark(changes, aside.path)),
+    ...changed,
+  };
 }
 
 /** Moves a file to a host path. */
@@ -71,24 +78,25 @@ interface Named {
 }
 
 /** Unlinks or retains a file. Returns false for a directory or a different fingerprint. */
-export async function takeOut(
+export async function unlinkOrRetain(
   { anchor, name, fingerprint, keep }: Named,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<boolean> {
   const host = anchor.child(name);
   const stat = await lstat(host, { bigint: true });
-  const isOther = fingerprint !== undefined && !isOf(fingerprint, stat);
+  const isOther = fingerprint !== undefined && !statMatchesFingerprint(fingerprint, stat);
   if (stat.isDirectory() || isOther) return false;
   const isUnchanged = async () =>
-    fingerprint === undefined || isOf(fingerprint, await lstat(host, { bigint: true }));
+    fingerprint === undefined ||
+    statMatchesFingerprint(fingerprint, await lstat(host, { bigint: true }));
   let isRemoved = false;
-  needPermit(control, operation);
+  requirePermit(control, operation);
   await dropReplaced(anchor, name, undefined);
   // Check again right before the unlink, because the file may have changed.
   const take = async (step: () => Promise<void>) => {
     isRemoved = await isUnchanged();
-    needPermit(control, operation);
+    requirePermit(control, operation);
     if (isRemoved) await step();
   };
   const put = (kept: Buffer) => take(() => rename(host, kept));
@@ -101,15 +109,15 @@ export async function takeOut(
  * Retains a file that a rename is about to replace. Uses a hard link so that the name never
  * disappears. A crash leaves both links.
  */
-export async function keepAside(
+export async function retainRenameTarget(
   changes: LocalChanges,
   from: { readonly anchor: Anchor; readonly name: string },
-  asidePath: string,
+  quarantinePath: string,
 ): Promise<void> {
   const host = from.anchor.child(from.name);
   const stat = await lstatIfAny(host);
   if (stat?.isFile() !== true) return;
-  await putAside(changes, asidePath, async (kept) => {
+  await putAside(changes, quarantinePath, async (kept) => {
     await link(host, kept).catch((thrown: unknown) => {
       // EEXIST means that an earlier attempt created the link.
       if ((thrown as NodeJS.ErrnoException).code !== "EEXIST") throw thrown;
@@ -117,7 +125,7 @@ export async function keepAside(
   });
 }
 
-export async function isThere(changes: LocalChanges, path: string): Promise<boolean> {
+export async function fitsBelowWatermark(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
   try {
     return await changes.changing(
@@ -133,7 +141,7 @@ export async function isThere(changes: LocalChanges, path: string): Promise<bool
 /** Retains a file. Returns false if that is impossible; readers then find the file missing. */
 async function putAside(changes: LocalChanges, path: string, put: PutAway): Promise<boolean> {
   const { parent, name } = splitPath(path);
-  return whereAllowed(async () => {
+  return tryIfPermitted(async () => {
     await createUnlinkedDirectory(changes, parent);
     await changes.changing(parent, async (anchor) => {
       await put(anchor.child(name));
@@ -143,8 +151,8 @@ async function putAside(changes: LocalChanges, path: string, put: PutAway): Prom
 }
 
 /** Creates the directory of unlinked files. Returns false if the file system forbids it. */
-export function hasShelf(changes: LocalChanges, path: string): Promise<boolean> {
-  return whereAllowed(() => createUnlinkedDirectory(changes, path));
+export function ensureUnlinkedDirectory(changes: LocalChanges, path: string): Promise<boolean> {
+  return tryIfPermitted(() => createUnlinkedDirectory(changes, path));
 }
 
 async function createUnlinkedDirectory(changes: LocalChanges, path: string): Promise<void> {
@@ -156,7 +164,7 @@ async function createUnlinkedDirectory(changes: LocalChanges, path: string): Pro
   });
 }
 
-export async function whereAllowed(change: () => Promise<void>): Promise<boolean> {
+export async function tryIfPermitted(change: () => Promise<void>): Promise<boolean> {
   try {
     await change();
     return true;
@@ -175,15 +183,15 @@ export function systemCode(thrown: unknown): string | undefined {
 export async function removeEmpty(
   changes: LocalChanges,
   path: string,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
-  await whereThere(async () => {
+  await ignoreMissingPath(async () => {
     const { parent, name } = splitPath(path);
     const { names, hidden } = await namesIn(changes, path, 1);
     if (names.length > 0) return;
     await changes.changing(path, async (anchor) => {
       for (const each of hidden) {
-        needPermit(control, changes.operation);
+        requirePermit(control, changes.operation);
         await unlink(anchor.child(each));
       }
     });
@@ -196,10 +204,10 @@ export async function removeEmpty(
 async function removeDirectory(
   changes: LocalChanges,
   { parent, name }: { parent: string; name: string },
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   await changes.changing(parent, async (anchor) => {
-    needPermit(control, changes.operation);
+    requirePermit(control, changes.operation);
     await rmdir(anchor.child(name));
     await changes.sync(anchor);
   });
@@ -234,7 +242,7 @@ export async function lstatIfAny(host: Buffer) {
   }
 }
 
-export async function whereThere(change: () => Promise<void>): Promise<void> {
+export async function ignoreMissingPath(change: () => Promise<void>): Promise<void> {
   try {
     await change();
   } catch (thrown) {

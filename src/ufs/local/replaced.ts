@@ -12,7 +12,7 @@
  */
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
-import { isOf } from "./stat.ts";
+import { statMatchesFingerprint } from "./stat.ts";
 import { replacedName, replacedPrefix } from "../paths.ts";
 
 /** Errors of link(2) which mean that the file cannot be hard-linked. */
@@ -72,7 +72,7 @@ export async function openVersion(
 
 async function hasFingerprint(host: Buffer, wanted: string): Promise<boolean> {
   const stat = await ignoreMissing(lstat(host, { bigint: true }));
-  return stat?.isFile() === true && isOf(wanted, stat);
+  return stat?.isFile() === true && statMatchesFingerprint(wanted, stat);
 }
 
 async function ignoreMissing<T>(change: Promise<T>): Promise<T | undefined> {

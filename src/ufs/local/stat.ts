@@ -54,7 +54,7 @@ export function fingerprintOf(stat: BigIntStats): string {
 }
 
 /** Returns whether a file matches a fingerprint, ignoring ctime. */
-export function isOf(fingerprint: string, stat: BigIntStats): boolean {
+export function statMatchesFingerprint(fingerprint: string, stat: BigIntStats): boolean {
   const parts = fingerprint.split("-");
   const now = fingerprintOf(stat).split("-");
   return parts.slice(0, 4).every((part, i) => part === now[i]);

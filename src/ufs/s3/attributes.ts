@@ -1,11 +1,16 @@
 /** Changes mode, owner and mtime in an object's metadata by copying the object onto itself. */
 import { isDeepStrictEqual } from "node:util";
-import { needPermit } from "../errors.ts";
-import { printOf, withMtime } from "./responses.ts";
+import { requirePermit } from "../errors.ts";
+import { objectFingerprint, withMtime } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
-import { announceReplica, formerOf, noteFormer, type Seen } from "./previous-fingerprints.ts";
+import {
+  announceCopy,
+  previousFingerprints,
+  noteFormer,
+  type ObjectHead,
+} from "./previous-fingerprints.ts";
 import { toMetadata } from "./keys.ts";
-import type { Going, UfsAttributes } from "../types.ts";
+import type { OperationControl, UfsAttributes } from "../types.ts";
 
 /**
  * Sets the given attributes and preserves all other properties. Returns the new fingerprint; the
@@ -14,36 +19,35 @@ import type { Going, UfsAttributes } from "../types.ts";
  */
 export async function setObjectAttributes(
   bucket: Bucket,
-  seen: Seen,
+  seen: ObjectHead,
   attributes: UfsAttributes,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<string | undefined> {
   const { key, head } = seen;
   const wanted = toMetadata(attributes);
-  if (isDeepStrictEqual({ ...head.Metadata, ...wanted }, head.Metadata)) return printOf(head);
+  if (isDeepStrictEqual({ ...head.Metadata, ...wanted }, head.Metadata))
+    return objectFingerprint(head);
   const [properties, noted] = await Promise.all([
     bucket.properties.of(seen, operation),
-    formerOf(bucket, seen, operation),
+    previousFingerprints(bucket, seen, operation),
   ]);
-  const former = [...noted, printOf(head)];
+  const former = [...noted, objectFingerprint(head)];
   // A copy is only sure to preserve the ETag of a single-part upload without KMS.
   const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
-  const keepsEtag = /^[0-9a-f]{32}$/.test(printOf(head)) && !usesKms;
-  const announced = keepsEtag
-    ? {}
-    : await announceReplica(bucket, seen, former, control, operation);
+  const keepsEtag = /^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms;
+  const announced = keepsEtag ? {} : await announceCopy(bucket, seen, former, control, operation);
   const Metadata = { ...withMtime(head, properties.Metadata), ...wanted, ...announced };
-  needPermit(control, operation);
+  requirePermit(control, operation);
   const now = await bucket.copy(
     key,
     key,
     head,
     operation,
     { ...properties, Metadata },
-    { ...control, expected: printOf(head) },
+    { ...control, expected: objectFingerprint(head) },
   );
-  if (keepsEtag && now === printOf(head)) return now;
+  if (keepsEtag && now === objectFingerprint(head)) return now;
   await noteFormer(bucket, key, { former, now, wasAnnounced: !keepsEtag }, control, operation);
   return now;
 }

@@ -3,13 +3,13 @@
  * request deletes those that match. All others fall back to `removeObject`.
  */
 import pMap from "p-map";
-import { endOf, needAnswers } from "../batch-delete.ts";
+import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../retries.ts";
-import { isOf, listedPrintOf } from "./responses.ts";
+import { objectMatchesFingerprint, listedFingerprint } from "./responses.ts";
 import { type Bucket, pageLimit } from "./bucket.ts";
 import { noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
-import type { FileEnd, Going } from "../types.ts";
+import type { FileDeleteResult, OperationControl } from "../types.ts";
 
 export interface ObjectToRemove {
   readonly key: string;
@@ -23,9 +23,9 @@ export interface ObjectToRemove {
 export async function removeObjects(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
-  control: Going,
+  control: OperationControl,
   operation: string,
-): Promise<readonly FileEnd[]> {
+): Promise<readonly FileDeleteResult[]> {
   const plain = objects.filter(({ aside }) => aside?.must !== true);
   const unconditional = plain.filter(({ fingerprint }) => fingerprint === undefined);
   const removed = new Set([
@@ -34,7 +34,7 @@ export async function removeObjects(
   ]);
   const results = await pMap(
     objects,
-    (object): Promise<FileEnd> => {
+    (object): Promise<FileDeleteResult> => {
       if (removed.has(object)) return Promise.resolve({ aside: false });
       const { key, fingerprint, aside } = object;
       const removal = removeObject(
@@ -43,18 +43,18 @@ export async function removeObjects(
         { fingerprint, aside, ...control },
         object.operation,
       );
-      return endOf(removal, object.operation);
+      return deleteResultOf(removal, object.operation);
     },
     requestConcurrency,
   );
-  return needAnswers(results);
+  return requireNoBatchError(results);
 }
 
 /** Deletes objects with their hidden companions, and returns those that were fully deleted. */
 async function removeExpected(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
@@ -87,7 +87,7 @@ async function removeExpected(
 async function removeKnown(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
@@ -101,13 +101,17 @@ async function removeKnown(
     const limit = 2 * (known.length - next);
     const range = { prefix, startAfter: keyBefore(known[next]!.key), limit };
     const page = await bucket.list(range, operation, control.signal);
-    const prints = new Map(page.keys.map((object) => [object.key, listedPrintOf(object)]));
+    const prints = new Map(page.keys.map((object) => [object.key, listedFingerprint(object)]));
     // Always advance by at least one object, even if unrelated keys fill the page.
     const from = next++;
     while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
     const expected = known.slice(from, next).filter(({ key, fingerprint }) => {
       const print = prints.get(key);
-      return print !== undefined && fingerprint !== undefined && isOf(print, fingerprint);
+      return (
+        print !== undefined &&
+        fingerprint !== undefined &&
+        objectMatchesFingerprint(print, fingerprint)
+      );
     });
     for (const each of await removeExpected(bucket, expected, control, operation))
       removed.add(each);

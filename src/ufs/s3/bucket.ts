@@ -8,18 +8,18 @@ import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { needExpected } from "../conditions.ts";
-import { httpStatusOf, isNoSuchObject, needPermit, s3Error } from "../errors.ts";
+import { requireExpected } from "../conditions.ts";
+import { httpStatusOf, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
 import {
   conditionOf,
   fingerprintOf,
-  isOf,
-  isTelling,
+  objectMatchesFingerprint,
+  isUsableEtag,
   type ListedObject,
   type ListedPage,
-  printOf,
+  objectFingerprint,
   toPage,
-  untilToldApartMs,
+  overwriteDelayMs,
   withMtime,
 } from "./responses.ts";
 import { requestConcurrency } from "../retries.ts";
@@ -28,7 +28,7 @@ import type { Sdk } from "./client.ts";
 import { copyParts } from "./copy.ts";
 import { Fence, type Guard } from "./fence.ts";
 import { below, copySource } from "./keys.ts";
-import { PartedUploads, type PartedUploadsOptions } from "./multipart.ts";
+import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import {
   BucketProperties,
@@ -38,7 +38,7 @@ import {
 } from "./properties.ts";
 import { partBytesOf, smallestPartBytes, upload } from "./upload.ts";
 import { UploadMemory } from "./upload-memory.ts";
-import type { Conditional, Going, ReadOptions, WriteOptions } from "../types.ts";
+import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 
 /** Maximum number of keys per list or delete request. */
 export const pageLimit = 1000;
@@ -67,11 +67,11 @@ export class Bucket {
   readonly #fence = new Fence();
   /** A server may support conditions on uploads and refuse them on copies. */
   readonly #copyFence = new Fence();
-  readonly #uploads: PartedUploads;
+  readonly #uploads: MultipartUploads;
   readonly #uploadMemory = uploadMemory.ofBucket();
   #quick: QuickGet | undefined;
 
-  constructor(options: PartedUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+  constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     this.options = bucketOptions;
     this.properties = new BucketProperties(options);
     this.root = options.root;
@@ -79,7 +79,7 @@ export class Bucket {
     this.#client = options.client;
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
-    this.#uploads = new PartedUploads(options);
+    this.#uploads = new MultipartUploads(options);
   }
 
   async checkWritable(operation: string): Promise<void> {
@@ -144,8 +144,8 @@ export class Bucket {
       );
       const body = response.Body as unknown as Readable;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
-      const print = printOf({ ...response, ContentLength: all });
-      if (!isQuick && !isOf(print, fingerprint)) {
+      const print = objectFingerprint({ ...response, ContentLength: all });
+      if (!isQuick && !objectMatchesFingerprint(print, fingerprint)) {
         body.destroy();
         throw new WeirError(
           "Stale",
@@ -181,9 +181,9 @@ export class Bucket {
     void this.#uploads.sweepIfDue();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
-    if (isTelling(etag)) return fingerprintOf(etag!);
+    if (isUsableEtag(etag)) return fingerprintOf(etag!);
     // Ceph's gateway omits the ETag when it completes a multipart upload.
-    return printOf(await this.head(key, operation));
+    return objectFingerprint(await this.head(key, operation));
   }
 
   /** Checks the precondition and returns the key's ETag, if any. @throws WeirError `Conflict` */
@@ -193,9 +193,9 @@ export class Bucket {
     operation: string,
   ): Promise<string | undefined> {
     const head = await this.head(key, operation, signal);
-    needExpected(expected, head && printOf(head), operation);
+    requireExpected(expected, head && objectFingerprint(head), operation);
     if (head === undefined) return undefined;
-    const waitMs = untilToldApartMs(head, this.#nowMs());
+    const waitMs = overwriteDelayMs(head, this.#nowMs());
     if (waitMs > 0) await sleep(waitMs, signal);
     return fingerprintOf(head.ETag ?? "");
   }
@@ -213,7 +213,7 @@ export class Bucket {
         this.head(source, operation),
         this.#checkedEtag(target, options, operation),
       ]);
-      if (now !== undefined && printOf(now) === printOf(head)) return etag;
+      if (now !== undefined && objectFingerprint(now) === objectFingerprint(head)) return etag;
       throw new WeirError("Stale", `${operation}: "${source}" has changed`);
     };
     return (send) => this.#copyFence.put({ ...options, look, operation }, send);
@@ -252,7 +252,7 @@ export class Bucket {
     const to = { Bucket: this.#name, Key: target };
     const from = {
       CopySource: copySource(this.#name, source),
-      CopySourceIfMatch: isTelling(etag) ? `"${etag}"` : undefined,
+      CopySourceIfMatch: isUsableEtag(etag) ? `"${etag}"` : undefined,
     };
     const guard = this.#copyGuard({ source, target }, head, options, operation);
     const copied = await this.#run(operation, undefined, async () => {
@@ -278,7 +278,7 @@ export class Bucket {
     await this.properties.restoreTags(target, properties, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, operation);
-    return made?.ContentLength === size ? printOf(made) : undefined;
+    return made?.ContentLength === size ? objectFingerprint(made) : undefined;
   }
 
   /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
@@ -298,17 +298,17 @@ export class Bucket {
   async deleteUnchanged(
     key: string,
     fingerprint: string,
-    control: Going,
+    control: OperationControl,
     operation: string,
   ): Promise<void> {
     const head = await this.head(key, operation);
-    needPermit(control, operation);
-    if (head !== undefined && printOf(head) === fingerprint)
+    requirePermit(control, operation);
+    if (head !== undefined && objectFingerprint(head) === fingerprint)
       await this.delete(key, operation, fingerprint);
   }
 
   /** Deletes all objects under a directory key, page by page. */
-  async deleteBelow(key: string, control: Going, operation: string): Promise<void> {
+  async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {
     for await (const page of this.pagesBelow(key, operation))
       await this.deleteAll(page, control, operation);
   }
@@ -316,7 +316,7 @@ export class Bucket {
   /** Deletes up to `pageLimit` objects in one request. */
   async deleteAll(
     objects: readonly ListedObject[],
-    control: Going,
+    control: OperationControl,
     operation: string,
   ): Promise<void> {
     const [failure] = await this.deleteMany(objects, control, operation);
@@ -326,11 +326,11 @@ export class Bucket {
   /** Like `deleteAll`, but returns per-key errors. Fingerprints are conditions, as in `delete`. */
   async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
-    control: Going,
+    control: OperationControl,
     operation: string,
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
-    needPermit(control, operation);
+    requirePermit(control, operation);
     const response = await this.#run(operation, undefined, () =>
       this.#client.send(
         new this.#sdk.DeleteObjectsCommand({
@@ -352,7 +352,7 @@ export class Bucket {
       const failures = await pMap(
         objects,
         ({ key, fingerprint }) => {
-          needPermit(control, operation);
+          requirePermit(control, operation);
           return this.delete(key, operation, fingerprint).then(
             () => [],
             (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
@@ -409,7 +409,8 @@ export class Bucket {
   async *#contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
     const length = head.ContentLength ?? 0;
     if (length === 0) return;
-    yield* (await this.get(key, { offset: 0, length, fingerprint: printOf(head) }))?.chunks ?? [];
+    yield* (await this.get(key, { offset: 0, length, fingerprint: objectFingerprint(head) }))
+      ?.chunks ?? [];
   }
 
   /** Errors of the SDK become WeirErrors that begin with `operation`. */
@@ -427,8 +428,11 @@ export class Bucket {
 }
 
 /** Returns whether two objects have the same content and metadata, so that no copy is needed. */
-export function isCopy(present: HeadObjectCommandOutput, source: HeadObjectCommandOutput): boolean {
-  const isSame = isTelling(source.ETag) && present.ETag === source.ETag;
+export function hasReplica(
+  present: HeadObjectCommandOutput,
+  source: HeadObjectCommandOutput,
+): boolean {
+  const isSame = isUsableEtag(source.ETag) && present.ETag === source.ETag;
   return (
     isSame &&
     [source.Metadata, withMtime(source)].some((each) => isDeepStrictEqual(present.Metadata, each))

@@ -1,7 +1,7 @@
 /** Creates an S3 client from mount options. */
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { WeirError } from "../../lib/errors.ts";
-import { authoritiesOf } from "../http/ca-certificates.ts";
+import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { bulkAgent, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../retries.ts";
 import {
@@ -54,7 +54,7 @@ export async function clientOf(
   if (endpoint !== undefined && !/^https?:\/\/[^/?#@]+\/?$/.test(endpoint)) {
     throw refuse('the endpoint is not a URL such as "http://127.0.0.1:7480"');
   }
-  const ca = await authoritiesOf(caFile, refuse);
+  const ca = await loadCaCertificates(caFile, refuse);
   const agent = { keepAlive: true, maxSockets: 64 };
   const config: S3ClientConfig = {
     // Servers without regions accept this default.

@@ -1,7 +1,7 @@
 /** Server-side multipart copy of a large object. Returns the ETag if the server reports one. */
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import type { Guard } from "./fence.ts";
-import type { PartedUploads } from "./multipart.ts";
+import type { MultipartUploads } from "./multipart.ts";
 import type { ObjectProperties } from "./properties.ts";
 
 export function copyParts(
@@ -13,7 +13,7 @@ export function copyParts(
     readonly size: number;
     readonly partBytes: number;
     readonly properties: ObjectProperties;
-    readonly uploads: PartedUploads;
+    readonly uploads: MultipartUploads;
     readonly guard: Guard;
   },
 ): Promise<string | undefined> {

@@ -4,8 +4,8 @@
  * servers reject the request if the key has changed since that check.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { needPermit, s3Error } from "../errors.ts";
-import type { Going } from "../types.ts";
+import { requirePermit, s3Error } from "../errors.ts";
+import type { OperationControl } from "../types.ts";
 
 export interface Condition {
   readonly IfMatch?: string;
@@ -32,7 +32,7 @@ export class Fence {
    * @throws WeirError `Busy` if the object keeps changing, or the error of `send`
    */
   async put<T>(
-    options: Going & {
+    options: OperationControl & {
       readonly look: () => Promise<string | undefined>;
       readonly operation: string;
     },
@@ -40,7 +40,7 @@ export class Fence {
   ): Promise<T> {
     let seen = await options.look();
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
-      needPermit(options, options.operation);
+      requirePermit(options, options.operation);
       const form = this.#form;
       const written = forms[form];
       if (written === undefined) return send({});

@@ -24,7 +24,7 @@ export function keyBelow(directory: string, part: string): string {
 }
 
 /** Checks S3's key length limit. @throws WeirError `NameTooLong` beyond 1,024 bytes */
-export function needKeyLength(key: string, operation: string): void {
+export function requireKeyLength(key: string, operation: string): void {
   if (Buffer.byteLength(key) <= maxKeyBytes) return;
   throw new WeirError("NameTooLong", `${operation}: its key is longer than ${maxKeyBytes} bytes`);
 }

@@ -25,8 +25,8 @@ export async function listBelow(
 ): Promise<UfsPage | undefined> {
   const { limit, signal } = options;
   if (limit === 0) {
-    const isThere = await bucket.hasBelow(key, operation, signal);
-    return isThere ? { entries: [], last: false } : undefined;
+    const fitsBelowWatermark = await bucket.hasBelow(key, operation, signal);
+    return fitsBelowWatermark ? { entries: [], last: false } : undefined;
   }
   const after = options.after ?? "";
   const found = await partsBelow(bucket, below(key), { after, limit, signal }, operation);
@@ -88,8 +88,12 @@ async function partsBelow(
     const hidden = possiblyHidden(shown, after);
     if (after === "" && !directories.has("")) hidden.push("");
     for (const part of hidden) {
-      const isThere = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
-      if (isThere) directories.add(part);
+      const fitsBelowWatermark = await bucket.hasPrefix(
+        `${prefix}${textOf(part)}/`,
+        operation,
+        signal,
+      );
+      if (fitsBelowWatermark) directories.add(part);
     }
   }
   return { objects, directories, last };

@@ -1,11 +1,11 @@
 /** Resolves UFS paths to S3 keys. */
 import { WeirError } from "../../lib/errors.ts";
-import { placesOf } from "../paths.ts";
+import { internalComponentsOf } from "../paths.ts";
 import { type Bucket, pageLimit } from "./bucket.ts";
-import { below, keyBelow, needKeyLength } from "./keys.ts";
+import { below, keyBelow, requireKeyLength } from "./keys.ts";
 import { digestOf, type ParsedName, parseName } from "./names.ts";
 
-export interface Place {
+export interface KeyLocation {
   readonly key: string;
   /** True if the path denotes the object at this key, never a directory of the same name. */
   readonly isObject: boolean;
@@ -15,15 +15,15 @@ export interface Place {
  * Returns the key of a path under `root`. Only abbreviated long components need a request.
  * @throws WeirError `InvalidArgument` for an invalid path, `NameTooLong`
  */
-export async function placeOf(
+export async function locateKey(
   bucket: Bucket,
   root: string,
   path: string,
   operation: string,
-): Promise<Place> {
+): Promise<KeyLocation> {
   let key = root;
   let isObject = false;
-  for (const name of placesOf(path, operation)) {
+  for (const name of internalComponentsOf(path, operation)) {
     if (isObject)
       throw new WeirError("NotDirectory", `${operation}: a path component is not a directory`);
     const parsed = parseName(name, operation);
@@ -32,7 +32,7 @@ export async function placeOf(
     key = keyBelow(key, part);
     isObject = parsed.isObject;
   }
-  needKeyLength(key, operation);
+  requireKeyLength(key, operation);
   return { key, isObject };
 }
 

@@ -26,7 +26,7 @@ const sweepMs = hourMs;
 /** Maximum number of records examined per sweep. */
 const sweepLimit = 1000;
 
-export interface PartedUploadsOptions {
+export interface MultipartUploadsOptions {
   readonly sdk: Sdk;
   readonly client: S3Client;
   readonly bucket: string;
@@ -36,12 +36,12 @@ export interface PartedUploadsOptions {
   readonly nowMs: () => number;
 }
 
-export class PartedUploads {
-  readonly #options: PartedUploadsOptions;
+export class MultipartUploads {
+  readonly #options: MultipartUploadsOptions;
   readonly #prefix: string;
   #sweptMs = -Infinity;
 
-  constructor(options: PartedUploadsOptions) {
+  constructor(options: MultipartUploadsOptions) {
     this.#options = options;
     this.#prefix = `${below(options.root)}${temporaryPrefix}uploads/`;
   }

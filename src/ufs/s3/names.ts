@@ -84,7 +84,7 @@ export function parseName(name: string, operation: string): ParsedName {
 }
 
 /** Returns the sort key of an escaped name, or a lower bound if the name is abbreviated. */
-export function placeOf(name: string): string {
+export function escapedSortKey(name: string): string {
   const rest = name.slice(escapePrefix.length).replace(/(?:%#[0-9a-f]{32})?%?$/, "");
   return percentDecoded(rest);
 }

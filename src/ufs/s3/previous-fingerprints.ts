@@ -15,12 +15,12 @@
 import { randomUUID } from "node:crypto";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { needPermit } from "../errors.ts";
-import { isOf, metadataOfKept, printOf } from "./responses.ts";
+import { requirePermit } from "../errors.ts";
+import { objectMatchesFingerprint, hiddenCopyMetadata, objectFingerprint } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
 import { noteKey } from "./keys.ts";
 import { encryptionOf } from "./properties.ts";
-import type { Going } from "../types.ts";
+import type { OperationControl } from "../types.ts";
 
 /** Metadata keys for the previous fingerprints (oldest first) and for the current one. */
 const [formerName, nowName] = ["weir-former", "weir-now"];
@@ -29,14 +29,14 @@ const tokenName = "weir-copy-token";
 const maxFormer = 24;
 
 /** An object's key and its HEAD response. */
-export interface Seen {
+export interface ObjectHead {
   readonly key: string;
   readonly head: HeadObjectCommandOutput;
 }
 
-export async function formerOf(
+export async function previousFingerprints(
   bucket: Bucket,
-  { key, head }: Seen,
+  { key, head }: ObjectHead,
   operation: string,
 ): Promise<readonly string[]> {
   const own = key.includes(temporaryPrefix) ? head.Metadata?.[formerName] : undefined;
@@ -45,15 +45,17 @@ export async function formerOf(
   const note = at === undefined ? undefined : (await bucket.head(at, operation))?.Metadata;
   if (note === undefined) return [];
   const isAnnounced = note[tokenName] === `${head.Metadata?.[tokenName]} ${head.ContentLength}`;
-  return isAnnounced || note[nowName] === printOf(head) ? (note[formerName]?.split(" ") ?? []) : [];
+  return isAnnounced || note[nowName] === objectFingerprint(head)
+    ? (note[formerName]?.split(" ") ?? [])
+    : [];
 }
 
 /** Writes the preliminary note for an in-place copy. Returns metadata that the copy must have. */
-export async function announceReplica(
+export async function announceCopy(
   bucket: Bucket,
-  { key, head }: Seen,
+  { key, head }: ObjectHead,
   former: readonly string[],
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<Record<string, string>> {
   const at = noteKey(bucket.root, key);
@@ -61,10 +63,10 @@ export async function announceReplica(
   const token = randomUUID();
   const note = {
     [formerName]: textOf(former),
-    [nowName]: printOf(head),
+    [nowName]: objectFingerprint(head),
     [tokenName]: `${token} ${head.ContentLength}`,
   };
-  needPermit(control, operation);
+  requirePermit(control, operation);
   await bucket.putEmpty(at, note, operation);
   return { [tokenName]: token };
 }
@@ -72,12 +74,12 @@ export async function announceReplica(
 /** Returns whether `fingerprint` is the object's current or a previous fingerprint. */
 export async function isKnownAs(
   bucket: Bucket,
-  seen: Seen,
+  seen: ObjectHead,
   fingerprint: string,
   operation: string,
 ): Promise<boolean> {
-  if (isOf(printOf(seen.head), fingerprint)) return true;
-  return (await formerOf(bucket, seen, operation)).includes(fingerprint);
+  if (objectMatchesFingerprint(objectFingerprint(seen.head), fingerprint)) return true;
+  return (await previousFingerprints(bucket, seen, operation)).includes(fingerprint);
 }
 
 /** Returns the object at `key` if it has, or previously had, the fingerprint. */
@@ -86,7 +88,7 @@ export async function findKnown(
   key: string | undefined,
   fingerprint: string | undefined,
   operation: string,
-): Promise<Seen | undefined> {
+): Promise<ObjectHead | undefined> {
   if (key === undefined || fingerprint === undefined) return undefined;
   const head = await bucket.head(key, operation);
   const isIt =
@@ -95,17 +97,20 @@ export async function findKnown(
 }
 
 /** Copies an object to a hidden key, where all its fingerprints remain valid. */
-export async function keep(
+export async function retainHiddenCopy(
   bucket: Bucket,
-  seen: Seen,
+  seen: ObjectHead,
   target: string,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<void> {
   const { key, head } = seen;
-  const former = [...(await formerOf(bucket, seen, operation)), printOf(head)];
-  const metadata = { ...metadataOfKept(head), [formerName]: textOf(former) };
-  needPermit(control, operation);
+  const former = [
+    ...(await previousFingerprints(bucket, seen, operation)),
+    objectFingerprint(head),
+  ];
+  const metadata = { ...hiddenCopyMetadata(head), [formerName]: textOf(former) };
+  requirePermit(control, operation);
   await bucket.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
 }
 
@@ -118,7 +123,7 @@ export async function noteFormer(
     readonly now: string | undefined;
     readonly wasAnnounced?: boolean;
   },
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<void> {
   const { now } = options;
@@ -129,7 +134,7 @@ export async function noteFormer(
     if (options.wasAnnounced === true) await bucket.delete(at, operation);
     return;
   }
-  needPermit(control, operation);
+  requirePermit(control, operation);
   await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
 }
 
@@ -147,7 +152,7 @@ export async function hasNotesBelow(
 export async function dropNotesBelow(
   bucket: Bucket,
   key: string,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<void> {
   const at = noteKey(bucket.root, key);

@@ -1,16 +1,16 @@
 /** Deletes S3 objects, optionally retaining a hidden copy for clients that have the file open. */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { needPermit } from "../errors.ts";
-import { type ListedObject, printOf } from "./responses.ts";
+import { requirePermit } from "../errors.ts";
+import { type ListedObject, objectFingerprint } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
-import { isKnownAs, keep } from "./previous-fingerprints.ts";
+import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
-import type { FileEnd, Going } from "../types.ts";
+import type { FileDeleteResult, OperationControl } from "../types.ts";
 
 /** Keys listed to check that a directory contains only its marker and hidden objects. */
 const emptyDirectoryKeys = 100;
 
-interface FileRemoval extends Going {
+interface FileRemoval extends OperationControl {
   /** Delete the object only if this is its current or a previous fingerprint. */
   readonly fingerprint?: string | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
@@ -22,7 +22,7 @@ export async function removeObject(
   key: string,
   what: FileRemoval,
   operation: string,
-): Promise<FileEnd> {
+): Promise<FileDeleteResult> {
   const { fingerprint } = what;
   /** Current fingerprint of the object to delete. */
   let print = fingerprint;
@@ -39,25 +39,25 @@ export async function removeObject(
       return isOther ? { ...end, isChanged: true } : end;
     }
     if (keeps) {
-      await keep(bucket, { key, head }, aside, what, operation);
+      await retainHiddenCopy(bucket, { key, head }, aside, what, operation);
       // The copy takes time, and the server may ignore the condition on the delete.
       const now = await bucket.head(key, operation);
-      if (now !== undefined && printOf(now) !== printOf(head))
+      if (now !== undefined && objectFingerprint(now) !== objectFingerprint(head))
         return { aside: true, isChanged: true };
     }
-    if (fingerprint !== undefined) print = printOf(head);
+    if (fingerprint !== undefined) print = objectFingerprint(head);
   }
-  needPermit(what, operation);
+  requirePermit(what, operation);
   const remove = (each: string | undefined) =>
     each === undefined
       ? undefined
       : bucket.delete(each, operation, each === key ? print : undefined);
   // Delete a copy before its note, or a retry would mistake it for an outside write.
-  const isCopy = print !== fingerprint;
-  if (isCopy) await remove(key);
+  const hasReplica = print !== fingerprint;
+  if (hasReplica) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
   const others = [replacedKey(key), noteKey(bucket.root, key), keeps ? undefined : aside];
-  await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
+  await Promise.all((hasReplica ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 
@@ -65,7 +65,7 @@ export async function removeObject(
 export async function removeEmpty(
   bucket: Bucket,
   key: string,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<void> {
   const range = { prefix: below(key), limit: emptyDirectoryKeys };
@@ -76,6 +76,6 @@ export async function removeEmpty(
     return name.startsWith(temporaryPrefix) && !name.includes("/");
   };
   if (token !== undefined || !keys.every(isOurs)) return;
-  needPermit(control, operation);
+  requirePermit(control, operation);
   await Promise.all(keys.map((each) => bucket.delete(each.key, operation)));
 }

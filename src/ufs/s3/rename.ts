@@ -7,27 +7,27 @@
  */
 import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
-import { areSameBytes, conflictError, needExpected } from "../conditions.ts";
-import { needPermit } from "../errors.ts";
+import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
+import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../retries.ts";
 import {
   fingerprintOf,
-  isTelling,
-  listedPrintOf,
+  isUsableEtag,
+  listedFingerprint,
   type ListedObject,
-  printOf,
+  objectFingerprint,
 } from "./responses.ts";
-import { type Bucket, isCopy, pageLimit } from "./bucket.ts";
+import { type Bucket, hasReplica, pageLimit } from "./bucket.ts";
 import {
   dropNotesBelow,
-  formerOf,
+  previousFingerprints,
   hasNotesBelow,
-  keep,
+  retainHiddenCopy,
   noteFormer,
-  type Seen,
+  type ObjectHead,
 } from "./previous-fingerprints.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
-import type { Conditional, Going, Move } from "../types.ts";
+import type { Conditional, OperationControl, Move } from "../types.ts";
 
 interface RenameKeys {
   readonly source: string;
@@ -38,7 +38,7 @@ interface RenameKeys {
 export async function renameObject(
   bucket: Bucket,
   { source, target, aside }: RenameKeys & { readonly aside: string | undefined },
-  control: Move & Going,
+  control: Move & OperationControl,
   operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
@@ -47,13 +47,13 @@ export async function renameObject(
     bucket.head(target, operation),
     replaced === undefined ? undefined : bucket.head(replaced, operation),
   ]);
-  needExpected(control.source, head && printOf(head), operation);
-  needExpected(control.expected, present && printOf(present), operation);
+  requireExpected(control.source, head && objectFingerprint(head), operation);
+  requireExpected(control.expected, present && objectFingerprint(present), operation);
   const isRetained = async () =>
     aside !== undefined && (await bucket.head(aside, operation)) !== undefined;
   const keptAt = replacedKey(target);
   if (kept !== undefined && keptAt !== undefined) {
-    needPermit(control, operation);
+    requirePermit(control, operation);
     await bucket.copy(replaced!, keptAt, kept, operation);
     await bucket.delete(replaced!, operation);
   }
@@ -61,13 +61,13 @@ export async function renameObject(
     // After a crash the target may already be the copy. Do not overwrite the retained object then.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
-      await keep(bucket, { key: target, head: present }, aside, control, operation);
+      await retainHiddenCopy(bucket, { key: target, head: present }, aside, control, operation);
     }
-    const noted = await formerOf(bucket, { key: source, head }, operation);
-    let now: string | undefined = printOf(head);
+    const noted = await previousFingerprints(bucket, { key: source, head }, operation);
+    let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
-      !isCopy(present, head) ||
+      !hasReplica(present, head) ||
       !(await bucket.properties.areEqual(
         { key: source, head },
         { key: target, head: present },
@@ -79,17 +79,17 @@ export async function renameObject(
         { key: target, head: present, properties: control.replacedProperties },
         operation,
       );
-      needPermit(control, operation);
+      requirePermit(control, operation);
       now = await bucket.copy(source, target, head, operation, properties, control);
     }
     await noteFormer(
       bucket,
       target,
-      { former: [...noted, printOf(head)], now },
+      { former: [...noted, objectFingerprint(head)], now },
       control,
       operation,
     );
-    await bucket.deleteUnchanged(source, printOf(head), control, operation);
+    await bucket.deleteUnchanged(source, objectFingerprint(head), control, operation);
     if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
   }
   return { aside: await isRetained(), wasThere: head !== undefined };
@@ -140,15 +140,15 @@ class DirectoryRename {
     const { source, target } = this.#way;
     let startAfter: string | undefined;
     for await (const page of bucket.pagesBelow(source, operation)) {
-      needPermit(control, operation);
+      requirePermit(control, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
       const { keys, token } = await bucket.list(range, operation);
       const present = new Map(keys.map(({ key, etag }) => [key, fingerprintOf(etag)]));
       const isCopied = (object: ListedObject) => {
         const { key, size, etag } = object;
-        if (this.#changed.get(key) === listedPrintOf(object)) return true;
+        if (this.#changed.get(key) === listedFingerprint(object)) return true;
         // Empty objects, such as directory markers, may differ only in their metadata.
-        if (!takes || size === 0 || !isTelling(etag)) return false;
+        if (!takes || size === 0 || !isUsableEtag(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };
       if (takes) await this.#deleteCopied(page.filter(isCopied));
@@ -167,23 +167,27 @@ class DirectoryRename {
 
   /** An object that has changed since it was listed stays for the next pass. */
   async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
-    const known = objects.map((each) => ({ key: each.key, fingerprint: listedPrintOf(each) }));
+    const known = objects.map((each) => ({ key: each.key, fingerprint: listedFingerprint(each) }));
     const refusals = await this.#bucket.deleteMany(known, this.#control, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
   }
 
   /** Refuses to replace anything but a copy of the source. @throws WeirError `Conflict` */
-  async #requireReplaceable(source: Seen, target: Seen): Promise<void> {
-    if (this.#copies.get(source.key) === printOf(target.head)) return;
+  async #requireReplaceable(source: ObjectHead, target: ObjectHead): Promise<void> {
+    if (this.#copies.get(source.key) === objectFingerprint(target.head)) return;
     const isSame =
       source.head.ContentLength === target.head.ContentLength &&
       (await areSameBytes(this.#read(source), this.#read(target)));
     if (!isSame) throw conflictError(this.#operation);
   }
 
-  async *#read({ key, head }: Seen): AsyncIterable<Uint8Array> {
-    const range = { offset: 0, length: head.ContentLength ?? 0, fingerprint: printOf(head) };
+  async *#read({ key, head }: ObjectHead): AsyncIterable<Uint8Array> {
+    const range = {
+      offset: 0,
+      length: head.ContentLength ?? 0,
+      fingerprint: objectFingerprint(head),
+    };
     if (range.length > 0) yield* (await this.#bucket.get(key, range))?.chunks ?? [];
   }
 
@@ -196,33 +200,35 @@ class DirectoryRename {
     ]);
     if (head === undefined) return;
     // An earlier attempt may have ended between the copy and its tags.
-    const isThere =
+    const fitsBelowWatermark =
       present !== undefined &&
-      isCopy(present, head) &&
+      hasReplica(present, head) &&
       (takes ||
         (await bucket.properties.areEqual(
           { key, head },
           { key: target, head: present },
           operation,
         )));
-    const print = printOf(head);
-    const noted = this.#way.hasNotes ? await formerOf(bucket, { key, head }, operation) : [];
+    const print = objectFingerprint(head);
+    const noted = this.#way.hasNotes
+      ? await previousFingerprints(bucket, { key, head }, operation)
+      : [];
     const note = (now: string | undefined) =>
       noteFormer(bucket, target, { former: [...noted, print], now }, control, operation);
-    if (isThere) {
+    if (fitsBelowWatermark) {
       // An earlier attempt may have ended between the copy and its note.
       await note(print);
       if (!takes) return;
-      needPermit(control, operation);
+      requirePermit(control, operation);
       await bucket.delete(key, operation, print);
       return;
     }
     let { expected } = control;
     if (expected === null && present !== undefined) {
       await this.#requireReplaceable({ key, head }, { key: target, head: present });
-      expected = printOf(present);
+      expected = objectFingerprint(present);
     }
-    needPermit(control, operation);
+    requirePermit(control, operation);
     try {
       const now = await bucket.copy(key, target, head, operation, undefined, {
         ...control,
@@ -230,7 +236,7 @@ class DirectoryRename {
       });
       this.#copies.set(key, now);
       await note(now);
-      if (now !== print || !isTelling(head.ETag)) this.#changed.set(key, print);
+      if (now !== print || !isUsableEtag(head.ETag)) this.#changed.set(key, print);
     } catch (thrown) {
       // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;

@@ -63,7 +63,7 @@ export function fingerprintOf(etag: string): string {
 const placeholderEtag = /^(0+(-\d+)?)?$/;
 
 /** Returns whether an ETag identifies the content, rather than being a placeholder. */
-export function isTelling(etag: string | undefined): boolean {
+export function isUsableEtag(etag: string | undefined): boolean {
   return !placeholderEtag.test(fingerprintOf(etag ?? ""));
 }
 
@@ -74,13 +74,13 @@ const originKey = "weir-copy-of";
  * Returns an object's fingerprint: its ETag, plus size and modification time if the ETag is a
  * placeholder. The time is in whole seconds, the precision of HEAD responses.
  */
-export function printOf(
+export function objectFingerprint(
   object:
     | Pick<HeadObjectCommandOutput, "ETag" | "ContentLength" | "LastModified" | "Metadata">
     | undefined,
 ): string {
   const etag = fingerprintOf(object?.ETag ?? "");
-  if (object === undefined || isTelling(etag)) return etag;
+  if (object === undefined || isUsableEtag(etag)) return etag;
   const origin = object.Metadata?.[originKey];
   if (origin !== undefined) return origin;
   return `${etag}-${object.ContentLength ?? 0}-${timestampOf(object.LastModified).sec}`;
@@ -90,28 +90,30 @@ export function printOf(
  * Returns how long to wait before overwriting an object. Without a usable ETag, the new version
  * needs a later second to get a distinct fingerprint. Larger clock skew is not handled.
  */
-export function untilToldApartMs(
+export function overwriteDelayMs(
   { ETag, LastModified }: Pick<HeadObjectCommandOutput, "ETag" | "LastModified">,
   nowMs: number,
 ): number {
-  if (isTelling(ETag) || LastModified === undefined) return 0;
+  if (isUsableEtag(ETag) || LastModified === undefined) return 0;
   const secondOverMs = 1000 * (timestampOf(LastModified).sec + 1);
   const leftMs = secondOverMs - nowMs;
   return leftMs > 0 && leftMs <= 2000 ? leftMs : 0;
 }
 
 /** Returns the fingerprint of a listed object. */
-export function listedPrintOf({
+export function listedFingerprint({
   etag,
   size,
   modified,
 }: Pick<ListedObject, "size" | "etag" | "modified">): string {
-  return printOf({ ETag: etag, ContentLength: size, LastModified: modified });
+  return objectFingerprint({ ETag: etag, ContentLength: size, LastModified: modified });
 }
 
 /** Returns whether an object's fingerprint matches `fingerprint`, which may be a bare ETag. */
-export function isOf(print: string, fingerprint: string): boolean {
-  return print === fingerprint || (!isTelling(fingerprint) && print.startsWith(`${fingerprint}-`));
+export function objectMatchesFingerprint(print: string, fingerprint: string): boolean {
+  return (
+    print === fingerprint || (!isUsableEtag(fingerprint) && print.startsWith(`${fingerprint}-`))
+  );
 }
 
 /** Returns the ETag for a conditional request, or undefined if it is a placeholder. */
@@ -124,8 +126,12 @@ export function conditionOf(fingerprint: string | undefined): string | undefined
  * Returns metadata that preserves a time-based fingerprint in a hidden copy, so that it is not
  * confused with a later version of equal size. Returns undefined if the ETag suffices.
  */
-export function metadataOfKept(head: HeadObjectCommandOutput): Record<string, string> | undefined {
-  return isTelling(head.ETag) ? undefined : { ...head.Metadata, [originKey]: printOf(head) };
+export function hiddenCopyMetadata(
+  head: HeadObjectCommandOutput,
+): Record<string, string> | undefined {
+  return isUsableEtag(head.ETag)
+    ? undefined
+    : { ...head.Metadata, [originKey]: objectFingerprint(head) };
 }
 
 /** Returns metadata for a copy of the object that keeps its mtime, which may be the upload time. */
@@ -149,7 +155,7 @@ export function statOf(head: HeadObjectCommandOutput, attributes = true): UfsSta
     uid: uid ?? 0,
     gid: gid ?? 0,
     mtime: mtime ?? timestampOf(head.LastModified),
-    fingerprint: printOf(head),
+    fingerprint: objectFingerprint(head),
     target,
   };
 }
@@ -166,7 +172,7 @@ export function fileEntry(
     uid: 0,
     gid: 0,
     mtime: timestampOf(object.modified),
-    fingerprint: listedPrintOf(object),
+    fingerprint: listedFingerprint(object),
     target: undefined,
   };
 }

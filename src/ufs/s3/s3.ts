@@ -13,20 +13,20 @@ import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { markPassing } from "../../lib/passing-bytes.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
-import { needExpected } from "../conditions.ts";
-import { httpStatusOf, needPermit, refuseIfAborted, s3Error } from "../errors.ts";
+import { requireExpected } from "../conditions.ts";
+import { httpStatusOf, requirePermit, refuseIfAborted, s3Error } from "../errors.ts";
 import {
   cannot,
   cannotRename,
   componentsOf,
-  needBelowRoot,
-  needLasting,
-  needOutside,
-  shown,
+  requireBelowRoot,
+  rejectExchangePath,
+  requireTargetOutsideSource,
+  quoteUfsPath,
 } from "../paths.ts";
-import { maxHoleBytes, needFewHoles } from "../holes.ts";
+import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
 import { requestConcurrency } from "../retries.ts";
-import { directory, printOf, statOf } from "./responses.ts";
+import { directory, objectFingerprint, statOf } from "./responses.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { Bucket } from "./bucket.ts";
 import { clientOf } from "./client.ts";
@@ -41,7 +41,7 @@ import {
   toMetadata,
 } from "./keys.ts";
 import { type ObjectToRemove, removeObjects } from "./batch-delete.ts";
-import { findKnown, formerOf, keep } from "./previous-fingerprints.ts";
+import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { listBelow } from "./listing.ts";
 import { bucketOptionsOf } from "./options.ts";
 import {
@@ -51,15 +51,15 @@ import {
   toPortable,
   userMetadataOf,
 } from "./properties.ts";
-import { type Place, placeOf } from "./locations.ts";
+import { type KeyLocation, locateKey } from "./locations.ts";
 import { removeEmpty, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import type {
-  Aside,
+  RetainOptions,
   Conditional,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   LinkOptions,
   ListOptions,
   Move,
@@ -215,12 +215,12 @@ class S3FileSystem implements UnderFileSystem {
     };
   }
 
-  async formerOf(path: string, fingerprint: string): Promise<readonly string[]> {
+  async previousFingerprints(path: string, fingerprint: string): Promise<readonly string[]> {
     const operation = cannot(this, "stat", path);
     const { key } = await this.#locate(path, operation);
     const head = await this.#bucket.head(key, operation);
-    if (head === undefined || printOf(head) !== fingerprint) return [];
-    return formerOf(this.#bucket, { key, head }, operation);
+    if (head === undefined || objectFingerprint(head) !== fingerprint) return [];
+    return previousFingerprints(this.#bucket, { key, head }, operation);
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
@@ -276,7 +276,7 @@ class S3FileSystem implements UnderFileSystem {
     for (const key of new Set([version.key, version.replaced])) {
       const found = await findKnown(this.#bucket, key, version.fingerprint, operation);
       if (found === undefined) continue;
-      const fingerprint = printOf(found.head);
+      const fingerprint = objectFingerprint(found.head);
       if (key !== version.key || fingerprint !== version.fingerprint)
         return { key: found.key, fingerprint };
     }
@@ -289,14 +289,15 @@ class S3FileSystem implements UnderFileSystem {
     options: WriteOptions,
   ): Promise<string> {
     const operation = cannot(this, "write", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const { key } = await this.#target(path, operation);
-    await needFewHoles(options, this.#maxHoleBytes, operation);
+    await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
     const { size, signal, permit, keeps, aside, expected } = options;
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
       const found = await findKnown(this.#bucket, key, keeps, operation);
-      if (found !== undefined) await keep(this.#bucket, found, replaced, options, operation);
+      if (found !== undefined)
+        await retainHiddenCopy(this.#bucket, found, replaced, options, operation);
     }
     const properties = await this.#propertiesFor(key, options, operation);
     return this.#bucket.put(
@@ -314,7 +315,7 @@ class S3FileSystem implements UnderFileSystem {
     if (kept !== undefined) await this.#bucket.delete(kept.key, operation);
   }
 
-  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     const operation = cannot(this, "delete", path);
     const { key } = await this.#locateForDelete(path, operation);
     if (options.of === "file") {
@@ -325,7 +326,10 @@ class S3FileSystem implements UnderFileSystem {
     return { aside: false };
   }
 
-  async deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+  async deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     const found = await pMap(
       files,
       (file) =>
@@ -354,19 +358,23 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   /** Like `#target`, but also accepts the path of a retained unlinked file. */
-  #locateForDelete(path: string, operation: string): Promise<Place> {
+  #locateForDelete(path: string, operation: string): Promise<KeyLocation> {
     return isUnlinkedPath(path) ? this.#locate(path, operation) : this.#target(path, operation);
   }
 
-  async #asideOf(aside: Aside | undefined, operation: string) {
+  async #asideOf(aside: RetainOptions | undefined, operation: string) {
     return aside && { key: (await this.#locate(aside.path, operation)).key, must: aside.must };
   }
 
-  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
+  async rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const { key: source } = await this.#target(from, operation);
     const { key: target } = await this.#target(to, operation);
-    needOutside(from, to, operation);
+    requireTargetOutsideSource(from, to, operation);
     if (from === to) return { aside: false };
     const aside =
       options.aside?.must === true
@@ -381,14 +389,18 @@ class S3FileSystem implements UnderFileSystem {
           };
     // A missing source is fine only if an earlier attempt completed the rename.
     if (!moved.wasThere && (await this.stat(to)) === undefined) {
-      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
     return { aside: moved.aside };
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+  async mkdir(
+    path: string,
+    attributes?: UfsAttributes,
+    control: OperationControl = {},
+  ): Promise<void> {
     const operation = cannot(this, "make directory", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const { key, isObject } = await this.#target(path, operation);
     if (isObject)
       throw new WeirError("InvalidArgument", `${operation}: it is the name of an object`);
@@ -402,19 +414,19 @@ class S3FileSystem implements UnderFileSystem {
   async #putMarker(
     key: string,
     attributes: UfsAttributes,
-    control: Going,
+    control: OperationControl,
     operation: string,
   ): Promise<void> {
     const head = await this.#bucket.head(key, operation);
-    needPermit(control, operation);
+    requirePermit(control, operation);
     if (head === undefined) await this.#bucket.putEmpty(key, toMetadata(attributes), operation);
     else await setObjectAttributes(this.#bucket, { key, head }, attributes, control, operation);
   }
 
   async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
-    needLasting(path, operation);
-    needPermit(control, operation);
+    rejectExchangePath(path, operation);
+    requirePermit(control, operation);
     const { key } = await this.#target(path, operation);
     const Metadata = {
       ...toMetadata(control.attributes ?? {}),
@@ -438,7 +450,7 @@ class S3FileSystem implements UnderFileSystem {
       return;
     }
     const head = await this.#bucket.head(key, operation);
-    needExpected(control.expected, head && printOf(head), operation);
+    requireExpected(control.expected, head && objectFingerprint(head), operation);
     // No error: a directory without a marker disappears with its last object.
     if (head === undefined) return;
     return setObjectAttributes(this.#bucket, { key, head }, attributes, control, operation);
@@ -454,13 +466,13 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   /** Resolves a path that is to be modified. Rejects the root and reserved names. */
-  async #target(path: string, operation: string): Promise<Place> {
-    needBelowRoot(path, operation);
+  async #target(path: string, operation: string): Promise<KeyLocation> {
+    requireBelowRoot(path, operation);
     componentsOf(path, operation);
     return this.#locate(path, operation);
   }
 
-  #locate(path: string, operation: string): Promise<Place> {
-    return placeOf(this.#bucket, this.#root, path, operation);
+  #locate(path: string, operation: string): Promise<KeyLocation> {
+    return locateKey(this.#bucket, this.#root, path, operation);
   }
 }

@@ -8,7 +8,7 @@ import { isNoSuchObject, refuseIfAborted } from "../errors.ts";
 import { assertLength } from "../paths.ts";
 import { fingerprintOf } from "./responses.ts";
 import type { Condition, Fence } from "./fence.ts";
-import type { Part, PartedUploads } from "./multipart.ts";
+import type { Part, MultipartUploads } from "./multipart.ts";
 import type { ObjectProperties } from "./properties.ts";
 import type { WriteOptions } from "../types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
@@ -38,7 +38,7 @@ export interface Upload {
   readonly signal: AbortSignal | undefined;
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
-  readonly uploads: PartedUploads;
+  readonly uploads: MultipartUploads;
   /** Memory budget shared with other uploads. */
   readonly memory: UploadMemory;
   readonly aside: WriteOptions["aside"];

@@ -4,8 +4,8 @@
  * Invariant: each file stays visible at its path and readable by its old fingerprint, because
  * readers use the source path until the rename completes.
  */
-import type { Going, UnderFileSystem } from "../types.ts";
-import { type Found, parsePrint, type UnionLayers } from "./layers.ts";
+import type { OperationControl, UnderFileSystem } from "../types.ts";
+import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
 
 /** Entries moved per listing. Large, because each local listing scans the whole directory. */
 export const movedAtOnce = 5000;
@@ -13,12 +13,16 @@ export const movedAtOnce = 5000;
 interface CopyUpContext {
   readonly union: Pick<UnderFileSystem, "list">;
   readonly layers: UnionLayers;
-  readonly control: Going;
+  readonly control: OperationControl;
   readonly operation: string;
 }
 
 /** Moves a tree into the write layer and out of the other writable layers. Idempotent. */
-export async function gather(context: CopyUpContext, path: string, found: Found): Promise<void> {
+export async function copyUpTree(
+  context: CopyUpContext,
+  path: string,
+  found: VisibleEntry,
+): Promise<void> {
   const { layers, control } = context;
   const { write } = layers;
   if ((await layers.having(layers.others, path)).length === 0) return;
@@ -28,13 +32,13 @@ export async function gather(context: CopyUpContext, path: string, found: Found)
       await layers.makeParents(path, control);
       await write.ufs.mkdir(path, { mode, uid, gid }, control);
     }
-    if (found.counting.some((layer) => layer !== write)) {
+    if (found.contributing.some((layer) => layer !== write)) {
       // Repeat to pick up files that were added concurrently.
       let isAgain = false;
       while (await copyUpEntries(context, path, { isAgain })) isAgain = true;
     }
     await layers.show(path, control);
-  } else if (found.layer === write) await layers.mendCopy(path, write, found.stat, control);
+  } else if (found.layer === write) await layers.repairProvenance(path, write, found.stat, control);
   else await layers.copyUp(path, found, control);
   await layers.dropHidden(
     path,
@@ -43,7 +47,7 @@ export async function gather(context: CopyUpContext, path: string, found: Found)
     found.stat,
   );
   // An unneeded whiteout would move with the tree and never be cleaned up.
-  if (layers.all[0] !== write) await layers.dropIdleMask(path, control);
+  if (layers.all[0] !== write) await layers.dropUnusedWhiteout(path, control);
 }
 
 /**
@@ -60,12 +64,12 @@ async function copyUpEntries(
   for (let after: string | undefined; ; ) {
     const page = await union.list(directory, { after, limit: movedAtOnce, signal: control.signal });
     for (const { name, fingerprint } of page.entries) {
-      if (isAgain && parsePrint(fingerprint).layer === layers.write.name) continue;
+      if (isAgain && parseUnionFingerprint(fingerprint).layer === layers.write.name) continue;
       const path = `${directory}/${name}`;
       const found = await layers.find(path, operation);
       if (found === undefined) continue;
       hasCopied ||= found.layer !== layers.write;
-      await gather(context, path, found);
+      await copyUpTree(context, path, found);
     }
     if (page.last) return hasCopied;
     after = page.after;

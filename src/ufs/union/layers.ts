@@ -5,28 +5,28 @@
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
-import { areSameBytes, needExpected } from "../conditions.ts";
+import { areSameBytes, requireExpected } from "../conditions.ts";
 import { secondsOf } from "../local/stat.ts";
-import { placesOf, shown, splitPath } from "../paths.ts";
+import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
 import type {
   Conditional,
   Expected,
-  Going,
+  OperationControl,
   PortableProperties,
   UfsStat,
   UnderFileSystem,
 } from "../types.ts";
 import {
-  dropMask,
+  dropWhiteout,
   dropProvenance,
-  formerOf,
-  hasMask,
+  previousFingerprints,
+  hasWhiteout,
   isCopyOf,
   isSameContent,
-  isStill,
-  looksAlike,
-  printOfCopy,
-  putMask,
+  isSameUfsVersion,
+  hasSameSizeAndMtime,
+  fingerprintOfCopy,
+  putWhiteout,
   putProvenance,
 } from "./whiteouts.ts";
 
@@ -37,16 +37,16 @@ export interface UnionLayer {
 }
 
 /** The visible entry at a path. */
-export interface Found {
+export interface VisibleEntry {
   readonly layer: UnionLayer;
   readonly stat: UfsStat;
   /** The layers that contribute to the entry. Only a directory can have several. */
-  readonly counting: readonly UnionLayer[];
+  readonly contributing: readonly UnionLayer[];
 }
 
 /** The object that a write would replace. */
 interface WriteTarget {
-  readonly found: Found | undefined;
+  readonly found: VisibleEntry | undefined;
   /** Whether all layers responded. */
   readonly isComplete: boolean;
 }
@@ -85,28 +85,29 @@ export class UnionLayers {
   }
 
   /** Returns the visible entry at a path. @throws WeirError if a relevant layer is unreachable */
-  async find(path: string, operation: string): Promise<Found | undefined> {
+  async find(path: string, operation: string): Promise<VisibleEntry | undefined> {
     checkPath(path, operation);
-    let counting: readonly UnionLayer[] = this.all;
-    let found: Found | undefined;
+    let contributing: readonly UnionLayer[] = this.all;
+    let found: VisibleEntry | undefined;
     for (const prefix of path === "" ? [""] : ["", ...prefixesOf(path)]) {
       if (found !== undefined && found.stat.kind !== "directory") return undefined;
-      const mayBeMasked = prefix !== "" && counting.length > 1 && counting.includes(this.write);
+      const mayBeMasked =
+        prefix !== "" && contributing.length > 1 && contributing.includes(this.write);
       const [masked, all] = await Promise.all([
-        mayBeMasked ? this.hasMask(prefix) : false,
-        Promise.all(counting.map((layer) => this.statIn(layer, prefix))),
+        mayBeMasked ? this.hasWhiteout(prefix) : false,
+        Promise.all(contributing.map((layer) => this.statIn(layer, prefix))),
       ]);
-      const stats = masked ? [all[counting.indexOf(this.write)]] : all;
-      if (masked) counting = [this.write];
+      const stats = masked ? [all[contributing.indexOf(this.write)]] : all;
+      if (masked) contributing = [this.write];
       if (prefix === "") this.#requireRoots(stats, operation);
       const index = stats.findIndex((stat) => stat !== undefined);
       if (index < 0) return undefined;
-      const [layer, stat] = [counting[index]!, stats[index]!];
-      counting =
+      const [layer, stat] = [contributing[index]!, stats[index]!];
+      contributing =
         stat.kind === "directory"
-          ? counting.filter((_, at) => stats[at]?.kind === "directory")
+          ? contributing.filter((_, at) => stats[at]?.kind === "directory")
           : [layer];
-      found = { layer, stat, counting };
+      found = { layer, stat, contributing };
     }
     return found;
   }
@@ -118,7 +119,7 @@ export class UnionLayers {
     } catch (thrown) {
       if (!isUnreachable(thrown)) throw thrown;
       const stat = await this.statIn(this.write, path);
-      const found = stat && { layer: this.write, stat, counting: [this.write] };
+      const found = stat && { layer: this.write, stat, contributing: [this.write] };
       return { found, isComplete: false };
     }
   }
@@ -130,19 +131,19 @@ export class UnionLayers {
    */
   async prepareWrite(
     path: string,
-    { found, incoming }: { found: Found | undefined; incoming: Incoming },
-    { expected, signal, permit, outlives }: Conditional,
+    { found, incoming }: { found: VisibleEntry | undefined; incoming: Incoming },
+    { expected, signal, permit, onStillRunning }: Conditional,
     operation: string,
   ): Promise<Expected> {
     if (expected === undefined) return undefined;
-    needShown(expected, found, operation);
+    requireVisibleVersion(expected, found, operation);
     if (found === undefined) return null;
     if (found.layer === this.write) return found.stat.fingerprint;
     if (this.all.indexOf(this.write) < this.all.indexOf(found.layer)) return null;
     const hidden = await this.statIn(this.write, path);
     if (hidden === undefined) return null;
     if (isResultOf(incoming, hidden)) return hidden.fingerprint;
-    const control = { signal, permit, outlives };
+    const control = { signal, permit, onStillRunning };
     return this.rescueHidden(path, { layer: this.write, hidden, visible: found }, control);
   }
 
@@ -152,8 +153,8 @@ export class UnionLayers {
    */
   async rescueHidden(
     path: string,
-    versions: { layer: UnionLayer; hidden: UfsStat; visible: Pick<Found, "layer" | "stat"> },
-    control: Going,
+    versions: { layer: UnionLayer; hidden: UfsStat; visible: Pick<VisibleEntry, "layer" | "stat"> },
+    control: OperationControl,
   ): Promise<Expected> {
     const { layer, hidden, visible } = versions;
     const read = ({ ufs }: UnionLayer, { size, fingerprint }: UfsStat) =>
@@ -165,10 +166,10 @@ export class UnionLayers {
       hidden.kind === "file" &&
       visible.stat.kind === "file" &&
       hidden.size === visible.stat.size &&
-      ((await this.isKnownAs(path, printIn(layer, source), visible.layer, visible.stat)) ||
+      ((await this.isKnownAs(path, unionFingerprint(layer, source), visible.layer, visible.stat)) ||
         (await this.isKnownAs(
           path,
-          printIn(visible.layer, visible.stat.fingerprint),
+          unionFingerprint(visible.layer, visible.stat.fingerprint),
           layer,
           hidden,
         )) ||
@@ -180,7 +181,7 @@ export class UnionLayers {
     for (let number = 1; ; number++) {
       const to = `${stem}.hidden-${number}`;
       const stats = await Promise.all(this.all.map((each) => this.statIn(each, to)));
-      if (stats.some((stat) => stat !== undefined) || (await this.hasMask(to))) continue;
+      if (stats.some((stat) => stat !== undefined) || (await this.hasWhiteout(to))) continue;
       await layer.ufs.rename(path, to, { ...control, of: "file", source, expected: null });
       return null;
     }
@@ -197,7 +198,7 @@ export class UnionLayers {
   /** Stats a path in one layer. Returns undefined if it is missing or invalid there. */
   async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
     try {
-      return await namingLayer(layer, layer.ufs.stat(path));
+      return await withLayerName(layer, layer.ufs.stat(path));
     } catch (thrown) {
       if (hasCode(thrown, "InvalidArgument", "NameTooLong")) return undefined;
       throw thrown;
@@ -224,33 +225,33 @@ export class UnionLayers {
     return candidates.filter((_, index) => have[index]);
   }
 
-  hasMask(path: string): Promise<boolean> {
-    return namingLayer(this.write, hasMask(this.write.ufs, path));
+  hasWhiteout(path: string): Promise<boolean> {
+    return withLayerName(this.write, hasWhiteout(this.write.ufs, path));
   }
 
   /** Creates a whiteout, which hides the path in all layers but the write layer. */
-  async mask(path: string, control: Going): Promise<void> {
+  async addWhiteout(path: string, control: OperationControl): Promise<void> {
     await this.makeParents(path, control);
-    await putMask(this.write.ufs, path, control);
+    await putWhiteout(this.write.ufs, path, control);
   }
 
   /** Makes the write layer's entry visible, adding a whiteout if necessary. */
-  async show(path: string, control: Going): Promise<void> {
+  async show(path: string, control: OperationControl): Promise<void> {
     if (this.all[0] === this.write) return;
-    if ((await this.having(this.others, path)).length > 0) await this.mask(path, control);
+    if ((await this.having(this.others, path)).length > 0) await this.addWhiteout(path, control);
   }
 
   /** Deletes the path's whiteout if it hides nothing. */
-  async dropIdleMask(path: string, control: Going): Promise<void> {
+  async dropUnusedWhiteout(path: string, control: OperationControl): Promise<void> {
     if ((await this.having(this.others, path)).length > 0) return;
-    await dropMask(this.write.ufs, path, control);
+    await dropWhiteout(this.write.ufs, path, control);
   }
 
   /** Deletes shadowed entries from the other layers, except files newer than `shownStat`. */
   async dropHidden(
     path: string,
     of: "file" | "emptyDirectory",
-    control: Going,
+    control: OperationControl,
     shownStat?: UfsStat,
   ): Promise<void> {
     const writable = this.others.filter(({ ufs }) => !ufs.readOnly);
@@ -262,13 +263,13 @@ export class UnionLayers {
   }
 
   /** Creates a path's missing parents in a layer, with their visible mode and owner. */
-  async makeParents(path: string, control: Going, layer = this.write): Promise<void> {
+  async makeParents(path: string, control: OperationControl, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
     if (parent === "") return;
     const { ufs } = layer;
     const existing = await ufs.stat(parent);
     if (existing?.kind === "directory") return;
-    const operation = `Cannot make directory ${shown(parent)} in ${ufs.uri}`;
+    const operation = `Cannot make directory ${quoteUfsPath(parent)} in ${ufs.uri}`;
     if (existing !== undefined) {
       throw new WeirError(
         "NotDirectory",
@@ -292,12 +293,12 @@ export class UnionLayers {
   async copy(
     path: string,
     { source, stat, target }: { source: UnionLayer; stat: UfsStat; target: UnionLayer },
-    control: Going,
+    control: OperationControl,
   ): Promise<void> {
     await this.makeParents(path, control, target);
     // A file in a higher layer would have been visible, so one found there now is an outside write.
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
-    const isMasked = isUpward && source === this.write && (await this.hasMask(path));
+    const isMasked = isUpward && source === this.write && (await this.hasWhiteout(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
     // Weir leaves superseded versions in the other layers, but never in the write layer.
     const visible = { layer: source, stat };
@@ -312,7 +313,7 @@ export class UnionLayers {
     if (stat.kind !== "file") {
       throw new WeirError(
         "NotSupported",
-        `Cannot copy ${shown(path)} from ${source.ufs.uri} to ${target.ufs.uri}: it is a ${stat.kind}`,
+        `Cannot copy ${quoteUfsPath(path)} from ${source.ufs.uri} to ${target.ufs.uri}: it is a ${stat.kind}`,
       );
     }
     const { size, fingerprint, mode, uid, gid, mtime } = stat;
@@ -328,8 +329,8 @@ export class UnionLayers {
       expected,
     });
     const former = [
-      ...(await formerOf(source.ufs, path, fingerprint)),
-      printIn(source, fingerprint),
+      ...(await previousFingerprints(source.ufs, path, fingerprint)),
+      unionFingerprint(source, fingerprint),
     ];
     await putProvenance(target.ufs, path, { former, now }, control);
   }
@@ -350,7 +351,11 @@ export class UnionLayers {
   }
 
   /** Copies a file into the write layer and makes that copy visible. */
-  async copyUp(path: string, { layer, stat }: Found, control: Going): Promise<void> {
+  async copyUp(
+    path: string,
+    { layer, stat }: VisibleEntry,
+    control: OperationControl,
+  ): Promise<void> {
     await this.copy(path, { source: layer, stat, target: this.write }, control);
     await this.show(path, control);
   }
@@ -359,25 +364,30 @@ export class UnionLayers {
    * Writes the provenance that an interrupted copy left missing. A file counts as a copy if its
    * size, mtime and content match those in another layer.
    */
-  async mendCopy(path: string, layer: UnionLayer, stat: UfsStat, control: Going): Promise<void> {
+  async repairProvenance(
+    path: string,
+    layer: UnionLayer,
+    stat: UfsStat,
+    control: OperationControl,
+  ): Promise<void> {
     const { kind, size, fingerprint: now } = stat;
     if (kind !== "file" || layer.ufs.readOnly) return;
-    if ((await formerOf(layer.ufs, path, now)).length > 0) return;
+    if ((await previousFingerprints(layer.ufs, path, now)).length > 0) return;
     for (const source of this.all) {
       if (source === layer) continue;
       const original = await this.statIn(source, path).catch((thrown: unknown) => {
         if (isUnreachable(thrown)) return undefined;
         throw thrown;
       });
-      if (original?.kind !== "file" || !looksAlike(original, stat)) continue;
+      if (original?.kind !== "file" || !hasSameSizeAndMtime(original, stat)) continue;
       const { fingerprint } = original;
       const isSame = await areSameBytes(
         source.ufs.read(path, { offset: 0, length: size, fingerprint }),
         layer.ufs.read(path, { offset: 0, length: size, fingerprint: now }),
       );
       if (!isSame) continue;
-      const former = await formerOf(source.ufs, path, fingerprint);
-      const all = [...former, printIn(source, fingerprint)];
+      const former = await previousFingerprints(source.ufs, path, fingerprint);
+      const all = [...former, unionFingerprint(source, fingerprint)];
       await putProvenance(layer.ufs, path, { former: all, now }, control);
       return;
     }
@@ -391,15 +401,16 @@ export class UnionLayers {
     stat: UfsStat,
   ): Promise<boolean> {
     const now = stat.fingerprint;
-    const { layer: name, own: known } = parsePrint(wanted);
-    if (name === layer.name && (await isStill(layer.ufs, path, { known, now }))) return true;
+    const { layer: name, own: known } = parseUnionFingerprint(wanted);
+    if (name === layer.name && (await isSameUfsVersion(layer.ufs, path, { known, now })))
+      return true;
     return await isCopyOf(layer.ufs, path, { former: wanted, now });
   }
 
   /** Returns the write layer's fingerprint for a version or its copy, if it ever had either. */
-  async printInWrite(path: string, known: string): Promise<string | undefined> {
-    const { layer, own } = parsePrint(known);
-    return layer === this.write.name ? own : await printOfCopy(this.write.ufs, path, known);
+  async fingerprintInWriteLayer(path: string, known: string): Promise<string | undefined> {
+    const { layer, own } = parseUnionFingerprint(known);
+    return layer === this.write.name ? own : await fingerprintOfCopy(this.write.ufs, path, known);
   }
 
   /** Locates the version `wanted`, or by default the visible one. @throws WeirError `NotFound` */
@@ -413,7 +424,7 @@ export class UnionLayers {
       if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
       return { layer: found.layer, fingerprint: found.stat.fingerprint };
     }
-    const { layer: name, own } = parsePrint(wanted);
+    const { layer: name, own } = parseUnionFingerprint(wanted);
     const layer = this.all.find((each) => each.name === name);
     const existing = layer && (await this.statIn(layer, path));
     if (layer !== undefined && existing !== undefined) {
@@ -432,7 +443,9 @@ export class UnionLayers {
     }
     // The layer may have retained the version when it was overwritten.
     if (layer !== undefined && existing !== undefined) return { layer, fingerprint: own };
-    const copy = isUnlinkedPath(path) ? undefined : await printOfCopy(this.write.ufs, path, wanted);
+    const copy = isUnlinkedPath(path)
+      ? undefined
+      : await fingerprintOfCopy(this.write.ufs, path, wanted);
     if (copy !== undefined && (await isRetained(this.write.ufs, path, copy))) {
       return { layer: this.write, fingerprint: copy };
     }
@@ -462,17 +475,25 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
 }
 
 /** Checks a precondition against the visible object. @throws WeirError `Conflict` */
-export function needShown(expected: Expected, found: Found | undefined, operation: string): void {
-  needExpected(expected, found && printIn(found.layer, found.stat.fingerprint), operation);
+export function requireVisibleVersion(
+  expected: Expected,
+  found: VisibleEntry | undefined,
+  operation: string,
+): void {
+  requireExpected(
+    expected,
+    found && unionFingerprint(found.layer, found.stat.fingerprint),
+    operation,
+  );
 }
 
 function isResultOf({ size, mtime, target }: Incoming, stat: UfsStat): boolean {
   if (stat.kind === "symlink") return stat.target === target;
-  return size !== undefined && mtime !== undefined && looksAlike({ size, mtime }, stat);
+  return size !== undefined && mtime !== undefined && hasSameSizeAndMtime({ size, mtime }, stat);
 }
 
 /** Adds the layer's name to any error. */
-export async function namingLayer<T>(layer: UnionLayer, result: Promise<T>): Promise<T> {
+export async function withLayerName<T>(layer: UnionLayer, result: Promise<T>): Promise<T> {
   try {
     return await result;
   } catch (thrown) {
@@ -483,7 +504,7 @@ export async function namingLayer<T>(layer: UnionLayer, result: Promise<T>): Pro
 
 /** @throws WeirError `InvalidArgument` for an invalid path or a reserved name */
 export function checkPath(path: string, operation: string): void {
-  if (!placesOf(path, operation).some((name) => name.startsWith(markPrefix))) return;
+  if (!internalComponentsOf(path, operation).some((name) => name.startsWith(markPrefix))) return;
   throw new WeirError(
     "InvalidArgument",
     `${operation}: names that begin with "${markPrefix}" are reserved for union metadata`,
@@ -497,16 +518,16 @@ export function prefixesOf(path: string): string[] {
 }
 
 /** Converts a layer's fingerprint to a union fingerprint. */
-export function printIn(layer: UnionLayer, fingerprint: string): string {
+export function unionFingerprint(layer: UnionLayer, fingerprint: string): string {
   return `${layer.name}:${fingerprint}`;
 }
 
 /** Returns a layer's file status with its union fingerprint. */
 export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
-  return { ...stat, fingerprint: printIn(layer, stat.fingerprint) };
+  return { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
 }
 
-export function parsePrint(fingerprint: string): { layer: string; own: string } {
+export function parseUnionFingerprint(fingerprint: string): { layer: string; own: string } {
   const colon = fingerprint.indexOf(":");
   return { layer: fingerprint.slice(0, colon), own: fingerprint.slice(colon + 1) };
 }

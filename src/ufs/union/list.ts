@@ -5,10 +5,10 @@
  * any layer. Escaped names (lib/escaped-names.ts) sort differently in some layers. They may appear
  * in two pages but are never skipped, and their layer must be looked up.
  */
-import { isEscaped, mayBeElsewhere } from "../../lib/escaped-names.ts";
-import { placeOf } from "../s3/names.ts";
+import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
+import { escapedSortKey } from "../s3/names.ts";
 import type { ListOptions, UfsListEntry } from "../types.ts";
-import { inUnion, namingLayer, type UnionLayer } from "./layers.ts";
+import { inUnion, withLayerName, type UnionLayer } from "./layers.ts";
 
 export interface MergedNames {
   readonly names: readonly {
@@ -29,7 +29,7 @@ export async function mergedNames(
   const { counts, ...range } = options;
   const pages = await Promise.all(
     layers.map(async (layer) => {
-      const page = await namingLayer(layer, layer.ufs.list(path, range));
+      const page = await withLayerName(layer, layer.ufs.list(path, range));
       return { layer, ...page, after: page.after ?? page.entries.at(-1)?.name };
     }),
   );
@@ -41,15 +41,15 @@ export async function mergedNames(
       shown.set(entry.name, inUnion(layer, entry));
     }
   }
-  const ordinary = [...shown.keys()].filter((name) => !mayBeElsewhere(name)).sort();
+  const ordinary = [...shown.keys()].filter((name) => !mayListOutOfOrder(name)).sort();
   if (ordinary.length > options.limit) ends.push(ordinary[options.limit - 1]!);
   const upTo = ends.length === 0 ? undefined : ends.reduce((a, b) => (a < b ? a : b));
   const isWithin = (name: string) =>
     upTo === undefined ||
     name <= upTo ||
-    (isEscaped(name) ? placeOf(name) <= upTo : mayBeElsewhere(name));
+    (isEscaped(name) ? escapedSortKey(name) <= upTo : mayListOutOfOrder(name));
   const names = [...shown.keys()].filter(isWithin).sort();
-  const isAsked = (name: string) => mayBeElsewhere(name) && layers.length > 1;
+  const isAsked = (name: string) => mayListOutOfOrder(name) && layers.length > 1;
   return {
     names: names.map((name) => ({ name, shown: isAsked(name) ? undefined : shown.get(name) })),
     upTo,

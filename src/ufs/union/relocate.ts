@@ -1,11 +1,11 @@
 /** Moves and copies files between the layers of a union, on behalf of data policies. */
 import { WeirError } from "../../lib/errors.ts";
-import { shown, splitPath } from "../paths.ts";
-import type { Going, UfsStat } from "../types.ts";
-import { prefixesOf, printIn, type UnionLayer, type UnionLayers } from "./layers.ts";
-import { dropMask, dropProvenance, isCopyOf } from "./whiteouts.ts";
+import { quoteUfsPath, splitPath } from "../paths.ts";
+import type { OperationControl, UfsStat } from "../types.ts";
+import { prefixesOf, unionFingerprint, type UnionLayer, type UnionLayers } from "./layers.ts";
+import { dropWhiteout, dropProvenance, isCopyOf } from "./whiteouts.ts";
 
-export interface Relocation extends Going {
+export interface Relocation extends OperationControl {
   /** Names of the source and target layers. */
   readonly from: string;
   readonly to: string;
@@ -27,7 +27,7 @@ export async function relocate(
   path: string,
   { from, to, keep = false, fingerprint, ...control }: Relocation,
 ): Promise<string> {
-  const operation = `Cannot move ${shown(path)} from layer "${from}" to "${to}"`;
+  const operation = `Cannot move ${quoteUfsPath(path)} from layer "${from}" to "${to}"`;
   const [source, target] = [layers.named(from), layers.named(to)];
   if (source === target)
     throw new WeirError("InvalidArgument", `${operation}: source and target are the same layer`);
@@ -37,19 +37,19 @@ export async function relocate(
   }
   const found = await layers.find(path, operation);
   const stat = await layers.statIn(source, path);
-  if (found?.layer === target) await layers.mendCopy(path, target, found.stat, control);
+  if (found?.layer === target) await layers.repairProvenance(path, target, found.stat, control);
   const isOther =
     found !== undefined &&
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
   if (isOther) throw new WeirError("Stale", `${operation}: the file has been replaced`);
-  const isThere =
+  const fitsBelowWatermark =
     found?.layer === target &&
-    (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
-  if (isThere) {
+    (stat === undefined || (await hasReplica(path, [source, stat], [target, found.stat])));
+  if (fitsBelowWatermark) {
     // An earlier attempt already made the copy.
     if (!keep && stat !== undefined) await remove(source, path, stat, control);
-    return printIn(target, found.stat.fingerprint);
+    return unionFingerprint(target, found.stat.fingerprint);
   }
   if (stat === undefined || found?.layer !== source) {
     const reason =
@@ -66,24 +66,29 @@ export async function relocate(
   }
   if (keep) {
     const copy = await layers.statIn(target, path);
-    const isCopied = copy !== undefined && (await isCopy(path, [source, stat], [target, copy]));
-    if (isCopied) return printIn(source, stat.fingerprint);
+    const isCopied = copy !== undefined && (await hasReplica(path, [source, stat], [target, copy]));
+    if (isCopied) return unionFingerprint(source, stat.fingerprint);
   }
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
   await requireNotShadowed(layers, path, { source, target, keep }, operation);
   await layers.copy(path, { source, stat, target }, control);
   // Both layers now have the same content, so either may be visible.
   if (target !== layers.write && !layers.write.ufs.readOnly) {
-    await dropMask(layers.write.ufs, path, control);
+    await dropWhiteout(layers.write.ufs, path, control);
   }
   if (!keep) await remove(source, path, stat, control);
   const after = await layers.find(path, operation);
   const isIt =
     after !== undefined &&
     (stat.kind !== "file" ||
-      (await layers.isKnownAs(path, printIn(source, stat.fingerprint), after.layer, after.stat)));
+      (await layers.isKnownAs(
+        path,
+        unionFingerprint(source, stat.fingerprint),
+        after.layer,
+        after.stat,
+      )));
   if (!isIt) throw new WeirError("Stale", `${operation}: it was removed or replaced meanwhile`);
-  return printIn(after.layer, after.stat.fingerprint);
+  return unionFingerprint(after.layer, after.stat.fingerprint);
 }
 
 /** Deletes exactly the version that was copied. */
@@ -91,20 +96,20 @@ async function remove(
   layer: UnionLayer,
   path: string,
   { fingerprint }: UfsStat,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   await layer.ufs.delete(path, { of: "file", fingerprint, ...control });
   await dropProvenance(layer.ufs, path, control);
 }
 
 /** Returns whether the target layer's file is a copy of the source layer's file. */
-async function isCopy(
+async function hasReplica(
   path: string,
   [source, stat]: readonly [UnionLayer, UfsStat],
   [target, copy]: readonly [UnionLayer, UfsStat],
 ): Promise<boolean> {
   if (copy.kind === "symlink") return stat.target === copy.target;
-  const former = printIn(source, stat.fingerprint);
+  const former = unionFingerprint(source, stat.fingerprint);
   return await isCopyOf(target.ufs, path, { former, now: copy.fingerprint });
 }
 
@@ -112,15 +117,15 @@ async function isCopy(
 async function dropAncestorWhiteouts(
   layers: UnionLayers,
   path: string,
-  control: Going,
+  control: OperationControl,
   operation: string,
 ): Promise<void> {
   const { parent } = splitPath(path);
   for (const prefix of parent === "" ? [] : prefixesOf(parent)) {
-    if (!(await layers.hasMask(prefix))) continue;
-    await layers.dropIdleMask(prefix, control);
+    if (!(await layers.hasWhiteout(prefix))) continue;
+    await layers.dropUnusedWhiteout(prefix, control);
     // Check again: a concurrent move may have deleted the whiteout and created the directory.
-    if (!(await layers.hasMask(prefix))) continue;
+    if (!(await layers.hasWhiteout(prefix))) continue;
     throw new WeirError(
       "InvalidArgument",
       `${operation}: a whiteout restricts a parent directory to layer "${layers.write.name}"`,

@@ -14,12 +14,18 @@
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
-import { cannot, cannotRename, needBelowRoot, needOutside, shown } from "../paths.ts";
+import {
+  cannot,
+  cannotRename,
+  requireBelowRoot,
+  requireTargetOutsideSource,
+  quoteUfsPath,
+} from "../paths.ts";
 import type {
   Conditional,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   LinkOptions,
   ListOptions,
   Move,
@@ -31,16 +37,16 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
-import { gather, movedAtOnce } from "./copy-up.ts";
+import { copyUpTree, movedAtOnce } from "./copy-up.ts";
 import {
   checkPath,
-  type Found,
+  type VisibleEntry,
   inUnion,
   isNewer,
-  namingLayer,
-  needShown,
-  parsePrint,
-  printIn,
+  withLayerName,
+  requireVisibleVersion,
+  parseUnionFingerprint,
+  unionFingerprint,
   type UnionLayer,
   UnionLayers,
 } from "./layers.ts";
@@ -49,21 +55,21 @@ import {
   changeAttributes,
   dropMarksIn,
   dropProvenance,
-  formerOf,
-  masksIn,
+  previousFingerprints,
+  whiteoutsIn,
   putProvenance,
 } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
 
 /** The entries that each layer has at a path. */
-export interface Whereabouts {
+export interface LayerLocations {
   /** The layer of the visible entry, or undefined if the path does not exist. */
   readonly shown: string | undefined;
   /** All layers with an entry at the path, visible or not, in priority order. */
   readonly layers: readonly { readonly name: string; readonly stat: UfsStat }[];
 }
 
-type FileRemoval = Extract<Removal, { of: "file" }> & Going;
+type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
 export class UnionFileSystem implements UnderFileSystem {
   readonly uri: string;
@@ -85,23 +91,25 @@ export class UnionFileSystem implements UnderFileSystem {
     if (found.stat.kind !== "directory") {
       throw new WeirError("NotDirectory", `${operation}: it is a ${found.stat.kind}`);
     }
-    const { counting } = found;
+    const { contributing } = found;
     if (options.limit === 0) {
-      await Promise.all(counting.map((layer) => namingLayer(layer, layer.ufs.list(path, options))));
+      await Promise.all(
+        contributing.map((layer) => withLayerName(layer, layer.ufs.list(path, options))),
+      );
       return { entries: [], last: false };
     }
     const { write } = this.#layers;
-    const isMasked = counting.includes(write)
-      ? await namingLayer(write, masksIn(write.ufs, path, options.signal))
+    const isMasked = contributing.includes(write)
+      ? await withLayerName(write, whiteoutsIn(write.ufs, path, options.signal))
       : () => false;
     const counts = (name: string, layer: UnionLayer) =>
       !name.startsWith(markPrefix) && (layer === write || isMasked(name) !== true);
     for (let { after } = options; ; ) {
-      const { names, upTo } = await mergedNames(counting, path, { ...options, after, counts });
+      const { names, upTo } = await mergedNames(contributing, path, { ...options, after, counts });
       const entries = await Promise.all(
         names.map(async ({ name, shown }) => {
           const isSure = isMasked(name) !== undefined || isInLayer(write, shown);
-          const isShown = isSure || !(await this.#layers.hasMask(joined(path, name)));
+          const isShown = isSure || !(await this.#layers.hasWhiteout(joined(path, name)));
           return (isShown ? shown : undefined) ?? (await this.#entryOf(path, name, operation));
         }),
       );
@@ -147,7 +155,8 @@ export class UnionFileSystem implements UnderFileSystem {
     const operation = cannot(this, "write", path);
     this.#requireTarget(path, operation);
     const { write } = this.#layers;
-    if (isStagingPath(path)) return printIn(write, await write.ufs.write(path, source, options));
+    if (isStagingPath(path))
+      return unionFingerprint(write, await write.ufs.write(path, source, options));
     const target = await this.#layers.findToReplace(path, operation);
     const incoming = { size: options.size, mtime: options.attributes?.mtime };
     const expected = await this.#layers.prepareWrite(
@@ -158,11 +167,12 @@ export class UnionFileSystem implements UnderFileSystem {
     );
     await this.#layers.makeParents(path, controlOf(options));
     // Retain the write layer's copy of the old version, because it may be the only one left.
-    const keeps = options.keeps && (await this.#layers.printInWrite(path, options.keeps));
+    const keeps =
+      options.keeps && (await this.#layers.fingerprintInWriteLayer(path, options.keeps));
     // The write layer enforces its own condition, but knows nothing of the other layers.
     // A layer that has just failed to answer is not asked again: each try costs a timeout.
     const check = async () =>
-      needShown(
+      requireVisibleVersion(
         options.expected,
         (await this.#layers.findToReplace(path, operation)).found,
         operation,
@@ -172,16 +182,16 @@ export class UnionFileSystem implements UnderFileSystem {
     const properties = await this.#layers.inheritedProperties(path, target);
     const own = await write.ufs.write(path, checked, { ...options, properties, keeps, expected });
     await this.#layers.show(path, controlOf(options));
-    return printIn(write, own);
+    return unionFingerprint(write, own);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     this.#requireTarget(path, cannot(this, "delete the previous version of", path));
-    const own = await this.#layers.printInWrite(path, fingerprint);
+    const own = await this.#layers.fingerprintInWriteLayer(path, fingerprint);
     if (own !== undefined) await this.#layers.write.ufs.forgetReplaced(path, own);
   }
 
-  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     const operation = cannot(this, "delete", path);
     if (isStagingPath(path)) return this.#layers.write.ufs.delete(path, options);
     if (isUnlinkedPath(path)) {
@@ -201,17 +211,24 @@ export class UnionFileSystem implements UnderFileSystem {
     return { aside: false };
   }
 
-  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     return deleteEach(this, files, control);
   }
 
-  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
+  async rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     this.#requireTarget(from, operation);
     this.#requireTarget(to, operation);
-    needOutside(from, to, operation);
+    requireTargetOutsideSource(from, to, operation);
     const found = await this.#layers.find(from, operation);
-    needShown(options.source, found, operation);
+    requireVisibleVersion(options.source, found, operation);
     if (found !== undefined) {
       await this.#layers.makeParents(to, controlOf(options));
       if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, options);
@@ -219,7 +236,7 @@ export class UnionFileSystem implements UnderFileSystem {
       return { aside: false };
     }
     if ((await this.#layers.find(to, operation)) === undefined) {
-      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
     // An earlier attempt did the rename. Repeat it to get its result, then finish the cleanup.
     const moved = await this.#layers.write.ufs
@@ -233,7 +250,11 @@ export class UnionFileSystem implements UnderFileSystem {
     return moved;
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+  async mkdir(
+    path: string,
+    attributes?: UfsAttributes,
+    control: OperationControl = {},
+  ): Promise<void> {
     const operation = cannot(this, "make directory", path);
     this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
@@ -241,7 +262,7 @@ export class UnionFileSystem implements UnderFileSystem {
       throw new WeirError("AlreadyExists", `${operation}: there is a ${found.stat.kind}`);
     }
     const { write } = this.#layers;
-    if (found === undefined || found.counting.includes(write)) {
+    if (found === undefined || found.contributing.includes(write)) {
       await this.#layers.makeParents(path, control);
       await write.ufs.mkdir(path, attributes, control);
     } else if (attributes !== undefined) {
@@ -273,20 +294,20 @@ export class UnionFileSystem implements UnderFileSystem {
     const found = await this.#layers.find(path, operation);
     if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
     const { stat } = found;
-    needShown(control.expected, found, operation);
+    requireVisibleVersion(control.expected, found, operation);
     const options = { ...control, expected: control.expected && stat.fingerprint };
     let changed: string | undefined;
-    for (const layer of found.counting) {
+    for (const layer of found.contributing) {
       if (layer.ufs.readOnly) continue;
       const own = await changeAttributes(layer.ufs, path, { stat, attributes }, options);
-      if (layer === found.layer && own !== undefined) changed = printIn(layer, own);
+      if (layer === found.layer && own !== undefined) changed = unionFingerprint(layer, own);
     }
     return changed;
   }
 
   async checkWritable(): Promise<void> {
     const checks = this.#layers.all.map((layer) =>
-      namingLayer(layer, layer.ufs.checkWritable?.() ?? Promise.resolve()),
+      withLayerName(layer, layer.ufs.checkWritable?.() ?? Promise.resolve()),
     );
     await Promise.all(checks);
   }
@@ -296,7 +317,7 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Returns each layer's entry at a path. @throws WeirError if a layer is unreachable */
-  async whereIs(path: string): Promise<Whereabouts> {
+  async whereIs(path: string): Promise<LayerLocations> {
     const found = await this.#layers.find(path, cannot(this, "locate", path));
     const { all } = this.#layers;
     const stats = await Promise.all(all.map((layer) => this.#layers.statIn(layer, path)));
@@ -308,25 +329,26 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Returns the current fingerprint of version `known`, or undefined if it is not visible. */
-  async presentOf(path: string, known: string): Promise<string | undefined> {
+  async currentFingerprintOf(path: string, known: string): Promise<string | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
     if (found?.stat.kind !== "file") return undefined;
     const { layer, stat } = found;
     const isIt = await this.#layers.isKnownAs(path, known, layer, stat);
-    return isIt ? printIn(layer, stat.fingerprint) : undefined;
+    return isIt ? unionFingerprint(layer, stat.fingerprint) : undefined;
   }
 
   /**
    * Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer.
    */
-  async isCopy(
+  async hasReplica(
     path: string,
     { known, now }: { known: string; now: string },
-    control: Going,
+    control: OperationControl,
   ): Promise<boolean> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
-    if (found === undefined || printIn(found.layer, found.stat.fingerprint) !== now) return false;
-    await this.#layers.mendCopy(path, found.layer, found.stat, control);
+    if (found === undefined || unionFingerprint(found.layer, found.stat.fingerprint) !== now)
+      return false;
+    await this.#layers.repairProvenance(path, found.layer, found.stat, control);
     return await this.#layers.isKnownAs(path, known, found.layer, found.stat);
   }
 
@@ -338,9 +360,9 @@ export class UnionFileSystem implements UnderFileSystem {
 
   async #deleteFile(
     path: string,
-    shownNow: Found | undefined,
+    shownNow: VisibleEntry | undefined,
     options: FileRemoval,
-  ): Promise<FileEnd> {
+  ): Promise<FileDeleteResult> {
     const { fingerprint, aside } = options;
     const control = controlOf(options);
     const layers = this.#layers;
@@ -350,7 +372,8 @@ export class UnionFileSystem implements UnderFileSystem {
       await this.#deleteMasked(path, options);
       return { aside: await this.#isRetained(aside?.path) };
     }
-    if (fingerprint !== undefined) await layers.mendCopy(path, found.layer, found.stat, control);
+    if (fingerprint !== undefined)
+      await layers.repairProvenance(path, found.layer, found.stat, control);
     if (
       fingerprint !== undefined &&
       !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat))
@@ -378,7 +401,7 @@ export class UnionFileSystem implements UnderFileSystem {
       // The whiteout would expose a shadowed file in the write layer.
       if (found.layer !== layers.write)
         await layers.write.ufs.delete(path, { of: "file", ...control });
-      await layers.mask(path, control);
+      await layers.addWhiteout(path, control);
     }
     // Delete from the lowest priority up, so that no shadowed file becomes visible.
     let isAside = false;
@@ -415,12 +438,13 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Deletes an empty directory. Creates its whiteout before deleting the whiteouts inside it. */
-  async #deleteEmpty(path: string, options: Going): Promise<void> {
+  async #deleteEmpty(path: string, options: OperationControl): Promise<void> {
     const control = controlOf(options);
     const layers = this.#layers;
     const { entries } = await this.list(path, { limit: 1 });
     if (entries.length > 0) return;
-    if ((await layers.having(layers.others, path)).length > 0) await layers.mask(path, control);
+    if ((await layers.having(layers.others, path)).length > 0)
+      await layers.addWhiteout(path, control);
     for (const { ufs } of [...layers.all].reverse()) {
       if (ufs.readOnly) continue;
       if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, control);
@@ -430,10 +454,10 @@ export class UnionFileSystem implements UnderFileSystem {
 
   /** Renames a visible file. The target's parent must exist in the write layer. */
   async #moveFile(
-    found: Found,
+    found: VisibleEntry,
     from: string,
     to: string,
-    options: Move & Going,
+    options: Move & OperationControl,
   ): Promise<{ aside: boolean }> {
     const layers = this.#layers;
     const { write } = layers;
@@ -445,9 +469,10 @@ export class UnionFileSystem implements UnderFileSystem {
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
-    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, control);
-    if (isWriteLayers) await layers.mendCopy(from, write, found.stat, control);
-    const former = await formerOf(write.ufs, from, own);
+    if ((await layers.having(layers.others, from)).length > 0)
+      await layers.addWhiteout(from, control);
+    if (isWriteLayers) await layers.repairProvenance(from, write, found.stat, control);
+    const former = await previousFingerprints(write.ufs, from, own);
     if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
     const operation = cannotRename(this, from, to);
     const target = await layers.findToReplace(to, operation);
@@ -468,7 +493,7 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Makes the target visible and cleans up the source after a rename in the write layer. */
-  async #endMove(from: string, to: string, options: Move & Going): Promise<void> {
+  async #endMove(from: string, to: string, options: Move & OperationControl): Promise<void> {
     const layers = this.#layers;
     const control = controlOf(options);
     await layers.show(to, control);
@@ -481,11 +506,11 @@ export class UnionFileSystem implements UnderFileSystem {
    * Clears the target of a directory rename, deleting a directory that appears empty. Returns false
    * if the target has entries, which an interrupted attempt leaves behind.
    */
-  async #clearTarget(to: string, control: Going): Promise<boolean> {
+  async #clearTarget(to: string, control: OperationControl): Promise<boolean> {
     const layers = this.#layers;
     const { ufs } = layers.write;
     // Entries of other layers must never appear under the target.
-    if ((await layers.having(layers.others, to)).length > 0) await layers.mask(to, control);
+    if ((await layers.having(layers.others, to)).length > 0) await layers.addWhiteout(to, control);
     if ((await ufs.stat(to)) === undefined) return true;
     if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;
     await dropMarksIn(ufs, to, control);
@@ -494,15 +519,21 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /** Copies a tree up, then renames it. The rename is last because readers use the old path. */
-  async #moveTree(found: Found, from: string, to: string, options: Move & Going): Promise<void> {
+  async #moveTree(
+    found: VisibleEntry,
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<void> {
     const layers = this.#layers;
     const control = controlOf(options);
-    await gather(
+    await copyUpTree(
       { union: this, layers, control, operation: cannotRename(this, from, to) },
       from,
       found,
     );
-    if ((await layers.having(layers.others, from)).length > 0) await layers.mask(from, control);
+    if ((await layers.having(layers.others, from)).length > 0)
+      await layers.addWhiteout(from, control);
     if (await this.#clearTarget(to, control)) {
       await layers.write.ufs.rename(from, to, {
         of: "directory",
@@ -517,7 +548,12 @@ export class UnionFileSystem implements UnderFileSystem {
   /**
    * Moves entries one by one into a non-empty directory. Each is always at one of its two paths.
    */
-  async #mergeTree(found: Found, from: string, to: string, control: Going): Promise<void> {
+  async #mergeTree(
+    found: VisibleEntry,
+    from: string,
+    to: string,
+    control: OperationControl,
+  ): Promise<void> {
     const { mode, uid, gid } = found.stat;
     await this.#layers.write.ufs.setAttributes(to, { mode, uid, gid }, control);
     for (;;) {
@@ -534,7 +570,7 @@ export class UnionFileSystem implements UnderFileSystem {
 
   #requireTarget(path: string, operation: string): void {
     checkPath(path, operation);
-    needBelowRoot(path, operation);
+    requireBelowRoot(path, operation);
   }
 }
 
@@ -551,10 +587,10 @@ function joined(directory: string, name: string): string {
 }
 
 function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
-  return shown !== undefined && parsePrint(shown.fingerprint).layer === layer.name;
+  return shown !== undefined && parseUnionFingerprint(shown.fingerprint).layer === layer.name;
 }
 
 /** Extracts the cancellation and fencing options, to pass them to an operation's steps. */
-function controlOf({ signal, permit, outlives }: Going): Going {
-  return { signal, permit, outlives };
+function controlOf({ signal, permit, onStillRunning }: OperationControl): OperationControl {
+  return { signal, permit, onStillRunning };
 }

@@ -13,7 +13,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { markPrefix } from "../../lib/reserved-names.ts";
 import { contentPart, secondsOf } from "../local/stat.ts";
 import { splitPath } from "../paths.ts";
-import type { Going, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
+import type { OperationControl, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
 
 const whiteoutPrefix = `${markPrefix}mask-`;
 const provenancePrefix = `${markPrefix}from-`;
@@ -38,16 +38,24 @@ function ifTooLong(thrown: unknown): undefined {
   if (!hasCode(thrown, "NameTooLong")) throw thrown;
 }
 
-export async function hasMask(ufs: UnderFileSystem, path: string): Promise<boolean> {
+export async function hasWhiteout(ufs: UnderFileSystem, path: string): Promise<boolean> {
   return (await ufs.stat(markPath(whiteoutPrefix, path)).catch(ifTooLong)) !== undefined;
 }
 
-export async function putMask(ufs: UnderFileSystem, path: string, control: Going): Promise<void> {
+export async function putWhiteout(
+  ufs: UnderFileSystem,
+  path: string,
+  control: OperationControl,
+): Promise<void> {
   const { name } = splitPath(path);
   await putMark(ufs, markPath(whiteoutPrefix, path), Buffer.from(name, "latin1"), control);
 }
 
-export async function dropMask(ufs: UnderFileSystem, path: string, control: Going): Promise<void> {
+export async function dropWhiteout(
+  ufs: UnderFileSystem,
+  path: string,
+  control: OperationControl,
+): Promise<void> {
   await ufs.delete(markPath(whiteoutPrefix, path), { of: "file", ...control }).catch(ifTooLong);
 }
 
@@ -55,7 +63,7 @@ export async function dropMask(ufs: UnderFileSystem, path: string, control: Goin
 export async function dropMarksIn(
   ufs: UnderFileSystem,
   directory: string,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   for (;;) {
     if ((await ufs.stat(directory)) === undefined) return;
@@ -70,9 +78,9 @@ export async function dropMarksIn(
 
 /**
  * Loads a directory's whiteouts and returns a predicate on names. If there are too many to load,
- * the predicate returns undefined and the caller must use `hasMask`.
+ * the predicate returns undefined and the caller must use `hasWhiteout`.
  */
-export async function masksIn(
+export async function whiteoutsIn(
   ufs: UnderFileSystem,
   directory: string,
   signal: AbortSignal | undefined,
@@ -102,7 +110,7 @@ interface Provenance {
 type SizeAndMtime = Pick<UfsStat, "size" | "mtime">;
 
 /** Returns whether size and mtime match, allowing for the UFS rounding the time. */
-export function looksAlike(a: SizeAndMtime, b: SizeAndMtime): boolean {
+export function hasSameSizeAndMtime(a: SizeAndMtime, b: SizeAndMtime): boolean {
   return a.size === b.size && Math.abs(secondsOf(a.mtime) - secondsOf(b.mtime)) <= 0.001;
 }
 
@@ -117,11 +125,11 @@ export async function isCopyOf(
   path: string,
   { former, now }: { former: string; now: string },
 ): Promise<boolean> {
-  return (await formerOf(ufs, path, now)).some((each) => isSameContent(each, former));
+  return (await previousFingerprints(ufs, path, now)).some((each) => isSameContent(each, former));
 }
 
 /** Returns the recorded fingerprint of the copy of `former`, even if the copy was replaced. */
-export async function printOfCopy(
+export async function fingerprintOfCopy(
   ufs: UnderFileSystem,
   path: string,
   former: string,
@@ -131,17 +139,17 @@ export async function printOfCopy(
 }
 
 /** Returns the file's previous fingerprints, or [] if it changed after it was copied. */
-export async function formerOf(
+export async function previousFingerprints(
   ufs: UnderFileSystem,
   path: string,
   now: string,
 ): Promise<readonly string[]> {
   const found = await provenanceOf(ufs, path);
   if (found === undefined) return [];
-  if (await isStill(ufs, path, { known: found.now, now })) return found.former;
+  if (await isSameUfsVersion(ufs, path, { known: found.now, now })) return found.former;
   if (found.next === undefined) return [];
   const stat = await ufs.stat(path);
-  return stat?.fingerprint === now && looksAlike(stat, found.next) ? found.former : [];
+  return stat?.fingerprint === now && hasSameSizeAndMtime(stat, found.next) ? found.former : [];
 }
 
 /** Sets attributes and keeps the file's provenance valid, even if the call is interrupted. */
@@ -149,13 +157,13 @@ export async function changeAttributes(
   ufs: UnderFileSystem,
   path: string,
   { stat, attributes }: { stat: UfsStat; attributes: UfsAttributes },
-  control: Going,
+  control: OperationControl,
 ): Promise<string | undefined> {
   const { kind, size, fingerprint: now } = stat;
   const { mtime } = attributes;
   const change = () => ufs.setAttributes(path, attributes, control);
   if (kind !== "file" || mtime === undefined) return await change();
-  const former = await formerOf(ufs, path, now);
+  const former = await previousFingerprints(ufs, path, now);
   if (former.length === 0) return await change();
   await putProvenance(ufs, path, { former, now, next: { size, mtime } }, control);
   const changed = await change();
@@ -164,20 +172,20 @@ export async function changeAttributes(
 }
 
 /** Returns whether `known` and `now` denote the same version within one UFS, across renames. */
-export async function isStill(
+export async function isSameUfsVersion(
   ufs: UnderFileSystem,
   path: string,
   { known, now }: { known: string; now: string },
 ): Promise<boolean> {
   if (isSameContent(known, now)) return true;
-  return (await ufs.formerOf?.(path, now))?.includes(known) === true;
+  return (await ufs.previousFingerprints?.(path, now))?.includes(known) === true;
 }
 
 export async function putProvenance(
   ufs: UnderFileSystem,
   path: string,
   provenance: Provenance,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   const value = { ...provenance, former: provenance.former.slice(-maxFormer) };
   const content = Buffer.from(JSON.stringify(value));
@@ -187,7 +195,7 @@ export async function putProvenance(
 export async function dropProvenance(
   ufs: UnderFileSystem,
   path: string,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   await ufs.delete(markPath(provenancePrefix, path), { of: "file", ...control }).catch(ifTooLong);
 }
@@ -211,7 +219,7 @@ async function putMark(
   ufs: UnderFileSystem,
   path: string,
   content: Buffer,
-  control: Going,
+  control: OperationControl,
 ): Promise<void> {
   async function* source(): AsyncIterable<Uint8Array> {
     yield await Promise.resolve(content);

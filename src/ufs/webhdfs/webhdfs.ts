@@ -14,31 +14,31 @@ import { Readable } from "node:stream";
 import { userInfo } from "node:os";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
-import { authoritiesOf } from "../http/ca-certificates.ts";
-import { needExpected } from "../conditions.ts";
-import { connectionError, needPermit, refuseIfAborted } from "../errors.ts";
+import { loadCaCertificates } from "../http/ca-certificates.ts";
+import { requireExpected } from "../conditions.ts";
+import { connectionError, requirePermit, refuseIfAborted } from "../errors.ts";
 import { deleteEach } from "../batch-delete.ts";
 import { HostUsers } from "./host-users.ts";
-import { maxHoleBytes, needFewHoles } from "../holes.ts";
+import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
 import { discard, HttpClient } from "../http/client.ts";
 import {
   assertLength,
   cannot,
   cannotRename,
   componentsOf,
-  needBelowRoot,
-  needLasting,
-  needOutside,
-  placesOf,
+  requireBelowRoot,
+  rejectExchangePath,
+  requireTargetOutsideSource,
+  internalComponentsOf,
   replacedName,
-  shown,
+  quoteUfsPath,
   splitPath,
 } from "../paths.ts";
 import type {
   Conditional,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   ListOptions,
   Move,
   ReadOptions,
@@ -72,7 +72,7 @@ export async function openWebHdfs(
       "both user and delegation are set, expected only one: the token identifies the user",
     );
   }
-  const http = await HttpClient.create(await authoritiesOf(caFile, refuse));
+  const http = await HttpClient.create(await loadCaCertificates(caFile, refuse));
   const caller =
     delegation === undefined ? { "user.name": user ?? userInfo().username } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);
@@ -186,22 +186,22 @@ class WebHdfsFileSystem implements UnderFileSystem {
     options: WriteOptions,
   ): Promise<string> {
     const operation = cannot(this, "write", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const place = this.#targetOf(path, operation);
-    await needFewHoles(options, this.#maxHoleBytes, operation);
+    await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
     const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;
     const { size, keeps, signal } = options;
-    needPermit(options, operation);
+    requirePermit(options, operation);
     try {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
       const written = await this.#change(hidden, options.attributes ?? {}, operation);
       const present = await this.#hdfs.status(place, operation);
-      needExpected(options.expected, fingerprintIfAny(present), operation);
+      requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present !== undefined && fingerprintOf(present) === keeps) {
-        needPermit(options, operation);
+        requirePermit(options, operation);
         await this.#hdfs.rename(place, replacedPath(place), operation);
       }
-      needPermit(options, operation);
+      requirePermit(options, operation);
       await this.#hdfs.rename(hidden, place, operation);
       return fingerprintOf(written);
     } catch (thrown) {
@@ -219,7 +219,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
   }
 
-  async delete(path: string, options: Removal & Going): Promise<FileEnd> {
+  async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
     const operation = cannot(this, "delete", path);
     const place = isUnlinkedPath(path)
       ? this.#hdfsPathOf(path, operation)
@@ -228,14 +228,14 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const isDirectory = present?.type === "DIRECTORY";
     if (options.of !== "file") {
       if (!isDirectory) return { aside: false };
-      needPermit(options, operation);
+      requirePermit(options, operation);
       await this.#removeEmpty(place, options, operation);
       return { aside: false };
     }
     const isOther =
       options.fingerprint !== undefined && options.fingerprint !== fingerprintIfAny(present);
     if (present !== undefined && !isDirectory && !isOther) {
-      needPermit(options, operation);
+      requirePermit(options, operation);
       await this.#hdfs.remove(replacedPath(place), false, operation);
       if (options.aside === undefined) await this.#hdfs.remove(place, false, operation);
       else await this.#putAside(place, options.aside.path, options, operation);
@@ -244,26 +244,34 @@ class WebHdfsFileSystem implements UnderFileSystem {
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
   }
 
-  deleteFiles(files: readonly FileToRemove[], control: Going): Promise<readonly FileEnd[]> {
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     return deleteEach(this, files, control);
   }
 
-  async rename(from: string, to: string, options: Move & Going): Promise<{ aside: boolean }> {
+  async rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
     const [source, target] = [this.#targetOf(from, operation), this.#targetOf(to, operation)];
-    needOutside(from, to, operation);
+    requireTargetOutsideSource(from, to, operation);
     if (from === to) return { aside: false };
     const [moved, present] = await Promise.all([
       this.#hdfs.status(source, operation),
       this.#hdfs.status(target, operation),
     ]);
-    needExpected(options.source, fingerprintIfAny(moved), operation);
-    if (options.of === "file") needExpected(options.expected, fingerprintIfAny(present), operation);
+    requireExpected(options.source, fingerprintIfAny(moved), operation);
+    if (options.of === "file")
+      requireExpected(options.expected, fingerprintIfAny(present), operation);
     if (moved === undefined) {
       if (present !== undefined) return this.#asideOf(options.aside?.path, operation);
-      throw new WeirError("NotFound", `${operation}: there is no ${shown(from)}`);
+      throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
-    needPermit(options, operation);
+    requirePermit(options, operation);
     if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", operation);
     if (present?.type === "FILE" && options.aside !== undefined) {
       await this.#putAside(target, options.aside.path, options, operation);
@@ -276,29 +284,33 @@ class WebHdfsFileSystem implements UnderFileSystem {
           if (!hasCode(thrown, "NotFound")) throw thrown;
         });
     }
-    needPermit(options, operation);
+    requirePermit(options, operation);
     await this.#hdfs.rename(source, target, operation);
     return this.#asideOf(options.aside?.path, operation);
   }
 
-  async mkdir(path: string, attributes?: UfsAttributes, control: Going = {}): Promise<void> {
+  async mkdir(
+    path: string,
+    attributes?: UfsAttributes,
+    control: OperationControl = {},
+  ): Promise<void> {
     const operation = cannot(this, "make directory", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     const place = this.#targetOf(path, operation);
     const present = await this.#hdfs.status(place, operation);
     if (present !== undefined && present.type !== "DIRECTORY") {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
-    needPermit(control, operation);
+    requirePermit(control, operation);
     await this.#hdfs.makeDirectory(place, operation);
     if (attributes !== undefined) await this.#change(place, attributes, operation);
   }
 
-  async symlink(path: string, _target: string, control: Going = {}): Promise<void> {
+  async symlink(path: string, _target: string, control: OperationControl = {}): Promise<void> {
     const operation = cannot(this, "make symbolic link", path);
-    needLasting(path, operation);
+    rejectExchangePath(path, operation);
     this.#targetOf(path, operation);
-    needPermit(control, operation);
+    requirePermit(control, operation);
     throw new WeirError("NotSupported", `${operation}: HDFS has no symbolic links`);
   }
 
@@ -310,13 +322,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const operation = cannot(this, "change attributes of", path);
     const place = this.#hdfsPathOf(path, operation);
     if (control.expected !== undefined) {
-      needExpected(
+      requireExpected(
         control.expected,
         fingerprintIfAny(await this.#hdfs.status(place, operation)),
         operation,
       );
     }
-    needPermit(control, operation);
+    requirePermit(control, operation);
     return fingerprintIfAny(await this.#change(place, attributes, operation));
   }
 
@@ -394,13 +406,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async #putAside(
     place: string,
-    asidePath: string,
-    control: Going,
+    quarantinePath: string,
+    control: OperationControl,
     operation: string,
   ): Promise<void> {
     await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation);
-    needPermit(control, operation);
-    await this.#hdfs.rename(place, this.#hdfsPathOf(asidePath, operation), operation);
+    requirePermit(control, operation);
+    await this.#hdfs.rename(place, this.#hdfsPathOf(quarantinePath, operation), operation);
   }
 
   async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
@@ -411,15 +423,15 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   /** Deletes the directory if it contains only Weir's hidden files. */
-  async #removeEmpty(place: string, control: Going, operation: string): Promise<void> {
+  async #removeEmpty(place: string, control: OperationControl, operation: string): Promise<void> {
     const { statuses, left } = await this.#hdfs.list(place, "", operation);
     if (left > 0 || statuses.some(({ pathSuffix }) => !pathSuffix.startsWith(temporaryPrefix)))
       return;
     for (const { pathSuffix } of statuses) {
-      needPermit(control, operation);
+      requirePermit(control, operation);
       await this.#hdfs.remove(`${place}/${pathSuffix}`, false, operation);
     }
-    needPermit(control, operation);
+    requirePermit(control, operation);
     await this.#hdfs.remove(place, false, operation).catch((thrown: unknown) => {
       // Another client may have just created an entry.
       if (!hasCode(thrown, "NotEmpty")) throw thrown;
@@ -450,7 +462,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   #hdfsPathOf(path: string, operation: string): string {
     return (
       this.#root +
-      placesOf(path, operation)
+      internalComponentsOf(path, operation)
         .map((name) => `/${partOf(name)}`)
         .join("")
     );
@@ -458,7 +470,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   /** Resolves a path that is to be modified. Rejects the root and reserved names. */
   #targetOf(path: string, operation: string): string {
-    needBelowRoot(path, operation);
+    requireBelowRoot(path, operation);
     componentsOf(path, operation);
     return this.#hdfsPathOf(path, operation);
   }

@@ -8,7 +8,7 @@ const pageSize = 1000;
 /** Dirty replicas re-reported per heartbeat, round-robin, so that the leader can release them. */
 const dirtyPerHeartbeat = 500;
 
-type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "keptInTurn">;
+type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "dirtyReports">;
 
 export class Reporter {
   readonly #blockStore: Reported;
@@ -101,7 +101,7 @@ export class Reporter {
 
   #nextDirty(): readonly BlockFileReport[] {
     const found: BlockFileReport[] = [];
-    this.#dirty ??= this.#blockStore.keptInTurn();
+    this.#dirty ??= this.#blockStore.dirtyReports();
     while (found.length < dirtyPerHeartbeat) {
       const next = this.#dirty.next();
       if (next.done === true) {

@@ -30,7 +30,7 @@ export function isHang(error: unknown): boolean {
 }
 
 /** Whether the process temporarily ran out of a resource, such as file descriptors. */
-export function isLack(error: unknown): boolean {
+export function isResourceExhaustion(error: unknown): boolean {
   const { code = "" } = error as NodeJS.ErrnoException;
   return ["EMFILE", "ENFILE", "ENOMEM", "EAGAIN"].includes(code);
 }

@@ -150,8 +150,8 @@ export class ReplicaChecks {
     } finally {
       await file.close();
     }
-    if (!blockFile.isUnsure || blockFile.dropped) return;
-    blockFile.isUnsure = false;
+    if (!blockFile.isUnverified || blockFile.dropped) return;
+    blockFile.isUnverified = false;
     await writeSidecar(blockFile, { sync: false });
   }
 }

@@ -45,7 +45,7 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
     // Unverified replicas go first, because they cannot serve short-circuit reads until then.
     const unsure = new WeakSet<BlockFile>();
     for await (const blockFile of blockStore.inTurns(signal)) {
-      if (!blockFile.isUnsure) continue;
+      if (!blockFile.isUnverified) continue;
       unsure.add(blockFile);
       await compare(blockFile);
     }

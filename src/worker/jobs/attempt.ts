@@ -15,7 +15,7 @@ import type { Extent, FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
-import { makePlaces } from "./staging-paths.ts";
+import { createJobDirectories } from "./staging-paths.ts";
 import { inputTime, type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import type { StageOutput } from "../writeback/staging-tasks.ts";
@@ -52,7 +52,7 @@ export async function runJob(
   const root = join(options.scratchDir, String(task.epoch));
   const beganMs = performance.now();
   try {
-    const places = await makePlaces(root, task);
+    const places = await createJobDirectories(root, task);
     const { inputs, outputs } = places;
     await stageAll(task, inputs, options, signal);
     const attempt = { job, ...places, signal };

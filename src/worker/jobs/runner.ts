@@ -50,7 +50,7 @@ export async function openRunner(
     return { ...(await openEngine(settings.engine, { scratchDir, user, programs, logger })), user };
   }
   const groups = await JobGroups.open(jobCgroup, basename(scratchDir));
-  const limitsJobs = groups.isAble;
+  const limitsJobs = groups.canEnforceLimits;
   if (jobUser === undefined) {
     const runner = new LocalRunner({ groups, confinement: { programs } });
     return { runner, user: undefined, limitsJobs };

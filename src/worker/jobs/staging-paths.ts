@@ -20,7 +20,7 @@ type JobFiles = Pick<JobAttempt, "inputs" | "outputs">;
  * Creates `root`, its subdirectories and a traced job's placeholder files.
  * @throws WeirError `InvalidArgument` if a job with a mount point has a path that is not UTF-8
  */
-export async function makePlaces(
+export async function createJobDirectories(
   root: string,
   recorded: RecordedFiles,
 ): Promise<Omit<JobAttempt, "job" | "signal">> {
@@ -99,7 +99,7 @@ function textOf(name: string): string | undefined {
  * Rejects symlinks in output paths, which could make the worker read outside the sandbox.
  * @throws WeirError `JobFailed`
  */
-export async function needNoLinks({
+export async function requireNoLinks({
   root,
   outputs,
 }: Pick<JobAttempt, "root" | "outputs">): Promise<void> {

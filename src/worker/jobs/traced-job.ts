@@ -11,7 +11,7 @@ import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/r
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import { needNoLinks } from "./staging-paths.ts";
+import { requireNoLinks } from "./staging-paths.ts";
 
 /**
  * The mtime of inputs. Programs such as gzip and tar write it into outputs, which must not vary.
@@ -50,7 +50,7 @@ export async function runInTree(
     await verifyRerun({ ...options, mount, log, startsIn, inputs, staged, made });
   }
   if (outcome.exitCode !== 0) return outcome;
-  await needNoLinks(attempt);
+  await requireNoLinks(attempt);
   for await (const { path, isDirectory } of entriesOf(tree)) {
     if (staged.has(path) || made.has(path) || (isDirectory && !isRerun)) continue;
     throw differsFromRecord(`also made "${path}", which is not a recorded output`);

@@ -239,8 +239,9 @@ export class BlockLoader {
       logger.debug({ err: known }, "load failed");
       if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
       // If only the sidecar write failed, the block stays usable until the next restart.
-      const isThere = blockFile?.blocks.has(request.blockIndex) === true;
-      if (blockFile !== undefined && !isThere) blockStore.shrink(blockFile, request.blockLength);
+      const fitsBelowWatermark = blockFile?.blocks.has(request.blockIndex) === true;
+      if (blockFile !== undefined && !fitsBelowWatermark)
+        blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
     } finally {
       load.finish(undefined);
@@ -298,7 +299,7 @@ export class BlockLoader {
       return undefined;
     }
     // Skip caching rather than make readers wait for a move.
-    if (found?.stillness !== undefined) return undefined;
+    if (found?.exclusiveLock !== undefined) return undefined;
     // Register as a writer now, so that freeing space cannot evict this block file.
     if (found !== undefined) found.writers += 1;
     let blockFile = found;

@@ -59,7 +59,7 @@ export class BlockFile {
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
   /** Not synced before a reboot and not verified since, so every read must check checksums. */
-  isUnsure = false;
+  isUnverified = false;
   /** An fsync failed. The kernel may have dropped the dirty pages, so a retry proves nothing. */
   hasFailedSync = false;
   /** Only this process can write the file. Otherwise a former client might still append to it. */
@@ -75,7 +75,7 @@ export class BlockFile {
   /** Once set, operations in flight must not publish anything. */
   dropped = false;
   /** Exclusive lock held during a move or repair. Writers must wait for it to settle. */
-  stillness: Promise<void> | undefined = undefined;
+  exclusiveLock: Promise<void> | undefined = undefined;
   /** Old files that are retained for outstanding leases. */
   formerFiles: readonly FormerFile[] = noFiles;
   /** Serializes sidecar writes. */
@@ -127,7 +127,7 @@ export class BlockFile {
   }
 
   /** Rolls back to an earlier set of blocks, clearing the corrupt marks of removed ones. */
-  takeBack(blocks: Iterable<readonly [number, BlockInfo]>): void {
+  rollBackTo(blocks: Iterable<readonly [number, BlockInfo]>): void {
     this.blocks = new BlockTable(blocks);
     for (const index of this.#damaged) if (!this.blocks.has(index)) this.forgetDamaged(index);
   }
@@ -184,7 +184,7 @@ const sidecar = struct({
 });
 
 /** A decoded sidecar. `run` is its boot id if it was not synced. */
-export interface Described {
+export interface DecodedSidecar {
   readonly blockFile: BlockFile;
   readonly run: number | undefined;
 }
@@ -214,7 +214,7 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
 export function decodeSidecar(
   encoded: Buffer,
   place: { directory: TierDirectory; tier: Tier },
-): Described {
+): DecodedSidecar {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
   if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
     throw new WeirError("Corrupt", "Cannot read a block file's sidecar: its crc is wrong");

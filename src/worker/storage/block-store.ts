@@ -12,7 +12,7 @@ import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { ownTurn } from "../../lib/turns.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
@@ -149,7 +149,7 @@ export class BlockStore {
     for (const blockFile of this.#blockFiles.values()) {
       // Skip block files added during the iteration, which come last.
       if (left-- === 0 || signal.aborted) return;
-      if (left % perTurn === 0) await ownTurn();
+      if (left % perTurn === 0) await ownLoopIteration();
       yield blockFile;
     }
   }
@@ -162,7 +162,7 @@ export class BlockStore {
       .flatMap((directory) => {
         const { path, failure: reason, hangs } = directory;
         if (reason === undefined) return [];
-        const entry = { path, reason, blockFiles: this.keptIn(directory) };
+        const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
         return [hangs ? { ...entry, hangs } : entry];
       });
     if (damagedBlocks + failing.length === 0) return undefined;
@@ -222,7 +222,7 @@ export class BlockStore {
   }
 
   /** Returns and clears the promotion candidates, each with whether it was requested. */
-  takeReadAgain(): Iterable<readonly [BlockFile, boolean]> {
+  takePromotionCandidates(): Iterable<readonly [BlockFile, boolean]> {
     const taken = this.#promotionCandidates;
     this.#promotionCandidates = new Map();
     return taken;
@@ -345,11 +345,11 @@ export class BlockStore {
    * @throws WeirError `Busy` while the block file has a writer; otherwise as `ReplicaChecks.repair`
    */
   async repair(blockFile: BlockFile, read: ReadOthers): Promise<void> {
-    while (blockFile.stillness !== undefined) await blockFile.stillness;
+    while (blockFile.exclusiveLock !== undefined) await blockFile.exclusiveLock;
     if (blockFile.writers > 0) {
       throw new WeirError("Busy", `Cannot repair block file "${blockFile.key}": it is written to`);
     }
-    await this.placement.alone(blockFile, () => this.checks.repair(blockFile, read));
+    await this.placement.exclusively(blockFile, () => this.checks.repair(blockFile, read));
   }
 
   /**
@@ -357,14 +357,14 @@ export class BlockStore {
    * @throws as `syncData`
    */
   async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
-    while (blockFile.stillness !== undefined) await blockFile.stillness;
+    while (blockFile.exclusiveLock !== undefined) await blockFile.exclusiveLock;
     if (toDisk && !blockFile.directory.persistent) {
       await this.placement.moveToDisk(blockFile);
       return;
     }
     const { directory } = blockFile;
     if (!directory.persistent || blockFile.syncedRevision === blockFile.revision) return;
-    await this.placement.alone(blockFile, async () => {
+    await this.placement.exclusively(blockFile, async () => {
       const file = await directory.openFile(blockFile.path, "r+");
       try {
         await syncData(blockFile, file);
@@ -378,7 +378,7 @@ export class BlockStore {
   /** Frees files and space that only leases were holding. Call when a lease ends. */
   settleLeases(blockFile: BlockFile): void {
     this.#moves.settleLeases(blockFile);
-    if (isEvictable(blockFile)) this.space.lookAgain(blockFile.tier);
+    if (isEvictable(blockFile)) this.space.resetBackoff(blockFile.tier);
   }
 
   /** Makes blocks in the data file readable and records them in the sidecar. */
@@ -411,7 +411,7 @@ export class BlockStore {
     if (blockFile?.kept !== true || blockFile.writers > 0) return;
     blockFile.kept = false;
     this.#dirty.delete(blockFile);
-    this.space.lookAgain(blockFile.tier);
+    this.space.resetBackoff(blockFile.tier);
     this.#changed(blockFile);
     for (const blockIndex of [...blockFile.damaged]) this.#dropBlock(blockFile, blockIndex);
     await writeSidecar(blockFile, { sync: false });
@@ -444,10 +444,10 @@ export class BlockStore {
     this.#charge(blockFile, -blockFile.bytes);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
-    const { key, directory, stillness } = blockFile;
+    const { key, directory, exclusiveLock } = blockFile;
     this.#removals.add(key, directory, async () => {
       // Wait for a running move to clean up its own file, which has the same name.
-      await stillness;
+      await exclusiveLock;
       await blockFile.sidecarWrites.catch(() => undefined);
       await removeCopy(directory, key);
     });
@@ -469,7 +469,7 @@ export class BlockStore {
   }
 
   /** Lazily yields a report for each dirty block file. */
-  *keptInTurn(): Generator<BlockFileReport, undefined> {
+  *dirtyReports(): Generator<BlockFileReport, undefined> {
     for (const { id } of this.#dirty) {
       const report = this.report(id);
       if (report !== undefined) yield report;
@@ -477,7 +477,7 @@ export class BlockStore {
   }
 
   /** Counts the dirty block files in a directory. */
-  keptIn(directory: TierDirectory): number {
+  dirtyCountIn(directory: TierDirectory): number {
     return this.#dirty.countIn(directory);
   }
 

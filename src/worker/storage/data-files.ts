@@ -113,12 +113,12 @@ export async function removeCopy(directory: TierDirectory, key: string): Promise
 }
 
 /** Quarantines an unusable block file for manual recovery, as it may be the only replica. */
-export async function putAside(directory: TierDirectory, key: string): Promise<void> {
+export async function quarantine(directory: TierDirectory, key: string): Promise<void> {
   const path = directory.dataPath(key);
   const nowMs = Date.now();
   // Move the data first: startup would delete it if it had no sidecar.
   for (const file of [path, ...sidecarsOf(path)]) {
-    const target = join(directory.asidePath, `${nowMs}.${basename(file)}`);
+    const target = join(directory.quarantinePath, `${nowMs}.${basename(file)}`);
     await directory.call(() => rename(file, target)).catch(ignoreMissing);
   }
 }

@@ -44,7 +44,7 @@ export class FileRemovals {
       removal.isHeldUp = true;
       await before?.done;
       for (let isGone = false; !isGone; ) {
-        await new Promise<void>((resolve) => directory.whenAnswering(resolve));
+        await new Promise<void>((resolve) => directory.whenResponsive(resolve));
         isGone = await attempt().then(
           () => true,
           () => false,

@@ -6,7 +6,7 @@
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { BlockFile } from "./block-file.ts";
-import { copyData, putAside, removeCopy, removeSidecars, writeSidecar } from "./data-files.ts";
+import { copyData, quarantine, removeCopy, removeSidecars, writeSidecar } from "./data-files.ts";
 import type { Opened } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { FileRemovals } from "./file-removals.ts";
@@ -88,7 +88,7 @@ export class BlockFileMoves {
         throw error;
       }
     }
-    blockFile.isUnsure = false;
+    blockFile.isUnverified = false;
     blockFile.isStranded = false;
     blockFile.hasFailedSync = false;
     if (damaged.length === 0 || blockFile.dropped) {
@@ -100,7 +100,7 @@ export class BlockFileMoves {
     }
     // Quarantine the old file: more of it may be recoverable later.
     former.directory.usedBytes -= former.bytes;
-    await putAside(former.directory, blockFile.key).catch(() => undefined);
+    await quarantine(former.directory, blockFile.key).catch(() => undefined);
   }
 
   /** Deletes a block file's old files once it has no leases. */

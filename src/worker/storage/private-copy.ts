@@ -38,7 +38,7 @@ export async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile
     blockFile.isOwn = true;
   };
   try {
-    await blockStore.placement.alone(blockFile, replace);
+    await blockStore.placement.exclusively(blockFile, replace);
   } catch (error) {
     await removeFile(directory, copy).catch(() => undefined);
     throw error;

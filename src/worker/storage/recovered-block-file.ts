@@ -6,9 +6,9 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { checkBlock } from "./block-reader.ts";
 import { BlockTable } from "./block-table.ts";
-import { type BlockFile, crcUnitBytes, decodeSidecar, type Described } from "./block-file.ts";
-import { isMissing, putAside, removeCopy, writeSidecar } from "./data-files.ts";
-import { isDiskError, isHang, isLack } from "../integrity/disk-errors.ts";
+import { type BlockFile, crcUnitBytes, decodeSidecar, type DecodedSidecar } from "./block-file.ts";
+import { isMissing, quarantine, removeCopy, writeSidecar } from "./data-files.ts";
+import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { Tier } from "../tiers/tiers.ts";
@@ -35,7 +35,7 @@ export interface Found {
 /** Fast path for files that match their latest sidecar. Returns undefined if `load` is needed. */
 export function asDescribed(home: Home, key: string, files: ReadFiles): Found | undefined {
   const { sidecars, size, writtenMs } = files;
-  let known: readonly Described[];
+  let known: readonly DecodedSidecar[];
   try {
     known = describedBy(sidecars, home, key);
   } catch {
@@ -71,7 +71,7 @@ export async function load(named: Named): Promise<Found | undefined> {
   const { end } = blockFile;
   if (end === 0) throw new WeirError("Corrupt", `Nothing is left of block file "${key}"`);
   if (size > end) {
-    await trying(
+    await tolerateDiskError(
       directory,
       directory.call(() => truncate(path, end)),
     );
@@ -81,7 +81,7 @@ export async function load(named: Named): Promise<Found | undefined> {
 
 /** Picks the latest sidecar. `isVouchedFor` means that it is synced or from this boot. */
 function latestOf(
-  known: readonly Described[],
+  known: readonly DecodedSidecar[],
   { machineRun }: TierDirectory,
 ): { readonly blockFile: BlockFile; readonly isVouchedFor: boolean } | undefined {
   const [latest] = known;
@@ -91,25 +91,29 @@ function latestOf(
   const synced = known.find((each) => each.run === undefined);
   blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
   // Clean replicas are verified lazily, since reading them all could take hours.
-  blockFile.isUnsure = !blockFile.kept && !isVouchedFor;
+  blockFile.isUnverified = !blockFile.kept && !isVouchedFor;
   return { blockFile, isVouchedFor };
 }
 
 /** Decodes the sidecars of `key`, latest first. @throws WeirError as `decodeSidecar` */
-function describedBy(sidecars: readonly Buffer[], home: Home, key: string): readonly Described[] {
+function describedBy(
+  sidecars: readonly Buffer[],
+  home: Home,
+  key: string,
+): readonly DecodedSidecar[] {
   return sidecars
     .map((encoded) => decodeSidecar(encoded, home))
     .filter(({ blockFile }) => blockFile.key === key && blockFile.blocks.size > 0)
     .sort(latestFirst);
 }
 
-function latestFirst(one: Described, other: Described): number {
+function latestFirst(one: DecodedSidecar, other: DecodedSidecar): number {
   return other.blockFile.revision - one.blockFile.revision;
 }
 
 /** Reads a block file's valid sidecars, latest first. */
-async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<Described[]> {
-  const known: Described[] = [];
+async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<DecodedSidecar[]> {
+  const known: DecodedSidecar[] = [];
   let failure: unknown;
   const files = sidecarsOf(directory.dataPath(key));
   for (const file of isSynced ? files.slice(0, 1) : files) {
@@ -119,7 +123,7 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
       if (encoded.length === 0) continue;
       known.push(...describedBy([encoded], { directory, tier }, key));
     } catch (error) {
-      if (isLack(error) || isHang(error)) throw error;
+      if (isResourceExhaustion(error) || isHang(error)) throw error;
       if (!isMissing(error)) failure = error;
     }
   }
@@ -130,7 +134,7 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
 /** Trims a block file to its synced data plus later data up to the first corrupt unit. */
 async function keepIntact(
   { directory, key, logger }: Named,
-  known: readonly Described[],
+  known: readonly DecodedSidecar[],
   size: number,
 ): Promise<void> {
   const { blockFile } = known[0]!;
@@ -151,11 +155,12 @@ async function keepIntact(
         "the end of a block file was never synced",
       );
     }
-    if (directory.persistent) await trying(directory, file.datasync());
+    if (directory.persistent) await tolerateDiskError(directory, file.datasync());
   } finally {
     await file.close();
   }
-  if (blockFile.bytes > 0) await trying(directory, writeSidecar(blockFile, { sync: true }));
+  if (blockFile.bytes > 0)
+    await tolerateDiskError(directory, writeSidecar(blockFile, { sync: true }));
 }
 
 /** Returns the blocks of a written block file up to the first corruption. */
@@ -193,7 +198,7 @@ function lengthOf(blocks: BlockTable): number {
  * Chooses between two files left by an interrupted move: the later one or, for corrupt dirty data,
  * the more intact one. The other is deleted, or quarantined if the winner is incomplete.
  */
-export async function oneOf(one: Found, other: Found, logger: Logger): Promise<Found> {
+export async function resolveDuplicate(one: Found, other: Found, logger: Logger): Promise<Found> {
   const [later, earlier] =
     one.blockFile.revision > other.blockFile.revision ? [one, other] : [other, one];
   let chosen = later;
@@ -210,8 +215,8 @@ export async function oneOf(one: Found, other: Found, logger: Logger): Promise<F
   const { key, path } = chosen.blockFile;
   const spare = (chosen === later ? earlier : later).blockFile;
   logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
-  const isGoing = isWhole ? removeCopy(spare.directory, key) : putAside(spare.directory, key);
-  await trying(spare.directory, isGoing);
+  const isGoing = isWhole ? removeCopy(spare.directory, key) : quarantine(spare.directory, key);
+  await tolerateDiskError(spare.directory, isGoing);
   return chosen;
 }
 
@@ -220,7 +225,7 @@ async function intactLength(blockFile: BlockFile): Promise<number> {
   try {
     file = await blockFile.directory.openFile(blockFile.path, "r");
   } catch (error) {
-    if (isLack(error) || isHang(error)) throw error;
+    if (isResourceExhaustion(error) || isHang(error)) throw error;
     return 0;
   }
   try {
@@ -231,7 +236,10 @@ async function intactLength(blockFile: BlockFile): Promise<number> {
 }
 
 /** Awaits a write, recording disk errors instead of throwing: the data may still be readable. */
-export async function trying(directory: TierDirectory, change: Promise<void>): Promise<void> {
+export async function tolerateDiskError(
+  directory: TierDirectory,
+  change: Promise<void>,
+): Promise<void> {
   await change.catch((error: unknown) => {
     if (!isDiskError(error)) throw error;
     directory.noteError(error, "write");

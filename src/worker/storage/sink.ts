@@ -148,7 +148,8 @@ export class BlockFileWriters {
     const operation = `Cannot write block file "${key}"`;
     await this.#sinks.get(key)?.abort();
     let found = await this.#blockStore.lookUp(id);
-    for (; found?.stillness !== undefined; found = this.#blockStore.peek(id)) await found.stillness;
+    for (; found?.exclusiveLock !== undefined; found = this.#blockStore.peek(id))
+      await found.exclusiveLock;
     const length = found?.prefixLength ?? 0;
     if (found?.loaded === true || length !== resumeAt) {
       throw new WeirError(
@@ -437,7 +438,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       // Replace a synced sidecar durably, or after a power failure it would list truncated data.
       const sync = blockFile.syncedRevision > 0;
       if (sync) await syncData(blockFile, this.#file);
-      blockFile.takeBack(state.blocks);
+      blockFile.rollBackTo(state.blocks);
       await this.#blockStore.publish(blockFile, state.blocks, { sync });
     }
     await this.#file.truncate(state.length);

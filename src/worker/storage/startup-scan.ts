@@ -11,11 +11,18 @@ import { join } from "node:path";
 import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { ownTurn } from "../../lib/turns.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockFile } from "./block-file.ts";
-import { putAside, removeCopy, removeFile } from "./data-files.ts";
-import { isDiskError, isHang, isLack } from "../integrity/disk-errors.ts";
-import { asDescribed, type Found, type Home, load, oneOf, trying } from "./recovered-block-file.ts";
+import { quarantine, removeCopy, removeFile } from "./data-files.ts";
+import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
+import {
+  asDescribed,
+  type Found,
+  type Home,
+  load,
+  resolveDuplicate,
+  tolerateDiskError,
+} from "./recovered-block-file.ts";
 import { filesOf, type ReadFiles } from "./sidecar-files.ts";
 import { SidecarThread } from "./sidecar-thread.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
@@ -131,7 +138,7 @@ export class BlockFileScan {
   #await(directory: TierDirectory): void {
     if (this.#awaited.has(directory)) return;
     this.#awaited.add(directory);
-    directory.whenAnswering(() => {
+    directory.whenResponsive(() => {
       this.#awaited.delete(directory);
       void this.run();
     });
@@ -144,7 +151,7 @@ export class BlockFileScan {
         for (const name of names) {
           const [, key, unsynced] = fileName.exec(name) ?? [];
           if (key === undefined) {
-            await trying(directory, removeFile(directory, join(blockFilesPath, name)));
+            await tolerateDiskError(directory, removeFile(directory, join(blockFilesPath, name)));
           } else if (unsynced !== undefined) left.set(key, true);
           else if (!left.has(key)) left.set(key, false);
         }
@@ -155,7 +162,7 @@ export class BlockFileScan {
       directory.noteError(error, "write");
       if (!directory.hangs) return;
       this.#isListed = false;
-      directory.giveUp();
+      directory.disableUntilRestart();
     }
   }
 
@@ -183,7 +190,7 @@ export class BlockFileScan {
           const request = { path: directory.blockFilesPath, keys: page, withTwo };
           const files = filesOf(await directory.call(() => reader.read(request)));
           unread.push(...page.slice(files.length));
-          await ownTurn();
+          await ownLoopIteration();
           this.#takeRead(home, page, files);
         }
       } catch (err) {
@@ -223,17 +230,19 @@ export class BlockFileScan {
         const named = { directory, tier, key, isSynced: !isUnsynced, logger };
         const copy = await retryOnExhaustion(() => load(named));
         if (copy === undefined || isOfOtherSize(copy.blockFile, blockSizeBytes)) {
-          await trying(directory, removeCopy(directory, key));
+          await tolerateDiskError(directory, removeCopy(directory, key));
         } else {
           const other = chosen;
           chosen =
-            other === undefined ? copy : await retryOnExhaustion(() => oneOf(copy, other, logger));
+            other === undefined
+              ? copy
+              : await retryOnExhaustion(() => resolveDuplicate(copy, other, logger));
         }
       } catch (err) {
         if (isHang(err)) throw err;
         logger.error({ err, key }, "failed to recover a block file");
         // If quarantine fails, leave the files in place: they may be the only replica.
-        await putAside(directory, key).catch(() => undefined);
+        await quarantine(directory, key).catch(() => undefined);
       }
     }
     if (chosen !== undefined) found(chosen.blockFile, Date.now() - chosen.writtenMs);
@@ -276,7 +285,7 @@ async function retryOnExhaustion<T>(look: () => Promise<T>): Promise<T> {
     try {
       return await look();
     } catch (error) {
-      if (!isLack(error)) throw error;
+      if (!isResourceExhaustion(error)) throw error;
       await sleep(lackPauseMs);
     }
   }

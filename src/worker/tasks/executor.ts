@@ -31,7 +31,7 @@ export interface Attempt {
   readonly signal: AbortSignal;
   /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
   readonly permit: () => void;
-  readonly outlives: (ended: Promise<unknown>) => void;
+  readonly onStillRunning: (ended: Promise<unknown>) => void;
 }
 
 export class TaskExecutor {

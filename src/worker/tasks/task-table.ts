@@ -192,7 +192,7 @@ export class WorkerTasks {
   }
 
   #startJob(task: RunJobTask): void {
-    const free = { permit: () => undefined, outlives: () => undefined };
+    const free = { permit: () => undefined, onStillRunning: () => undefined };
     const run = this.#jobs.take(task, (signal) => this.#execute(task, { signal, ...free }));
     // Forget earlier task ids for the same attempt.
     for (const [taskId, each] of this.#running) if (each === run) this.#running.delete(taskId);
@@ -203,10 +203,10 @@ export class WorkerTasks {
   #run(
     task: Task,
     running: Running,
-    outlives: Attempt["outlives"] = () => undefined,
+    onStillRunning: Attempt["onStillRunning"] = () => undefined,
   ): Promise<TaskResult> {
     const permit = () => this.#permit(running);
-    return this.#execute(task, { signal: running.abort.signal, permit, outlives });
+    return this.#execute(task, { signal: running.abort.signal, permit, onStillRunning });
   }
 
   /** Runs a write-back task once earlier attempts and their UFS calls have ended. */
@@ -232,7 +232,7 @@ export class WorkerTasks {
     return result.then((answer) => {
       writebackEntry.hangs = hanging.length > 0;
       return answer.kind === "failed" && writebackEntry.hangs
-        ? { ...answer, goesOn: true }
+        ? { ...answer, isStillRunning: true }
         : answer;
     });
   }

@@ -7,10 +7,10 @@
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { ownTurn } from "../../lib/turns.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
-import { chooseLeavers, isEvictable } from "./eviction.ts";
+import { chooseDemotions, isEvictable } from "./eviction.ts";
 import type { Tier } from "./tiers.ts";
 
 const roundIntervalMs = 250;
@@ -55,10 +55,10 @@ export class Balancer {
         const isGone = await this.#awaitMove(blockFile, blockStore.placement.leave(blockFile));
         if (!isGone) this.#retryLater(blockFile);
         // Yield to the event loop during mass evictions.
-        await ownTurn();
+        await ownLoopIteration();
       }
     }
-    for (const [blockFile, isAsked] of blockStore.takeReadAgain()) {
+    for (const [blockFile, isAsked] of blockStore.takePromotionCandidates()) {
       if (signal.aborted) return;
       // The block file may still be loading; retry in the next round.
       if (isAsked && blockFile.writers > 0) blockStore.promoteSoon(blockFile);
@@ -78,7 +78,7 @@ export class Balancer {
       (isLast
         ? isEvictable(blockFile) && !space.pinned.has(blockFile.id.inode)
         : !placement.isPinnedHere(blockFile));
-    return chooseLeavers(tier.blockFiles, tier.usedBytes, space.watermarksOf(tier), canLeave);
+    return chooseDemotions(tier.blockFiles, tier.usedBytes, space.watermarksOf(tier), canLeave);
   }
 
   #mayMove(blockFile: BlockFile): boolean {

@@ -60,7 +60,7 @@ export class Capacity {
   }
 
   /** Whether `bytes` more leave a tier below its high watermark. */
-  isThere(tier: Tier, bytes: number): boolean {
+  fitsBelowWatermark(tier: Tier, bytes: number): boolean {
     return tier.isInService && tier.usedBytes + bytes <= this.watermarksOf(tier).highBytes;
   }
 
@@ -74,7 +74,7 @@ export class Capacity {
     const canHave = (tier: Tier) => this.make(tier, bytes, kept);
     return (
       tiers.find((tier) => tier.medium === medium && canHave(tier)) ??
-      tiers.find((tier) => this.isThere(tier, bytes)) ??
+      tiers.find((tier) => this.fitsBelowWatermark(tier, bytes)) ??
       tiers.find(canHave)
     );
   }
@@ -86,8 +86,8 @@ export class Capacity {
     const backoff = this.#backoff[kept ? "kept" : "cached"];
     const known = backoff.get(tier);
     const isAsMuch = known !== undefined && bytes >= known.bytes;
-    const isThere = tier.usedBytes + bytes <= tier.limitBytes;
-    if (isAsMuch && !isThere && beganMs < known.untilMs) return false;
+    const fitsBelowWatermark = tier.usedBytes + bytes <= tier.limitBytes;
+    if (isAsMuch && !fitsBelowWatermark && beganMs < known.untilMs) return false;
     if (this.#make(tier, bytes, tier.blockFiles, kept)) return true;
     if (tier.blockFiles.size > longSearchCount) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
@@ -97,7 +97,7 @@ export class Capacity {
   }
 
   /** Clears a tier's backoff. Call when one of its block files becomes evictable. */
-  lookAgain(tier: Tier): void {
+  resetBackoff(tier: Tier): void {
     for (const known of Object.values(this.#backoff)) known.delete(tier);
   }
 

@@ -13,7 +13,7 @@ import { createServer, type Server } from "node:net";
 import { join } from "node:path";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import { DiskCalls, type DiskLimits, usualDiskLimits } from "../../lib/os/disk-calls.ts";
+import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
 import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
 import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
@@ -59,7 +59,7 @@ export class TierDirectory {
     path: string,
     medium: Medium,
     machineRun: number,
-    limits: DiskLimits = usualDiskLimits,
+    limits: DiskLimits = defaultDiskLimits,
   ): Promise<TierDirectory> {
     const nonce = randomBytes(32).toString("hex");
     const calls = new DiskCalls(path, limits);
@@ -80,7 +80,7 @@ export class TierDirectory {
     }
     const directory = new TierDirectory({ path, medium, nonce, machineRun }, { lock, calls });
     directory.noteError(failure, "write");
-    if (calls.hangs) directory.giveUp();
+    if (calls.hangs) directory.disableUntilRestart();
     return directory;
   }
 
@@ -95,7 +95,7 @@ export class TierDirectory {
   }
 
   /** Disables the directory until restart, because it hung before its contents were known. */
-  giveUp(): void {
+  disableUntilRestart(): void {
     this.#failure ??= hanging;
   }
 
@@ -130,8 +130,8 @@ export class TierDirectory {
   }
 
   /** Calls `action` as soon as the disk is responsive, unless the directory is disabled. */
-  whenAnswering(action: () => void): void {
-    if (this.#failure !== hanging) this.#calls.whenAnswering(action);
+  whenResponsive(action: () => void): void {
+    if (this.#failure !== hanging) this.#calls.whenResponsive(action);
   }
 
   /** Free space, ignoring other directories on the same disk; `Infinity` until measured. */
@@ -179,7 +179,7 @@ export class TierDirectory {
   }
 
   /** The quarantine directory, which holds unusable files until an operator deletes them. */
-  get asidePath(): string {
+  get quarantinePath(): string {
     return join(this.path, "quarantine");
   }
 

@@ -70,7 +70,7 @@ export interface Watermarks {
  * Selects block files to demote from a tier above its high watermark. Skips any that would take it
  * below the low watermark, so that one very large file can stay cached.
  */
-export function chooseLeavers<T extends Candidate>(
+export function chooseDemotions<T extends Candidate>(
   coldestFirst: Iterable<T>,
   usedBytes: number,
   { highBytes, lowBytes }: Watermarks,

@@ -4,7 +4,7 @@ import type { Tier } from "./tiers.ts";
 
 const pollIntervalMs = 5000;
 
-export async function lookAtDisks(tiers: readonly Tier[]): Promise<void> {
+export async function refreshFreeSpace(tiers: readonly Tier[]): Promise<void> {
   await Promise.all(tiers.flatMap(({ directories }) => directories.map((each) => each.look())));
 }
 
@@ -14,7 +14,7 @@ export async function watchFreeSpace(
   signal: AbortSignal,
 ): Promise<void> {
   while (!signal.aborted) {
-    await lookAtDisks(tiers);
+    await refreshFreeSpace(tiers);
     await sleepOn(clock, pollIntervalMs, signal);
   }
 }

@@ -60,14 +60,16 @@ export class Placement {
     const isAllowed = (tier: Tier) =>
       tier.directoryFor(blockFile) !== undefined &&
       (blockFile.syncedRevision === 0 || isAllowedMedium(blockFile, tier.medium));
-    const hasSpace = (tier: Tier) =>
+    const hasFreeSlot = (tier: Tier) =>
       isAllowed(tier) &&
       space.make(tier, all, kept) &&
       (tier.directoryFor(blockFile)?.freeBytes ?? 0) >= all;
     for (const tier of inOrder) {
-      while (hasSpace(tier)) {
+      while (hasFreeSlot(tier)) {
         try {
-          await this.alone(blockFile, () => moves.move(blockFile, tier, { bytes, salvage: false }));
+          await this.exclusively(blockFile, () =>
+            moves.move(blockFile, tier, { bytes, salvage: false }),
+          );
           return true;
         } catch (error) {
           // A full disk is now marked as such, so the loop tries another.
@@ -133,7 +135,10 @@ export class Placement {
     const evictionScore = blockFile.tier.blockFiles.rankOf(blockFile)!;
     const tier = this.#below(blockFile)
       .filter((each) => this.#canTake(each, blockFile))
-      .find((each) => space.isThere(each, bytes) || space.makeOfColder(each, bytes, evictionScore));
+      .find(
+        (each) =>
+          space.fitsBelowWatermark(each, bytes) || space.makeOfColder(each, bytes, evictionScore),
+      );
     return this.#moveTo(tier, blockFile);
   }
 
@@ -153,24 +158,26 @@ export class Placement {
         space.pinned.get(blockFile.id.inode) === undefined &&
         this.#canTake(tier, blockFile);
       if (!isWorthIt()) continue;
-      if (!space.isThere(tier, blockFile.bytes)) await this.#clear(tier, blockFile, isAsked);
+      if (!space.fitsBelowWatermark(tier, blockFile.bytes))
+        await this.#clear(tier, blockFile, isAsked);
       // Check again: a write or another move may have started meanwhile.
-      if (isWorthIt() && space.isThere(tier, blockFile.bytes)) return this.#moveTo(tier, blockFile);
+      if (isWorthIt() && space.fitsBelowWatermark(tier, blockFile.bytes))
+        return this.#moveTo(tier, blockFile);
     }
     return false;
   }
 
   /** Runs `action` with exclusive write access to a block file. */
-  async alone(blockFile: BlockFile, action: () => Promise<void>): Promise<void> {
+  async exclusively(blockFile: BlockFile, action: () => Promise<void>): Promise<void> {
     blockFile.writers += 1;
     const acting = action();
-    blockFile.stillness = acting.catch(() => undefined);
+    blockFile.exclusiveLock = acting.catch(() => undefined);
     try {
       await acting;
     } finally {
       // Update both together, because waiters on the lock check `writers` next.
       blockFile.writers -= 1;
-      blockFile.stillness = undefined;
+      blockFile.exclusiveLock = undefined;
       // Every block may have been dropped as corrupt meanwhile.
       if (blockFile.blocks.size === 0 && blockFile.writers === 0) this.#options.drop(blockFile);
     }
@@ -224,7 +231,7 @@ export class Placement {
     if (tier === undefined) return false;
     const { moves, checks, changed } = this.#options;
     try {
-      await this.alone(blockFile, () => moves.move(blockFile, tier, { bytes: 0, salvage }));
+      await this.exclusively(blockFile, () => moves.move(blockFile, tier, { bytes: 0, salvage }));
     } catch (error) {
       if (hasCode(error, "Corrupt")) await checks.check(blockFile);
       throw error;

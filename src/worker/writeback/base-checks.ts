@@ -4,10 +4,10 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type BaseVersion, substitutePrefix } from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
 import { areSameBytes } from "../../ufs/conditions.ts";
-import type { Going, UfsStat, UfsTimestamp, UnderFileSystem } from "../../ufs/types.ts";
+import type { OperationControl, UfsStat, UfsTimestamp, UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
-import { isStill } from "../../ufs/union/whiteouts.ts";
+import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
 
 /** An object as a `stat` just found it. */
 export interface Seen extends UfsStat {
@@ -18,9 +18,9 @@ const pageLength = 1000;
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
-  readonly #attempt: Going;
+  readonly #attempt: OperationControl;
 
-  constructor(ufs: UnderFileSystem, attempt: Going) {
+  constructor(ufs: UnderFileSystem, attempt: OperationControl) {
     this.#ufs = ufs;
     this.#attempt = attempt;
   }
@@ -52,9 +52,9 @@ export class BaseChecks {
 
   async #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
     const ufs = this.#ufs;
-    if (await isStill(ufs, path, { known, now })) return true;
+    if (await isSameUfsVersion(ufs, path, { known, now })) return true;
     return (
-      ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#attempt))
+      ufs instanceof UnionFileSystem && (await ufs.hasReplica(path, { known, now }, this.#attempt))
     );
   }
 
@@ -70,7 +70,7 @@ export class BaseChecks {
   }
 
   /** Whether `target` equals `source`, as after an interrupted rename in an object store. */
-  async isCopy(target: Seen, source: Seen): Promise<boolean> {
+  async hasReplica(target: Seen, source: Seen): Promise<boolean> {
     if (await this.#isVersion(target, source.fingerprint)) return true;
     if (source.kind === "symlink") return source.target === target.target;
     return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
@@ -83,7 +83,7 @@ export class BaseChecks {
   /** Whether moving `source` onto `target` would replace anything but copies of its own files. */
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
-    if (source.kind !== "directory") return !(await this.isCopy(target, source));
+    if (source.kind !== "directory") return !(await this.hasReplica(target, source));
     const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
       const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });

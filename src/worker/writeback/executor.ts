@@ -15,13 +15,19 @@ import {
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
-import type { Expected, FileEnd, Going, UfsAttributes, UnderFileSystem } from "../../ufs/types.ts";
+import type {
+  Expected,
+  FileDeleteResult,
+  OperationControl,
+  UfsAttributes,
+  UnderFileSystem,
+} from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 
 type Of<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
-type Attempt = Going & { readonly signal: AbortSignal };
+type Attempt = OperationControl & { readonly signal: AbortSignal };
 
 export interface FileSources {
   /** Reads a whole file. Unavailable bytes of the write `lost` are read as zeros. */
@@ -219,7 +225,7 @@ export class WritebackExecutor {
   async #deletable(
     path: string,
     base: BaseVersion | undefined,
-  ): Promise<string | undefined | FileEnd> {
+  ): Promise<string | undefined | FileDeleteResult> {
     if (base === undefined) return undefined;
     const known = base.object?.fingerprint;
     if (base.target === undefined && base.uploads.length === 0) return known ?? { aside: false };
@@ -244,7 +250,7 @@ export class WritebackExecutor {
   }
 
   async #deleteFiles({ files }: Of<"deleteFiles">): Promise<Outcome> {
-    const ends = new Map<number, FileEnd>();
+    const ends = new Map<number, FileDeleteResult>();
     const wanted = [];
     for (const { op, path, base, aside } of files) {
       const fingerprint = await this.#deletable(path, base);
@@ -270,7 +276,7 @@ export class WritebackExecutor {
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
       const expected = await this.#replaceable(to, targetBase, (seen) =>
-        checks.isCopy(seen, source),
+        checks.hasReplica(seen, source),
       );
       if (expected === false) return occupied(to);
       const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });
@@ -291,7 +297,7 @@ export class WritebackExecutor {
     const ufs = this.#ufs;
     const stored = versionOf(moved);
     if (ufs instanceof UnionFileSystem) {
-      return { stored, fingerprint: known && (await ufs.presentOf(to, known)) };
+      return { stored, fingerprint: known && (await ufs.currentFingerprintOf(to, known)) };
     }
     const stat = ufs.uri.startsWith("file:") ? await ufs.stat(to) : undefined;
     return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };

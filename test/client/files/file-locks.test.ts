@@ -94,7 +94,7 @@ describe("file locks", () => {
     await handle.close();
   });
 
-  it("stay intact if a partial unlock would exceed the file's lock limit", async () => {
+  it("stay intact if a partial unlock would exceed the file's lock limit [slow]", async () => {
     const shared = { ...exclusive, isExclusive: false };
     const { session } = clients[1]!;
     const others = Array.from({ length: maxHeld - 1 }, (_, i) => {

@@ -70,7 +70,7 @@ describe("an open file", () => {
     const host = {
       ...{ reads: {}, writes: { synced: new SyncedVersions() } },
       freshStatus: async () => status,
-      syncKept: async () => {
+      syncDirtyData: async () => {
         synced.push(status.version);
         return status.version;
       },

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type AnswerTime, MetadataCache } from "../../../src/client/metadata/cache.ts";
+import { type ResponseFreshness, MetadataCache } from "../../../src/client/metadata/cache.ts";
 import type { Clock } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
@@ -13,7 +13,7 @@ interface Set {
   readonly cache: MetadataCache;
   readonly pass: (ms: number) => void;
   /** Returns the timing of a response at log index `index` to a request sent now. */
-  readonly at: (index: number) => AnswerTime;
+  readonly at: (index: number) => ResponseFreshness;
 }
 
 function set(): Set {
@@ -26,7 +26,7 @@ function set(): Set {
   const pass = (ms: number) => {
     nowMs += ms;
   };
-  const at = (index: number) => ({ index, askedMs: nowMs });
+  const at = (index: number) => ({ index, requestedAtMs: nowMs });
   return { cache: new MetadataCache(clock, 10), pass, at };
 }
 
@@ -157,7 +157,7 @@ describe("the metadata cache", () => {
       cache.putPostOpAttributes(told, {
         commands: [create],
         results: [result],
-        askedMs: at(0).askedMs,
+        requestedAtMs: at(0).requestedAtMs,
       });
       cache.putResult(status(1), at(6));
       cache.putNameResult(root, "a", inode, at(6));
@@ -223,7 +223,7 @@ describe("the metadata cache", () => {
     cache.onLive(true, 4);
     pass(9000);
     cache.onConfirmed(10_000);
-    cache.putAbsence(root, "c", { ...cache.mark(), askedMs: mark.askedMs });
+    cache.putAbsence(root, "c", { ...cache.mark(), requestedAtMs: mark.requestedAtMs });
     assert.equal(cache.name(root, "c"), undefined, "absences as well");
   });
 

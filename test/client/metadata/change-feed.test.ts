@@ -100,7 +100,7 @@ describe("the change feed of a client", () => {
     }
   }
 
-  const at = (index: number) => ({ index, askedMs: clock.monotonicMs() });
+  const at = (index: number) => ({ index, requestedAtMs: clock.monotonicMs() });
   const put = () => cache.putStatus(status(1), at(masters[0]!.appliedIndex));
 
   it("keeps the cache valid as long as the feed is confirmed", async () => {

@@ -62,7 +62,10 @@ describe("a cached response", () => {
 
   it("does not resolve a name to a file known to be unlinked, even before the feed reports it", async () => {
     await client.lookup(rootInodeId, "f21");
-    cache.putStatus({ ...statusOf(inodes[0]!), nlink: 0 }, { index, askedMs: clock.monotonicMs() });
+    cache.putStatus(
+      { ...statusOf(inodes[0]!), nlink: 0 },
+      { index, requestedAtMs: clock.monotonicMs() },
+    );
     assert.equal((await client.lookup(rootInodeId, "f21")).nlink, 1);
   });
 

@@ -143,7 +143,7 @@ describe("a short-circuit read", () => {
     answer();
   });
 
-  it("closes its descriptors when the worker and its leases are gone", async () => {
+  it("closes its descriptors when the worker and its leases are gone [slow]", async () => {
     await storage.open(blockFile, [worker], 10);
     await server.close();
     await eventually(
@@ -152,7 +152,7 @@ describe("a short-circuit read", () => {
     );
   });
 
-  it("reacquires the lease of a held file after a reconnect, until the file is released", async () => {
+  it("reacquires the lease of a held file after a reconnect, until the file is released [slow]", async () => {
     assert.equal(await storage.hold(blockFile, [worker], 10), undefined, "its file has more");
     await storage.close();
     storage = makeStorage();
@@ -169,7 +169,7 @@ describe("a short-circuit read", () => {
     assert.deepEqual(calls, []);
   });
 
-  it("releases the leases of idle files, but not of files being read or held", async () => {
+  it("releases the leases of idle files, but not of files being read or held [slow]", async () => {
     [offset, length] = [0, 15];
     const [read, held] = [8, 9].map((inode) => ({ ...blockFile, inode: inode as InodeId }));
     await storage.open(read!, [worker], 15);

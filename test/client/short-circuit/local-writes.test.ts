@@ -5,12 +5,12 @@ import { open, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { blockFileName } from "../../../src/blocks/types.ts";
 import { BlockFileOpener } from "../../../src/client/write/block-file-opener.ts";
-import { SharedWorkers } from "../../../src/client/short-circuit/colocated-workers.ts";
+import { ColocatedWorkers } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { currentMachineRun } from "../../../src/lib/os/boot-id.ts";
+import { currentBootId } from "../../../src/lib/os/boot-id.ts";
 import { RpcClient } from "../../../src/rpc/transport/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../../src/rpc/transport/server.ts";
@@ -43,14 +43,14 @@ describe("a short-circuit write", () => {
   let leases: BlockLeases;
   let server: RpcServer;
   let client: RpcClient;
-  let sharing: SharedWorkers;
+  let sharing: ColocatedWorkers;
   let opener: BlockFileOpener;
   /** Receives the data sent over NATS. */
   let streamed: MemoryBlocks;
 
   const start = async (quotas: [number, number] = [8 * MiB, 8 * MiB], port = 0) => {
     const tiers = twoTiers(root.path, quotas);
-    ({ blockStore, writers } = await openStore(tiers, await currentMachineRun(), blockBytes));
+    ({ blockStore, writers } = await openStore(tiers, await currentBootId(), blockBytes));
     leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: 30_000 });
     server = await RpcServer.listen({ host: "127.0.0.1", port, logger: silentLogger });
     const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
@@ -68,7 +68,7 @@ describe("a short-circuit write", () => {
     await blockStore.close();
   };
   const share = (diskTimeoutMs: number): void => {
-    sharing = new SharedWorkers({
+    sharing = new ColocatedWorkers({
       ...{ clock: systemClock, logger: silentLogger },
       workers: {
         get: (worker) =>
@@ -162,7 +162,7 @@ describe("a short-circuit write", () => {
   it("requires proof of shared storage, and is restricted to the client that started it", async () => {
     const stranger = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const options = { deadlineMs: 5000 };
-    const request = { blockFile: id, machineRun: await currentMachineRun() };
+    const request = { blockFile: id, machineRun: await currentBootId() };
     assert.deepEqual(await stranger.call(workerApi.beginBlockFile, request, options), {
       begun: undefined,
     });
@@ -290,7 +290,7 @@ describe("a short-circuit write", () => {
       await writer.flush({ sync: false });
       assert.equal(String(streamed.blockFiles.get("7.100")), "bytes");
       streamed.blockFiles.clear();
-      (await sharing.prove(here))!.unfitUntilMs = 0;
+      (await sharing.prove(here))!.writesDisabledUntilMs = 0;
     }
     for (const each of [path, join(root.path, "elsewhere")])
       assert.equal((await stat(each)).size, 0);

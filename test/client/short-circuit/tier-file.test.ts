@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { type FileHandle, open, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { OwnFile } from "../../../src/client/short-circuit/tier-file.ts";
-import { SharedWorker } from "../../../src/client/short-circuit/colocated-workers.ts";
+import { WritableTierFile } from "../../../src/client/short-circuit/tier-file.ts";
+import { ColocatedWorker } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import type { RpcClient } from "../../../src/rpc/transport/client.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
@@ -16,10 +16,10 @@ describe("a tier file written directly by a client", () => {
       const handles = Object.getPrototypeOf(made) as FileHandle;
       await made.close();
       const calls = new DiskCalls(directory, { callMs: 30_000, maxAtOnce: 1 });
-      const shared = new SharedWorker({} as RpcClient, [
+      const shared = new ColocatedWorker({} as RpcClient, [
         { path: directory, inMemory: false, calls },
       ]);
-      const file = await OwnFile.open(shared, { path, fileId: (await stat(path)).ino });
+      const file = await WritableTierFile.open(shared, { path, fileId: (await stat(path)).ino });
       // Chunks end before, at and after the boundary of a short write.
       const chunks = [3, 4, 20, 1, 9].map((length) => randomBytes(length));
       const writev = Reflect.get(handles, "writev");

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { chooseChain, type Wanted } from "../../../src/client/write/chain.ts";
+import { chooseChain, type ChainRequest } from "../../../src/client/write/chain.ts";
 import type { Candidate } from "../../../src/client/write/placement.ts";
 import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 
@@ -19,7 +19,7 @@ function candidate(id: number, freeBytes: number, rest: Partial<Candidate> = {})
 function chosen(
   candidates: readonly Candidate[],
   writeReplicas: number,
-  more: Partial<Wanted> = {},
+  more: Partial<ChainRequest> = {},
 ): WorkerId[] {
   const wanted = { placement: "local", inode: 5 as InodeId, turn: 0, attempt: 0 } as const;
   return chooseChain(candidates, { ...wanted, writeReplicas, ...more });

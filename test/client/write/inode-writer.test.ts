@@ -69,7 +69,7 @@ class FakeFile {
   late: ClientCommand | undefined;
   /** No leader answers. */
   silent = false;
-  hearsRecalls = true;
+  receivesRecalls = true;
   /** Number of space requests until write-back frees space. With 0, space is never freed. */
   persists = 0;
   /** Number of commits to reject because part of the file is still being removed. */
@@ -117,13 +117,13 @@ class FakeFile {
       },
       blockSizeBytes: async () => blockSizeBytes,
       getStatus: async () => this.status,
-      makeWhole: async () => {
-        this.commands.push("makeWhole");
+      recoverIfLost: async () => {
+        this.commands.push("recoverIfLost");
       },
       onCommitted: ({ version }, _, from) => this.made.push([from, version]),
       onLeased: () => undefined,
       spent: this.spent,
-      hearsRecalls: () => this.hearsRecalls,
+      receivesRecalls: () => this.receivesRecalls,
       inBackground: () => undefined,
       onFailure: (_, error) => this.failures.push(error),
     };
@@ -156,7 +156,7 @@ class FakeFile {
     const index = ++this.#index;
     return {
       index,
-      askedMs: systemClock.monotonicMs(),
+      requestedAtMs: systemClock.monotonicMs(),
       position: (index * 1024) as Position,
       results: commands.map((command, place) => this.#apply(command, index * 1024 + place)),
     };
@@ -387,7 +387,7 @@ describe("the writer of a file", () => {
     assert.deepEqual(file.commands, ["lease", "commit"]);
   });
 
-  it("waits until its deadline for enough holders under a strict policy", async () => {
+  it("waits until its deadline for enough holders under a strict policy [slow]", async () => {
     file.isStrict = true;
     file.holders = [1];
     file.workers = [1 as WorkerId];
@@ -420,8 +420,8 @@ describe("the writer of a file", () => {
       return derived.commands;
     };
     const x = Buffer.from("x");
-    assert.deepEqual(await commandsOf((of) => of.write(undefined, x)), ["makeWhole", "lease"]);
-    assert.deepEqual(await commandsOf((of) => of.truncate(3)), ["makeWhole", "truncate"]);
+    assert.deepEqual(await commandsOf((of) => of.write(undefined, x)), ["recoverIfLost", "lease"]);
+    assert.deepEqual(await commandsOf((of) => of.truncate(3)), ["recoverIfLost", "truncate"]);
     const replaced = await commandsOf(async (of) => {
       await of.truncate(0);
       await of.write(0, x);
@@ -459,8 +459,8 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "");
   });
 
-  it("does not retain a lease while it cannot receive recalls", async () => {
-    file.hearsRecalls = false;
+  it("does not retain a lease while it cannot receive recalls [slow]", async () => {
+    file.receivesRecalls = false;
     await writer.write(0, Buffer.from("mine"));
     await eventually("the lease to be let go", async () => file.lease === undefined || undefined);
     assert.equal(file.content().toString(), "mine");
@@ -490,7 +490,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "x");
   });
 
-  it("rewrites all data under a new write id if the chain fails at any step", async () => {
+  it("rewrites all data under a new write id if the chain fails at any step [slow]", async () => {
     for (let step = 1; step <= 5; step++) {
       file = new FakeFile();
       writer = new InodeWriter(file.targets, file.status);
@@ -565,7 +565,7 @@ describe("the writer of a file", () => {
     const writers = Array.from({ length: 64 }, () => ({}));
     for (const each of writers) budget.hold(each);
     assert(writers.length * budget.shareBytes <= 8 * alone);
-    for (const each of writers) budget.letGo(each);
+    for (const each of writers) budget.release(each);
     assert.equal(budget.shareBytes, alone);
     const file = new FakeFile();
     const targets = {
@@ -722,7 +722,7 @@ describe("the writer of a file", () => {
     await assert.rejects(writer.flush({ release: false, sync: true }), { code: "Unavailable" });
   });
 
-  it("fails with NoSpace when successive chains are full", async () => {
+  it("fails with NoSpace when successive chains are full [slow]", async () => {
     writer = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
     file.blocks.down.add(1 as WorkerId);
     file.blocks.failWith = new WeirError("NoSpace", "Cannot write: the tiers are full");
@@ -746,7 +746,7 @@ describe("the writer of a file", () => {
     assert.equal(file.content().length, 0);
   });
 
-  it("commits in the background, and blocks writes at its buffer limit", async () => {
+  it("commits in the background, and blocks writes at its buffer limit [slow]", async () => {
     const chunk = Buffer.alloc(8 * 1024 * 1024, 1);
     // 64 MiB.
     const maxChunks = 8;
@@ -763,7 +763,7 @@ describe("the writer of a file", () => {
     assert.equal(file.status.size, (2 * maxChunks + 1) * chunk.length);
   });
 
-  it("A3, A4: matches a local file under random writes, appends, truncates, flushes and faults", async () => {
+  it("A3, A4: matches a local file under random writes, appends, truncates, flushes and faults [slow]", async () => {
     const step = fc.oneof(
       fc.record({
         kind: fc.constant("write" as const),
@@ -865,7 +865,7 @@ describe("the writer of a large file whose workers stall", () => {
     assert.equal(await takenAfter(15, 100), 15);
   });
 
-  it("buffers at most 32 MiB at any throughput, even if a commit starts meanwhile", async () => {
+  it("buffers at most 32 MiB at any throughput, even if a commit starts meanwhile [slow]", async () => {
     assert.equal(await takenAfter(30, 0), 32);
     assert.equal(await takenAfter(48, 0), 32);
   });

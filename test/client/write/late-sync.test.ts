@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { syncKept } from "../../../src/client/write/late-sync.ts";
+import { syncDirtyData } from "../../../src/client/write/late-sync.ts";
 import type { Workers } from "../../../src/client/workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -49,7 +49,7 @@ describe("fsync of previously committed data", () => {
     });
     const nothing = async () => [];
     const workers = { live: nothing, refresh: nothing, get: (id: number) => id, connection };
-    return syncKept(5 as InodeId, {
+    return syncDirtyData(5 as InodeId, {
       ...{ layouts: { dirtyBlockFiles }, workers: workers as unknown as Workers },
       ...{ clock: systemClock, operationTimeoutMs: 1000 },
     });
@@ -69,7 +69,7 @@ describe("fsync of previously committed data", () => {
     await assert.rejects(sync(...told), { code: "Unavailable" });
   });
 
-  it("waits for an unavailable holder until the deadline", async () => {
+  it("waits for an unavailable holder until the deadline [slow]", async () => {
     awayCalls = 1;
     assert.equal(await sync([6]), 2);
     awayCalls = Infinity;

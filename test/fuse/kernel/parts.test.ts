@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { DirectoryStream } from "../../../src/fuse/kernel/directory-stream.ts";
 import { PageCache, type Use } from "../../../src/fuse/kernel/page-cache.ts";
 import { openFlag } from "../../../src/fuse/kernel/protocol/structures.ts";
-import { Unanswered } from "../../../src/fuse/kernel/in-flight.ts";
+import { PendingRequests } from "../../../src/fuse/kernel/in-flight.ts";
 import { OwnVersions } from "../../../src/client/files/own-versions.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
@@ -61,7 +61,7 @@ describe("A paginated directory stream", () => {
     assert.equal(await nameAt(stream, 0), "0000025", "a new reading begins with what there is now");
   });
 
-  it("seeks back to any position in a large directory with bounded memory", async () => {
+  it("seeks back to any position in a large directory with bounded memory [slow]", async () => {
     const names = numbered(0, 21_000);
     const stream = new DirectoryStream(async function* (after = "") {
       for (let i = after === "" ? 0 : Number(after) + 1; i < names.length; i++) {
@@ -156,7 +156,7 @@ describe("The kernel page cache", () => {
 
   it("is not dropped by an open during writes, or after a file was filled with direct I/O", () => {
     const pages = new PageCache(() => true);
-    pages.mayWritePast = true;
+    pages.allowsDirectWrites = true;
     pages.open(1, { ...statusOfFile(inode, 1), size: 0 }, { writes: true });
     pages.close(1);
     const filled = { ...statusOfFile(inode, 2), size: 9 };
@@ -174,7 +174,7 @@ describe("The kernel page cache", () => {
       return flags & directIo;
     };
     assert.equal(flagsAlone(empty, writer), 0, "the kernel is too old");
-    pages.mayWritePast = true;
+    pages.allowsDirectWrites = true;
     assert.equal(flagsAlone(empty, writer), directIo);
     assert.equal(flagsAlone({ ...empty, size: 1 }, writer), 0);
     assert.equal(flagsAlone(empty, { ...writer, ...reader }), 0);
@@ -201,7 +201,7 @@ describe("Request interrupts", () => {
       timers.push(callback);
       return () => undefined;
     };
-    const unanswered = new Unanswered({
+    const unanswered = new PendingRequests({
       clock: { monotonicMs: () => 0, wallMs: () => 0, after },
       isDying: (pid) => dying.has(pid),
       onKilled: (unique) => killed.push(unique),

@@ -66,7 +66,7 @@ class ServedFiles {
       service: new Service(parts),
       ...{ clock: systemClock, logger: silentLogger, areLocksShared: true },
       activity: new Activity(systemClock),
-      isPassing: false,
+      isUnlikelyReused: false,
       ...{ onReady: () => undefined, onGone: () => undefined },
     });
   }

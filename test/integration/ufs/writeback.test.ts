@@ -32,7 +32,7 @@ import {
 } from "../support/ufs-faults.ts";
 import { TreeWorkload } from "../support/tree-workload.ts";
 
-const seed = Number(process.env["EFFECTS_SEED"] ?? Date.now() % 1_000_000);
+const seed = Number(process.env["WRITEBACK_SEED"] ?? Date.now() % 1_000_000);
 /** Number of changes per client before a fault, and again during recovery. */
 const changesAtOnce = 6;
 

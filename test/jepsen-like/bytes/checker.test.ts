@@ -170,7 +170,7 @@ describe("the checker of bytes", () => {
     assert.equal(wrong(written, operation(whole, failed, [4, 5], lastReader)).length, 1);
   });
 
-  it("accepts what clients see of files that are as they should be, whatever is in doubt", () => {
+  it("accepts what clients see of files that are as they should be, whatever is in doubt [slow]", () => {
     fc.assert(
       fc.property(fc.nat(), (seed) => {
         const { history } = soundRun(seed);
@@ -180,7 +180,7 @@ describe("the checker of bytes", () => {
     );
   });
 
-  it("finds one lost change among many", () => {
+  it("finds one lost change among many [slow]", () => {
     fc.assert(
       fc.property(fc.nat(), (seed) => {
         const { history, files } = soundRun(seed);

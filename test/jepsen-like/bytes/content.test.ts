@@ -15,7 +15,7 @@ const pieces = fc.record({ noise: fc.nat(3), from: fc.nat(2_000_000), length: le
 const contents = fc.array(pieces, { maxLength: 4 });
 
 describe("the content of files in fault runs", () => {
-  it("is the same bytes, whether pieces are changed or the bytes", () => {
+  it("is the same bytes, whether pieces are changed or the bytes [slow]", () => {
     fc.assert(
       fc.property(contents, pieces, fc.nat(1_500_000), (content: Content, piece, at) => {
         const bytes = bytesOf(content);

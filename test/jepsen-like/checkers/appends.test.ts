@@ -135,7 +135,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("finds one stale read among thousands of operations", () => {
+  it("finds one stale read among thousands of operations [slow]", () => {
     const history = Array.from({ length: 4000 }, (_, i) => {
       const key = String(i >> 7);
       const first = (i >> 7) << 7;

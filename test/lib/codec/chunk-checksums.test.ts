@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { crc32 } from "node:zlib";
 import {
   rememberChunkChecksums,
-  sumOf,
+  bufferChecksumOf,
   unitBytes,
   chunkChecksumsOf,
 } from "../../../src/lib/codec/chunk-checksums.ts";
@@ -15,21 +15,21 @@ describe("sums of units", () => {
       const checksums = chunkChecksumsOf(bytes);
       assert.equal(checksums.length, Math.ceil(length / unitBytes));
       rememberChunkChecksums(bytes, checksums);
-      assert.equal(sumOf(bytes), crc32(bytes), `${String(length)} bytes`);
+      assert.equal(bufferChecksumOf(bytes), crc32(bytes), `${String(length)} bytes`);
     }
   });
 
   it("are taken from who knows them", () => {
     const [bytes, others] = [randomBytes(3 * unitBytes), randomBytes(3 * unitBytes)];
     rememberChunkChecksums(bytes, chunkChecksumsOf(others));
-    assert.equal(sumOf(bytes), crc32(others));
+    assert.equal(bufferChecksumOf(bytes), crc32(others));
   });
 
   it("are not taken for those of other bytes that come in the same buffer", () => {
     const buffer = randomBytes(2 * unitBytes);
-    const before = [sumOf(buffer), ...chunkChecksumsOf(buffer)];
+    const before = [bufferChecksumOf(buffer), ...chunkChecksumsOf(buffer)];
     buffer.fill(7);
-    assert.notDeepEqual([sumOf(buffer), ...chunkChecksumsOf(buffer)], before);
-    assert.equal(sumOf(buffer), crc32(buffer));
+    assert.notDeepEqual([bufferChecksumOf(buffer), ...chunkChecksumsOf(buffer)], before);
+    assert.equal(bufferChecksumOf(buffer), crc32(buffer));
   });
 });

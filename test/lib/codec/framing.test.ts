@@ -38,10 +38,13 @@ describe("framing", () => {
   });
 
   it("refuses a length above the limit before it buffers anything of it", () => {
-    assert.throws(() => new FrameReader(16).push(framed([Buffer.alloc(17)])), /expected at most 16/);
+    assert.throws(
+      () => new FrameReader(16).push(framed([Buffer.alloc(17)])),
+      /expected at most 16/,
+    );
   });
 
-  it("gathers the frames of several connections, large ones too, without mixing them", () => {
+  it("gathers the frames of several connections, large ones too, without mixing them [slow]", () => {
     const payload = fc.oneof(
       { weight: 9, arbitrary: fc.uint8Array({ maxLength: 300 }) },
       fc.integer({ min: 10_000, max: 80_000 }).map((length) => new Uint8Array(length).fill(length)),

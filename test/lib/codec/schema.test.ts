@@ -143,7 +143,7 @@ const broadValue = fc.record({
 });
 
 describe("schema", () => {
-  it("writes the bytes of the general codec, and reads them as it does", () => {
+  it("writes the bytes of the general codec, and reads them as it does [slow]", () => {
     fc.assert(
       fc.property(broadValue, (value) => {
         const encoded = encode(broad, value);
@@ -154,7 +154,7 @@ describe("schema", () => {
     );
   });
 
-  it("makes of any damage to a message what the general codec makes of it", () => {
+  it("makes of any damage to a message what the general codec makes of it [slow]", () => {
     const damage = fc.tuple(fc.nat(), fc.nat(255), fc.nat(3));
     fc.assert(
       fc.property(broadValue, damage, (value, [place, octet, cut]) => {
@@ -238,7 +238,7 @@ describe("schema", () => {
     );
   });
 
-  it("answers any bytes with a value or a ProtocolError, never another error", () => {
+  it("answers any bytes with a value or a ProtocolError, never another error [slow]", () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), (octets) => {
         try {

@@ -33,7 +33,7 @@ describe("ranking", () => {
     );
   });
 
-  it("looks at no more than it is asked for", () => {
+  it("looks at no more than it is asked for [slow]", () => {
     const ranking = new IndexedHeap<number>();
     for (let item = 0; item < 100_000; item++) ranking.set(item, (item * 7919) % 100_003);
     const first: number[] = [];

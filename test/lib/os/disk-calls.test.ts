@@ -49,7 +49,7 @@ describe("calls to a disk", () => {
     first.open(7);
     await hangs(next());
     let isAnswering = false;
-    calls.whenAnswering(() => {
+    calls.whenResponsive(() => {
       isAnswering = true;
     });
     assert.deepEqual([begun, isAnswering, late], [0, false, [7]]);

@@ -66,7 +66,7 @@ describe("A process whose output is lost", function () {
   this.timeout(40_000);
 
   for (const [name, open] of Object.entries(outputs)) {
-    it(`goes on with ${name}, and ends with status 0 when it is told to`, () =>
+    it(`goes on with ${name}, and ends with status 0 when it is told to [slow]`, () =>
       withTempDir(async (directory) => {
         const child = await start(directory, await open(directory), "wait");
         try {
@@ -80,7 +80,7 @@ describe("A process whose output is lost", function () {
         }
       }));
 
-    it(`ends with the status of a fatal error with ${name}`, () =>
+    it(`ends with the status of a fatal error with ${name} [slow]`, () =>
       withTempDir(async (directory) => {
         const child = await start(directory, await open(directory), "die");
         assert.equal(await statusOf(child), exitCodeOf.DiskFull);
@@ -88,7 +88,7 @@ describe("A process whose output is lost", function () {
       }));
   }
 
-  it("says how many lines it lost when they are taken again, and tears no other", () =>
+  it("says how many lines it lost when they are taken again, and tears no other [slow]", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "log");
       const log = openSync(path, "a");

@@ -10,12 +10,12 @@ const lowering = `
   await lowerHelpers();
   const others = readdirSync("/proc/self/task").map(Number).filter((each) => each !== process.pid);
   const by = (thread) => getPriority(thread) - before;
-  console.log(JSON.stringify({ main: by(process.pid), others: [...new Set(others.map(by))], room: 19 - before }));`;
+  console.log(JSON.stringify({ main: by(process.pid), others: [...new Set(others.map(by))], space: 19 - before }));`;
 
 describe("the priority of threads", function () {
   this.timeout(30_000);
 
-  it("is lowered for all but the event loop's, where a thread has one of its own", () => {
+  it("is lowered for all but the event loop's, where a thread has one of its own [slow]", () => {
     const args = ["--import=tsx", "--input-type=module", "--eval", lowering];
     const told = execFileSync(process.execPath, args, { encoding: "utf8" });
     const { space, ...lowered } = JSON.parse(told) as { space: number };

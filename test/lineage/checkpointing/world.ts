@@ -11,7 +11,7 @@ import {
   type Recovery,
   recoveryOf,
   recoveryTimeMs,
-  type UnstoredJob,
+  type UnpersistedJob,
 } from "../../../src/lineage/recovery-time.ts";
 
 export const policies = ["edge", "all", "latest", "none"] as const;
@@ -108,7 +108,7 @@ class World {
   readonly #policy: Policy;
   readonly #maxMs: number;
   /** What is in no store, or was deleted and is read by others. */
-  readonly #unstored = new Map<LineageId, UnstoredJob>();
+  readonly #unstored = new Map<LineageId, UnpersistedJob>();
   readonly #madeAt = new Map<LineageId, number>();
   readonly #endAt = new Map<LineageId, number>();
   readonly #readyAt = new Map<LineageId, number>();
@@ -143,7 +143,7 @@ class World {
     if (this.#figures.seconds % this.#traits.lossEvery === 0) this.#loseAll();
   }
 
-  #change(id: LineageId, change: Partial<UnstoredJob>): void {
+  #change(id: LineageId, change: Partial<UnpersistedJob>): void {
     const before = this.#unstored.get(id);
     if (before !== undefined) this.#unstored.set(id, { ...before, ...change });
   }

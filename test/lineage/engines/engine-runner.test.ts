@@ -33,7 +33,7 @@ describe("jobs on any engine", () => {
   const impatient = { ...times, heartbeatTimeoutMs: 200 };
 
   it(
-    "end by themselves when their worker is silent",
+    "end by themselves when their worker is silent [slow]",
     withAttempt(async (attempt) => {
       const running = attempt.run(runner({ times: impatient }), ["sleep", "60"]);
       await assert.rejects(running, {
@@ -44,7 +44,7 @@ describe("jobs on any engine", () => {
   );
 
   it(
-    "are given up when their node is silent, whatever the engine believes",
+    "are given up when their node is silent, whatever the engine believes [slow]",
     withAttempt(async (attempt) => {
       const engine: Engine = {
         ...blockingEngine(),
@@ -102,7 +102,10 @@ describe("jobs on any engine", () => {
 
   it("have their settings checked, also for what no engine would hold", () => {
     const load = (worker: object) => () => loadConfig({ flags: { worker } });
-    assert.throws(load({ engine: { kind: "pbs" } }), /expected a kind of slurm, dask or kubernetes/);
+    assert.throws(
+      load({ engine: { kind: "pbs" } }),
+      /expected a kind of slurm, dask or kubernetes/,
+    );
     assert.throws(load({ engine: { kind: "dask", scheduler: "host" } }), /expected tcp:/);
     assert.throws(load({ engine: { kind: "kubernetes" } }), /expected the image[^]*VolumeClaim/);
     const confined = { engine: { kind: "slurm" }, jobUser: "nobody" };

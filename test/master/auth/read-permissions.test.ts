@@ -9,7 +9,7 @@ import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
-import { WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
+import { WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
 import { permission } from "../../../src/rpc/posix/access.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/posix/acl.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -38,8 +38,8 @@ class Served {
       metastore: state,
       config: { master: {} },
       clock: systemClock,
-      feed: { lastTold: 0 },
-      proofs: new WorkerProofs(undefined),
+      feed: { lastPublished: 0 },
+      proofs: new WorkerAuth(undefined),
       leadership: {
         leaderTerm: {},
         status: { role: "leader" },

@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import { createSecretKey } from "node:crypto";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { serveWorkerProofs, WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
-import { type Introduce, RpcClient } from "../../../src/rpc/transport/client.ts";
+import { serveWorkerAuth, WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
+import { type Handshake, RpcClient } from "../../../src/rpc/transport/client.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../../src/rpc/transport/server.ts";
 import { proofOf, proveWorker } from "../../../src/rpc/protocol/worker-auth.ts";
@@ -20,14 +20,14 @@ describe("worker authentication proofs", () => {
 
   const serve = async (of: typeof secret | undefined, port = 0) => {
     server = await RpcServer.listen({ host: "127.0.0.1", port, logger: silentLogger });
-    const proofs = new WorkerProofs(of);
-    serveWorkerProofs(server, proofs);
+    const proofs = new WorkerAuth(of);
+    serveWorkerAuth(server, proofs);
     server.handle(
       masterApi.mountTargets,
       proofs.only("mountTargets", () => ({ mounts: [] })),
     );
   };
-  const connect = (introduce?: Introduce) => {
+  const connect = (introduce?: Handshake) => {
     const { port } = server;
     const client = new RpcClient({ host: "127.0.0.1", port, logger: silentLogger, introduce });
     clients.push(client);
@@ -124,9 +124,9 @@ describe("worker authentication proofs", () => {
   });
 
   it("respect a call's deadline and cancellation", async () => {
-    let letGo: () => void = () => undefined;
+    let release: () => void = () => undefined;
     const held = new Promise<void>((resolve) => {
-      letGo = resolve;
+      release = resolve;
     });
     const worker = connect(async (call) => {
       await held;
@@ -145,7 +145,7 @@ describe("worker authentication proofs", () => {
     stopping.abort(new WeirError("Cancelled", "The test cancels"));
     await assert.rejects(cancelled, (thrown) => hasCode(thrown, "Cancelled"));
     const last = targets(worker);
-    letGo();
+    release();
     await last;
     assert.equal(asked, 1);
   });

@@ -69,7 +69,7 @@ describe("Restoring a backup into a directory", function () {
     assert.deepEqual(await partsOf(dataDir), ["journal", "state"]);
   });
 
-  it("leaves it unusable if interrupted, and can be rerun", async () => {
+  it("leaves it unusable if interrupted, and can be rerun [slow]", async () => {
     const dataDir = join(base, "data");
     await restore(dataDir);
     // Simulate two interruptions: before the journal is in place, and before the marker is removed.

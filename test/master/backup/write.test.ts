@@ -57,7 +57,7 @@ describe("Writing a backup", () => {
     assert.equal((await verifyBackup(path)).end.rows, 2);
   });
 
-  it("keeps each item within the message limit despite large rows", async () => {
+  it("keeps each item within the message limit despite large rows [slow]", async () => {
     const large = maxMessageBytes - 4096;
     const rows = [
       row("a", 10),

@@ -27,9 +27,9 @@ async function inLevel<T>(dataDir: string, use: (level: Ldb) => Promise<T>): Pro
 }
 
 describe("offline fsck", () => {
-  it("detects a stale row that is consistent with all others", () =>
+  it("detects a stale row that is consistent with all others [slow]", () =>
     withTempDir(async (dataDir) => {
-      const check = () => checkOffline(dataDir, { limit: 10, told: () => undefined });
+      const check = () => checkOffline(dataDir, { limit: 10, onProgress: () => undefined });
       const machine = Machine.make();
       const { inode } = machine.create("/secret", { writeType: "MUST_CACHE" });
       const key = bytesOf(inodeKey(inode));

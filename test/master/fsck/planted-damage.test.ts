@@ -55,7 +55,7 @@ const sharedList: Acl = [
   { tag: "other", permissions: 5 },
 ];
 
-function makeWhole(): Whole {
+function recoverIfLost(): Whole {
   const machine = Machine.make();
   const first = machine.worker("first");
   const second = machine.worker("second");
@@ -412,14 +412,15 @@ const damages: readonly Damage[] = [
     what: "a holder that does not know its duty",
     check: "holders",
     inode: ({ file }) => file,
-    plant: ({ rows, file, writeId, worker }) => rows.delete(keys.keptKey(worker, file, writeId)),
+    plant: ({ rows, file, writeId, worker }) =>
+      rows.delete(keys.holderIndexKey(worker, file, writeId)),
   },
   {
     what: "a duty of no holder",
     check: "holders",
     inode: ({ linked }) => linked,
     plant: ({ rows, linked, worker }) => {
-      rows.set(keys.keptKey(worker, linked, 7 as WriteId), model.presence);
+      rows.set(keys.holderIndexKey(worker, linked, 7 as WriteId), model.presence);
     },
   },
   {
@@ -746,8 +747,8 @@ const damages: readonly Damage[] = [
 ];
 
 describe("The checker", () => {
-  it("scans a valid state completely and finds nothing", () => {
-    const whole = makeWhole();
+  it("scans a valid state completely and finds nothing [slow]", () => {
+    const whole = recoverIfLost();
     assert.deepEqual(check(whole), []);
     const seen = new Set([...whole.rows.keys()].map((key) => key.slice(0, key.indexOf("/") + 1)));
     for (const word of [
@@ -764,8 +765,8 @@ describe("The checker", () => {
   });
 
   for (const damage of damages) {
-    it(`finds ${damage.what}`, () => {
-      const whole = makeWhole();
+    it(`finds ${damage.what} [slow]`, () => {
+      const whole = recoverIfLost();
       damage.plant(whole);
       const found = check(whole);
       const wanted = damage.inode?.(whole);
@@ -777,7 +778,7 @@ describe("The checker", () => {
   }
 
   it("detects any missing row that is referenced", () => {
-    const whole = makeWhole();
+    const whole = recoverIfLost();
     /** Nothing references responses, clocks or members. Garbage rows often refer to live data. */
     const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration)$/;
     for (const key of whole.rows.keys()) {
@@ -789,7 +790,7 @@ describe("The checker", () => {
   });
 
   it("checks garbage in batches when it exceeds the memory limit", () => {
-    const whole = makeWhole();
+    const whole = recoverIfLost();
     const garbage = [...whole.rows.keys()].filter((key) => keys.parseGarbageKey(key)).length;
     assert.ok(garbage >= 2);
     assert.deepEqual(check(whole, 1), []);

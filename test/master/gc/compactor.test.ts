@@ -4,7 +4,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { Compactor } from "../../../src/master/gc/compactor.ts";
 import { firstRange } from "../../../src/master/gc/compaction-range.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import { fewExtents } from "../../../src/master/state/content/compaction.ts";
+import { compactionThreshold } from "../../../src/master/state/content/compaction.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
@@ -63,7 +63,7 @@ describe("Compactor", function () {
   function scattered(
     path: string,
     holders: readonly WorkerId[],
-    count = fewExtents + 100,
+    count = compactionThreshold + 100,
     writeType: "MUST_CACHE" | "ASYNC_THROUGH" = "MUST_CACHE",
   ): InodeId {
     const { machine } = fixture;
@@ -105,7 +105,7 @@ describe("Compactor", function () {
     const inode = scattered("/a", [able[1]!, able[2]!]);
     start();
     await until(() => fixture.machine.inode(inode).compaction?.isWanted === false);
-    assert.ok(fixture.machine.inode(inode).extentCount < fewExtents / 20);
+    assert.ok(fixture.machine.inode(inode).extentCount < compactionThreshold / 20);
     for (const { chain } of tasks) assert.deepEqual(chain, [able[1], able[2]]);
     assert.deepEqual(tasks[0]!.from, 0);
     assert.ok(tasks.every(({ to }, i) => i === 0 || to > tasks[i - 1]!.to));
@@ -133,7 +133,7 @@ describe("Compactor", function () {
     await until(() => fixture.machine.inode(inode).compaction?.running === undefined);
     answer = succeed;
     await until(() => fixture.machine.inode(inode).compaction?.isWanted === false);
-    assert.ok(fixture.machine.inode(inode).extentCount < fewExtents / 20);
+    assert.ok(fixture.machine.inode(inode).extentCount < compactionThreshold / 20);
   });
 
   it("never reduces the replica count", async () => {
@@ -156,7 +156,7 @@ describe("Compactor", function () {
     start();
     await until(() => machine.inode(inode).compaction?.isWanted === false);
     assert.ok(tasks.every(({ writeId }) => writeId !== left));
-    assert.ok(machine.inode(inode).extentCount < fewExtents / 20);
+    assert.ok(machine.inode(inode).extentCount < compactionThreshold / 20);
   });
 
   it("skips a frequently written range and returns to it", async () => {
@@ -175,11 +175,11 @@ describe("Compactor", function () {
       return succeed(task);
     };
     start();
-    await until(() => machine.inode(inode).extentCount < fewExtents / 3);
+    await until(() => machine.inode(inode).extentCount < compactionThreshold / 3);
     assert.equal(writes, 1);
     await until(() => machine.inode(inode).compaction?.isWanted === false);
     assert.equal(writes, 4);
-    assert.ok(machine.inode(inode).extentCount < fewExtents / 20);
+    assert.ok(machine.inode(inode).extentCount < compactionThreshold / 20);
   });
 
   it("waits while the file is persisted", async () => {

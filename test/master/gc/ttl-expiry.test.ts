@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { type Copy, dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
-import { TimeToLive } from "../../../src/master/gc/ttl-expiry.ts";
+import {
+  type CachedReplica,
+  dropReplicas,
+} from "../../../src/master/replication/cached-replicas.ts";
+import { TtlExpiry } from "../../../src/master/gc/ttl-expiry.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
 import { clockToleranceMs } from "../../../src/master/state/policies/ttl.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
@@ -11,7 +14,7 @@ import { turn } from "../../support/manual-clock.ts";
 
 describe("TTL scans", () => {
   let fixture: LeaderFixture;
-  let dropped: Copy[];
+  let dropped: CachedReplica[];
   let jumpedSeconds = 0;
   const fixtures: LeaderFixture[] = [];
 
@@ -20,7 +23,7 @@ describe("TTL scans", () => {
     fixtures.push(next);
     dropped = [];
     const { machine, locations, propose, leaderTerm, clock, dispatcher } = fixture;
-    new TimeToLive({
+    new TtlExpiry({
       reader: machine.state,
       locations,
       propose,
@@ -82,7 +85,7 @@ describe("TTL scans", () => {
     assert.equal(machine.exists("/t/a"), true, "somebody may have been given it");
   });
 
-  it("process 200 names at a time, without pausing on an idle leader", async () => {
+  it("process 200 names at a time, without pausing on an idle leader [slow]", async () => {
     const { machine } = fixture;
     machine.mkdir("/t");
     const entries = Array.from({ length: 2100 }, (_, i) => entryOf(`f${String(i)}`));

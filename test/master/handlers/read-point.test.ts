@@ -2,7 +2,11 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
-import { answerFrom, type MasterParts, readPoint } from "../../../src/master/handlers/context.ts";
+import {
+  withReadBarrier,
+  type MasterParts,
+  readBarrier,
+} from "../../../src/master/handlers/context.ts";
 import type { Index } from "../../../src/raft/types.ts";
 import type { CallContext } from "../../../src/rpc/transport/server.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
@@ -41,11 +45,12 @@ describe("linearizable reads on a follower", () => {
   });
 
   const ways: Record<string, () => Promise<number>> = {
-    readPoint: async () => {
-      await readPoint(parts, "linearizable", call);
+    readBarrier: async () => {
+      await readBarrier(parts, "linearizable", call);
       return machine.appliedIndex;
     },
-    answerFrom: async () => answerFrom(parts, "linearizable", call, () => machine.appliedIndex),
+    withReadBarrier: async () =>
+      withReadBarrier(parts, "linearizable", call, () => machine.appliedIndex),
   };
   for (const [name, read] of Object.entries(ways)) {
     it(`${name} waits until the leader's read index is applied here, and no longer`, async () => {
@@ -83,7 +88,7 @@ describe("linearizable reads on a follower", () => {
 
   it("are unblocked by a snapshot only if it reaches their index", async () => {
     let seen: number | undefined;
-    const answered = ways["answerFrom"]!().then((index) => {
+    const answered = ways["withReadBarrier"]!().then((index) => {
       seen = index;
     });
     confirm(20);

@@ -4,7 +4,7 @@ import type { Clock } from "../../../src/lib/clock.ts";
 import type { InodeId, LineageId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Checkpoints } from "../../../src/master/lineage/checkpoints.ts";
-import { isReadStill } from "../../../src/master/writeback/task-builder.ts";
+import { isStillRead } from "../../../src/master/writeback/task-builder.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { StateReader } from "../../../src/master/metastore/types.ts";
@@ -47,7 +47,7 @@ describe("checkpoints", () => {
       get: (key) => state.get(key),
       iterate: (range, limit) => state.iterate(range, limit),
       readAhead: () => undefined,
-      leaveBehind: () => undefined,
+      evictReadAhead: () => undefined,
     };
     const ownClock: Clock = {
       monotonicMs: () => clock.monotonicMs() + (isSlow ? reads : 0),
@@ -365,8 +365,8 @@ describe("checkpoints", () => {
     assert.equal(isNeeded(id), false);
     unlink("in");
     const removal = machine.pending().at(-1)!;
-    assert.equal(isReadStill({ reader: machine.state, isNeeded }, removal), false);
-    assert.equal(isReadStill({ reader: machine.state, isNeeded: () => true }, removal), true);
+    assert.equal(isStillRead({ reader: machine.state, isNeeded }, removal), false);
+    assert.equal(isStillRead({ reader: machine.state, isNeeded: () => true }, removal), true);
   });
 
   it("treat irreproducible outputs as source files", async () => {

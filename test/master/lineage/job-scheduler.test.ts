@@ -5,7 +5,7 @@ import {
   type JobHost,
   JobScheduler,
   type JobSlot,
-  type JobWish,
+  type JobSlotRequest,
 } from "../../../src/master/lineage/job-scheduler.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
@@ -38,7 +38,7 @@ describe("the job scheduler", () => {
   });
   afterEach(() => leaderTerm.abort(new WeirError("NotLeader", "Another leads")));
 
-  function take(name: string, overrides: Partial<JobWish> = {}): void {
+  function take(name: string, overrides: Partial<JobSlotRequest> = {}): void {
     const plain = { prefer: [], avoid: undefined, isRead: () => false };
     const wish = { ...plain, job, ...overrides };
     scheduler.take(wish).then(

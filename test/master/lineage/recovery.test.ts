@@ -661,7 +661,7 @@ describe("the recovery of lost files", () => {
     );
   });
 
-  it("runs each of 1,000 jobs once despite worker and leader losses", async function () {
+  it("runs each of 1,000 jobs once despite worker and leader losses [slow]", async function () {
     this.timeout(120_000);
     cluster.machine.isChecked = false;
     cluster.input("/seed");

@@ -201,13 +201,13 @@ describe("LevelDB metastore", () => {
     await flushing;
     assert.deepEqual(metastore.read(record, read), { count: 1 });
     assert.deepEqual(metastore.read(record, changed), { count: 2 });
-    assert.equal(metastore.rowsWaitedFor, 0);
+    assert.equal(metastore.blockingReadCount, 0);
     assert.deepEqual(metastore.read(record, unused), { count: 1 });
-    assert.equal(metastore.rowsWaitedFor, 1);
+    assert.equal(metastore.blockingReadCount, 1);
     await metastore.close();
   });
 
-  it("serves the latest hash, records and ranges throughout a flush", async () => {
+  it("serves the latest hash, records and ranges throughout a flush [slow]", async () => {
     const metastore = await open({ flushBytes: 400_000, cacheBytes: 200_000 });
     const model = new MemoryMetastore();
     const record = struct({ count: unsigned(), label: name });
@@ -377,10 +377,10 @@ describe("LevelDB metastore", () => {
     metastore.put("inode/other", bytes("other"));
     metastore.applied(2, 1);
     await reading;
-    const { rowsWaitedFor } = metastore;
+    const { blockingReadCount } = metastore;
     const values = keys.map((key) => Buffer.from(metastore.get(key)!).toString());
     assert.deepEqual(values, ["new", ...keys.slice(1).map(() => "old")]);
-    assert.equal(metastore.rowsWaitedFor, rowsWaitedFor);
+    assert.equal(metastore.blockingReadCount, blockingReadCount);
     await metastore.close();
   });
 
@@ -392,9 +392,9 @@ describe("LevelDB metastore", () => {
     /** Returns each row's value and whether it came from the cache. */
     function look(...wanted: string[]): string[] {
       return wanted.map((key) => {
-        const { rowsWaitedFor } = metastore;
+        const { blockingReadCount } = metastore;
         const text = Buffer.from(metastore.get(key)!).toString();
-        return `${text} ${metastore.rowsWaitedFor === rowsWaitedFor ? "in the heap" : "on disk"}`;
+        return `${text} ${metastore.blockingReadCount === blockingReadCount ? "in the heap" : "on disk"}`;
       });
     }
 
@@ -412,7 +412,7 @@ describe("LevelDB metastore", () => {
     afterEach(() => metastore.close());
 
     it("evicts released rows unless previously cached or dirty", () => {
-      metastore.leaveBehind(keys);
+      metastore.evictReadAhead(keys);
       const found = look(inUse, changed, other);
       assert.deepEqual(found, ["old in the heap", "new in the heap", "old on disk"]);
     });
@@ -531,7 +531,7 @@ describe("LevelDB metastore", () => {
     await (await open()).close();
   });
 
-  it("recovers its reported index and all acknowledged data after a kill", async function () {
+  it("recovers its reported index and all acknowledged data after a kill [slow]", async function () {
     this.timeout(60_000);
     const random = seededRandom(7);
     const model = new MemoryMetastore();

@@ -17,7 +17,7 @@ const common = { clock: systemClock, logger: silentLogger, cacheBytes: 1 };
 describe("rows that are overwritten again and again", function () {
   this.timeout(120_000);
 
-  it("keep their last values while a snapshot is open", () =>
+  it("keep their last values while a snapshot is open [slow]", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       const snapshot = await metastore.snapshot();

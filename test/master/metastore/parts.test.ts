@@ -7,7 +7,7 @@ import { PinnedRanges } from "../../../src/master/metastore/pinned-ranges.ts";
 import { RowTable } from "../../../src/master/metastore/cache/row-table.ts";
 import { KeysByKind, SortedKeys } from "../../../src/master/metastore/cache/sorted-keys.ts";
 import { StateHash } from "../../../src/master/metastore/state-hash.ts";
-import { survey } from "../../../src/master/metastore/batched-scan.ts";
+import { scanNearbyRanges } from "../../../src/master/metastore/batched-scan.ts";
 import { type KeyValue, prefixRange, type ScanRange } from "../../../src/master/metastore/types.ts";
 
 const latin1 = fc.string({
@@ -93,7 +93,7 @@ describe("merged ranges", () => {
         const ranges = wanted.map(([at, reach, length, limit]) => ({
           ...{ since: keyOf(at - reach), from: keyOf(at), to: keyOf(at + length), limit },
         }));
-        for (const [each, found] of await survey(ranges, read)) {
+        for (const [each, found] of await scanNearbyRanges(ranges, read)) {
           assert.deepEqual(found, await read(each, each.limit));
           surveyed++;
         }
@@ -136,7 +136,7 @@ describe("rows that were read ahead", () => {
 });
 
 describe("sorted keys", () => {
-  it("reads ranges like a sorted set, however adding and reading alternate", () => {
+  it("reads ranges like a sorted set, however adding and reading alternate [slow]", () => {
     const key = fc.integer({ min: 0, max: 9000 }).map((n) => n.toString(36));
     fc.assert(
       fc.property(

@@ -18,7 +18,7 @@ describe("a metastore with bit rot", () => {
     ["no row", (level: Level) => level.del("inode/7"), false],
     ["no row, and a thread reads it", (level: Level) => level.del("inode/7"), true],
   ] as const) {
-    it(`serves no snapshot if the disk has ${what}`, () =>
+    it(`serves no snapshot if the disk has ${what} [slow]`, () =>
       withTempDir(async (directory) => {
         let metastore = await openMetastore({ ...common, directory });
         for (let i = 0; i < 20; i++) metastore.put(`inode/${String(i)}`, Buffer.from([i]));

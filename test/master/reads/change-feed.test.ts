@@ -52,13 +52,13 @@ describe("ChangeFeed", () => {
 
   it("does not advance its reported index for entries without changes", async () => {
     const feed = new ChangeFeed(10);
-    assert.equal(feed.lastTold, 10);
+    assert.equal(feed.lastPublished, 10);
     publish(feed, change(11));
     feed.publish(12, { size: 0, inodes: [], links: [] });
-    assert.equal(feed.lastTold, 11);
+    assert.equal(feed.lastPublished, 11);
     assert.equal((await take(feed, 10, 1))[0]!.index, 11);
     feed.reset(20);
-    assert.equal(feed.lastTold, 20);
+    assert.equal(feed.lastPublished, 20);
     assert((await take(feed, 11, 1))[0]!.index >= 20);
   });
 

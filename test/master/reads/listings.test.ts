@@ -5,7 +5,7 @@ import {
   countWritebackOpsAt,
   isAnyWritebackOpAlive,
   listDirectory,
-  turnToList,
+  yieldBeforeListing,
 } from "../../../src/master/reads/listings.ts";
 import { TreeWalk } from "../../../src/master/reads/tree-walk.ts";
 import { inodeKey } from "../../../src/master/state/core/keys.ts";
@@ -28,7 +28,7 @@ describe("large listings", () => {
     const turns = await Promise.all(
       Array.from({ length: 8 }, async () => {
         const page = { after: undefined, limit: 1000 };
-        await turnToList(machine.state, rootInodeId, page.limit);
+        await yieldBeforeListing(machine.state, rootInodeId, page.limit);
         const { entries } = await listDirectory(machine.state, rootInodeId, page);
         assert.equal(entries.length, names.length);
         return turn;
@@ -50,7 +50,7 @@ describe("scanned inode rows", () => {
     const { state } = machine;
     const directory = machine.at("/d");
     state.write(inode, inodeKey(directory.id), inode.with(directory, { childCount }));
-    const { mock: leaving } = mock.method(state, "leaveBehind");
+    const { mock: leaving } = mock.method(state, "evictReadAhead");
     const left = () => leaving.calls.flatMap((call) => call.arguments).flat();
     return { state, id: directory.id, key, left };
   }

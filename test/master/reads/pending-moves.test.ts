@@ -41,7 +41,7 @@ describe("PendingMoves", () => {
     assert.equal(moves.renamesOf(rootMountId).length, 1);
   });
 
-  it("starts without reading the other queued operations", async () => {
+  it("starts without reading the other queued operations [slow]", async () => {
     const { machine, watch } = watched("/a");
     for (let i = 0; i < 50; i++) machine.mkdir(`/d${String(i)}`);
     rename(machine, "a", "b");

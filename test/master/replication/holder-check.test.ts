@@ -283,7 +283,7 @@ describe("HolderCheck", () => {
     assert.deepEqual([holders(there), holders(gone)], [[worker], []]);
   });
 
-  it("checks many replicas in bounded commands", async () => {
+  it("checks many replicas in bounded commands [slow]", async () => {
     fixture.machine.isChecked = false;
     for (let i = 0; i < 1200; i++) write(`/${i}`, 10);
     const left = write("/left", 10);

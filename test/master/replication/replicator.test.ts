@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
-import { Replicas } from "../../../src/master/replication/replicator.ts";
+import { Replicator } from "../../../src/master/replication/replicator.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
-import { blockFileOf, isStaying } from "../../../src/master/state/core/queries.ts";
+import { blockFileOf, acceptsNewReplicas } from "../../../src/master/state/core/queries.ts";
 import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
@@ -48,9 +48,9 @@ describe("replication policies", () => {
     );
   }
 
-  function start(all: readonly WorkerId[]): Replicas {
+  function start(all: readonly WorkerId[]): Replicator {
     const { machine, locations, dispatcher, leaderTerm, clock, propose } = fixture;
-    const replicas = new Replicas({
+    const replicas = new Replicator({
       ...{ reader: machine.state, locations, propose, leaderTerm, clock, logger: silentLogger },
       objectOf: (inode) => {
         const { source } = machine.inode(inode);
@@ -67,7 +67,7 @@ describe("replication policies", () => {
       wallTime: () => ({ sec: machine.wallSeconds, nsec: 0 }),
       targets: () =>
         all
-          .filter((id) => isStaying(machine.state, id))
+          .filter((id) => acceptsNewReplicas(machine.state, id))
           .map((id) => ({
             id,
             host: `host ${String(id)}`,
@@ -264,7 +264,7 @@ describe("replication policies", () => {
     const files = [unstored("/a/alone", [u]), unstored("/a/both", [u, v], 2)];
     const holders = () =>
       files.map(({ inode, writeId }) => blockFileOf(machine.state, inode, writeId)!.holders);
-    for (const file of files) locations.endangered.note(u, file, true);
+    for (const file of files) locations.atRisk.note(u, file, true);
     const replicas = start(all);
     await pass();
     assert.deepEqual(holders(), [
@@ -294,7 +294,7 @@ describe("replication policies", () => {
     const told = unstored("/a/told", [u, v], 2);
     const untold = unstored("/a/untold", [u, v], 2);
     locations.remove(u, untold.inode, untold.writeId);
-    locations.endangered.untold.add(u);
+    locations.atRisk.incompleteWorkers.add(u);
     start(all);
     await pass();
     const holders = ({ inode, writeId }: typeof told) =>
@@ -309,7 +309,7 @@ describe("replication policies", () => {
     const [u, v] = all as [WorkerId, WorkerId];
     unstored("/a/before", [u]);
     const file = unstored("/a/only", [u]);
-    locations.endangered.note(u, file, true);
+    locations.atRisk.note(u, file, true);
     // 10 bytes take 10 s, so the rate limit would delay this file behind the first.
     machine.done({ kind: "drainWorker", worker: u, end: false, bytesPerSecond: 1 });
     start(all);
@@ -394,7 +394,7 @@ describe("replication policies", () => {
     assert.equal(replicas.repair(damaged, of), false, "nobody else has it");
   });
 
-  it("reassign stuck copies after a timeout that grows with size", async () => {
+  it("reassign stuck copies after a timeout that grows with size [slow]", async () => {
     const hung = fixture.worker("h", () => new Promise(() => undefined));
     const all = [hung, ...workers("u", "v")];
     const large = stored("/a/large", [all[1]!], 10_000);

@@ -155,7 +155,7 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
 
 describe("uncached rows", () => {
   for (const [name, prepare] of Object.entries(cases)) {
-    it(`are read ahead when ${name}`, () =>
+    it(`are read ahead when ${name} [slow]`, () =>
       withTempDir(async (directory) => {
         const tree = new Tree();
         const { machine } = tree;
@@ -174,7 +174,7 @@ describe("uncached rows", () => {
         const metastore = await openMetastore(options);
         const cold = new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });
         await cold.apply(entries().slice(-1));
-        const waited = metastore.rowsWaitedFor;
+        const waited = metastore.blockingReadCount;
         assert.equal(metastore.hash(), machine.state.hash());
         await metastore.close();
         assert.ok(waited <= few, `${String(waited)} rows were waited for`);

@@ -196,7 +196,7 @@ describe("Housekeeping", () => {
     );
   });
 
-  it("empties the trash in small log entries", async () => {
+  it("empties the trash in small log entries [slow]", async () => {
     const { machine, proposed, clock } = fixture;
     machine.isChecked = false;
     const { inode } = machine.mkdir("/many", cacheOnly);

@@ -3,16 +3,16 @@ import { once } from "node:events";
 import { availableParallelism } from "node:os";
 import { Worker } from "node:worker_threads";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { Pauses } from "../../../src/master/runtime/pause-monitor.ts";
-import { processorWaits } from "../../../src/master/runtime/cpu-waits.ts";
+import { PauseMonitor } from "../../../src/master/runtime/pause-monitor.ts";
+import { cpuWaits } from "../../../src/master/runtime/cpu-waits.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("Pauses", () => {
-  let pauses: Pauses;
+  let pauses: PauseMonitor;
 
   beforeEach(() => {
-    pauses = new Pauses(systemClock);
+    pauses = new PauseMonitor(systemClock);
   });
 
   afterEach(() => pauses.close());
@@ -28,13 +28,13 @@ describe("Pauses", () => {
     });
   }
 
-  it("track the longest recent event loop stall", async function () {
+  it("track the longest recent event loop stall [slow]", async function () {
     this.timeout(30_000);
     await busyUntil("a pause to be seen", () => pauses.longestMs >= 150);
     await eventually("the pause to be forgotten", () => pauses.longestMs < 150);
   });
 
-  it("separate work from waiting for a CPU", async function () {
+  it("separate work from waiting for a CPU [slow]", async function () {
     if (process.platform !== "linux") this.skip();
     this.timeout(30_000);
     // Three threads for each processor: this one gets a third of one.
@@ -66,7 +66,7 @@ describe("Pauses on a virtual machine", () => {
     const clock = new ManualClock();
     let stolenMs = [500, 700];
     const waits = { queuedMs: () => 0, stolenMs: () => stolenMs, close: () => undefined };
-    const pauses = new Pauses(clock, waits);
+    const pauses = new PauseMonitor(clock, waits);
     const run = (ms: number) => {
       for (let at = 0; at < ms; at += 5) clock.advance(5);
     };
@@ -89,7 +89,7 @@ describe("Pauses on a virtual machine", () => {
   });
 
   it("have per-CPU steal time only on Linux", () => {
-    const waits = processorWaits();
+    const waits = cpuWaits();
     const stolenMs = waits.stolenMs();
     waits.close();
     assert.equal(stolenMs.length >= availableParallelism(), process.platform === "linux");

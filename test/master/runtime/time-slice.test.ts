@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { TurnTime } from "../../../src/master/runtime/time-slice.ts";
+import { TimeSlice } from "../../../src/master/runtime/time-slice.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("a time slice", () => {
@@ -14,7 +14,7 @@ describe("a time slice", () => {
       wallMs: () => clock.wallMs(),
       after: (delayMs: number, callback: () => void) => clock.after(delayMs, callback),
     };
-    const time = new TurnTime(counting, 5);
+    const time = new TimeSlice(counting, 5);
     const leaderTerm = new AbortController();
     assert(!time.isSpent);
     clock.advance(5);

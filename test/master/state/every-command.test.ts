@@ -23,7 +23,7 @@ const seeds = fc.array(seed, { minLength: 1, maxLength: 100, size: "max" });
 const neverDone: readonly Command["kind"][] = ["refuseCommand", "bootstrap"];
 
 describe("every command", () => {
-  it("preserves invariants, leaves no trace if rejected or retried, and survives crashes", async function () {
+  it("preserves invariants, leaves no trace if rejected or retried, and survives crashes [slow]", async function () {
     this.timeout(60_000 + 10_000 * runs);
     await fc.assert(
       fc.asyncProperty(seeds, seed, async (entries, chance) => {
@@ -35,7 +35,7 @@ describe("every command", () => {
     );
   });
 
-  it("gives the same state on disk across restarts and snapshots", () =>
+  it("gives the same state on disk across restarts and snapshots [slow]", () =>
     withTempDir(async (parent) => {
       const directories = new Map<Metastore, string>();
       const openIn = async (directory: string) => {
@@ -59,7 +59,7 @@ describe("every command", () => {
       }
     })).timeout(60_000);
 
-  it("is generated and succeeds at least once", function () {
+  it("is generated and succeeds at least once [slow]", function () {
     this.timeout(60_000);
     const random = seededRandom(1);
     const missing = new Set(allKinds.filter((kind) => !neverDone.includes(kind)));

@@ -219,7 +219,7 @@ async function sumOf(metastore: Metastore): Promise<string> {
 }
 
 describe("commands with extreme values", () => {
-  it("give the same results if the master restarts after every entry", async function () {
+  it("give the same results if the master restarts after every entry [slow]", async function () {
     this.timeout(60_000);
     const property = fc.asyncProperty(fc.gen(), (draw) =>
       withTempDir(async (directory) => {

@@ -17,7 +17,7 @@ import {
   extentRange,
   garbageKey,
   inodeAtEnd,
-  keptKey,
+  holderIndexKey,
   leaseKey,
   lockerKey,
   nameOfEdge,
@@ -26,7 +26,7 @@ import {
   readingKey,
   recallKey,
   retainedKey,
-  shortKey,
+  underReplicatedKey,
   tombstoneKey,
   syncIntervalsKey,
   writebackOpRange,
@@ -39,22 +39,22 @@ import * as model from "../../../src/master/state/core/model.ts";
 import {
   aclOf,
   defaultAclOf,
-  firstLinkOf,
+  primaryLinkOf,
   inodeCount,
   inodeOf,
   linksOf,
   mountsOf,
-  namedSource,
+  referencedSourceId,
 } from "../../../src/master/state/core/queries.ts";
 import {
   accessAclName,
-  aclFault,
+  validateAcl,
   aclOfMode,
   defaultAclName,
   isEquivalentToMode,
   modeOfAcl,
 } from "../../../src/rpc/posix/acl.ts";
-import { isHeld, obstacleTo } from "../../../src/rpc/posix/locks.ts";
+import { isHeld, firstConflictingLock } from "../../../src/rpc/posix/locks.ts";
 import { maxHeld } from "../../../src/master/state/sessions/locks.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
 import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
@@ -200,7 +200,11 @@ function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): v
   for (const { id, kind } of inodes) {
     if (kind !== "directory") continue;
     let depth = 0;
-    for (let up = firstLinkOf(state, id); up !== undefined; up = firstLinkOf(state, up.parent)) {
+    for (
+      let up = primaryLinkOf(state, id);
+      up !== undefined;
+      up = primaryLinkOf(state, up.parent)
+    ) {
       depth += depthOfName(up.name);
       const { height = 0 } = inodeOf(state, up.parent)!;
       assert.ok(
@@ -216,12 +220,12 @@ function checkDepths(state: InspectableState, inodes: readonly model.Inode[]): v
 function checkUsage(state: InspectableState, inodes: readonly model.Inode[]): void {
   const totals = new Map<InodeId, Sum>();
   for (const inode of inodes) {
-    let at = firstLinkOf(state, inode.id)?.parent;
+    let at = primaryLinkOf(state, inode.id)?.parent;
     while (at !== undefined) {
       const total = totals.get(at) ?? { ...noUsage };
       totals.set(at, total);
       accumulate(total, weightOf(inode), 1);
-      at = firstLinkOf(state, at)?.parent;
+      at = primaryLinkOf(state, at)?.parent;
     }
   }
   for (const { id, usage } of inodes) {
@@ -279,7 +283,7 @@ function checkInode(
   for (const extent of extents) {
     assert.ok(extent.fileOffset >= end, "extents overlap");
     end = extent.fileOffset + extent.length;
-    if (inode.source !== undefined && extent.writeId === namedSource(inode)) {
+    if (inode.source !== undefined && extent.writeId === referencedSourceId(inode)) {
       const place = extent.blockIndex * 100 + extent.offset;
       assert.equal(place, extent.fileOffset, "a part of the source moved");
       assert.ok(end <= inode.source.size, "a part of the source is beyond its end");
@@ -294,11 +298,11 @@ function checkInode(
     const writeId = writeIdOfBlockFile(key);
     assert.equal(blockFile.references, references.get(writeId) ?? 0, "references are wrong");
     for (const holder of blockFile.holders) {
-      assert.ok(state.get(keptKey(holder, inode.id, writeId)), "a holder does not know");
+      assert.ok(state.get(holderIndexKey(holder, inode.id, writeId)), "a holder does not know");
     }
     const isShort =
       blockFile.staged === undefined && blockFile.holders.length < (blockFile.wanted ?? 1);
-    const mark = state.get(shortKey(blockFile.holders.length, inode.id, writeId));
+    const mark = state.get(underReplicatedKey(blockFile.holders.length, inode.id, writeId));
     assert.equal(mark !== undefined, isShort, "too few holders, or enough, and nobody is told");
     if (blockFile.references === 0 && inode.lease?.writeId !== writeId) {
       assert.ok(garbage.has(garbageOf(inode.id, writeId)), "a block file leaks");
@@ -394,7 +398,7 @@ function checkXattrs(state: InspectableState, inodes: readonly model.Inode[]): v
       assert.ok(!isEquivalentToMode(acl), "a list says no more than the mode");
     }
     assert.ok(bits !== 0 || inode.acl === undefined, "an inode without lists differs from others");
-    assert.equal(aclFault(defaultAclOf(state, inode) ?? aclOfMode(0)), undefined);
+    assert.equal(validateAcl(defaultAclOf(state, inode) ?? aclOfMode(0)), undefined);
   }
   assert.equal(state.entries("xattr/").length, rows, "extended attributes of nobody");
 }
@@ -407,13 +411,16 @@ function checkLocks(state: InspectableState, inodes: ReadonlySet<InodeId>): void
     const { held, waiting } = decode(model.locks, value, key);
     assert.ok(inodes.has(inode) && held.length > 0, "locks of nobody");
     for (const lock of held) {
-      assert.equal(obstacleTo(lock, held), undefined, "two have what only one may");
+      assert.equal(firstConflictingLock(lock, held), undefined, "two have what only one may");
       assert.ok(isHeld(lock, held));
       lockers.add(lockerKey(lock.session, inode));
     }
     for (const { lock } of waiting) {
       const isFull = held.length >= maxHeld;
-      assert.ok(isFull || obstacleTo(lock, held), "somebody waits for what he could have");
+      assert.ok(
+        isFull || firstConflictingLock(lock, held),
+        "somebody waits for what he could have",
+      );
       lockers.add(lockerKey(lock.session, inode));
       if (lock.family === "fcntl") waits.push(`${lock.session} ${lock.owner} ${inode}`);
     }

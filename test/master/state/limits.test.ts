@@ -111,7 +111,7 @@ describe("command validation", () => {
     });
   });
 
-  it("bounds the size of response rows", () => {
+  it("bounds the size of response rows [slow]", () => {
     const machine = Machine.make();
     machine.isChecked = false;
     const session = machine.openSession();
@@ -151,7 +151,7 @@ describe("command validation", () => {
   });
 
   for (const kind of ["closeSession", "fenceLease"] as const) {
-    it(`ends leases of files with many names in several entries, by ${kind}`, () => {
+    it(`ends leases of files with many names in several entries, by ${kind} [slow]`, () => {
       const machine = Machine.make();
       machine.isChecked = false;
       const [fileCount, nameCount] = [21, 500];

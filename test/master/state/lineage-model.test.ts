@@ -208,14 +208,14 @@ class Model {
       assert.deepEqual([output.size, output.lineageId === known.id], [known.size, known.isDerived]);
     }
     for (const slot of [0, 1]) {
-      const isThere = this.driver.machine.child(rootInodeId, String(slot)) !== undefined;
-      assert.equal(isThere, this.taken.has(slot), `output ${String(slot)}`);
+      const fitsBelowWatermark = this.driver.machine.child(rootInodeId, String(slot)) !== undefined;
+      assert.equal(fitsBelowWatermark, this.taken.has(slot), `output ${String(slot)}`);
     }
   }
 }
 
 describe("lineages", () => {
-  it("match the state transitions of a reference model", async () => {
+  it("match the state transitions of a reference model [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

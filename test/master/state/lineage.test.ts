@@ -14,7 +14,7 @@ import {
   edgeOf,
   inodeOf,
   isAsRecorded,
-  isUnmade,
+  isUncomputed,
   lineageInfoOf,
   lineageOf,
 } from "../../../src/master/state/core/queries.ts";
@@ -108,7 +108,7 @@ describe("recording a lineage", () => {
         [lineageId, size, kind, uid, gid, persistence],
         [id, 0, "file", 1, 2, "none"],
       );
-      assert.ok(isUnmade(machine.state, machine.at(path)));
+      assert.ok(isUncomputed(machine.state, machine.at(path)));
     }
     assert.deepEqual(machine.pending(), []);
     const info = lineageInfoOf(id, lineageOf(machine.state, id)!);
@@ -444,7 +444,7 @@ describe("a lineage that is invalidated", () => {
     machine.settle();
     machine.refused("InvalidArgument", { ...invalidate(), outputs: [] });
     machine.done(invalidate());
-    assert.ok(isUnmade(machine.state, machine.at("/x")));
+    assert.ok(isUncomputed(machine.state, machine.at("/x")));
     // The UFS still holds the previous output under the same name.
     machine.refused("NotEmpty", { kind: "deleteLineage", lineage });
     assert.equal(lineageOf(machine.state, lineage)!.inputs[0]!.version, machine.at("/in").version);

@@ -9,7 +9,7 @@ import type { Random } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
-import { endingElsewhere } from "../../../src/master/writeback/fence.ts";
+import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
@@ -96,11 +96,11 @@ class Leader {
       dispatcher: this.dispatcher,
       propose: (commands) => world.propose(this, commands),
       layoutOf: (op) => this.layouts.layoutToPersist(op),
-      remake: async () => undefined,
+      recompute: async () => undefined,
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () =>
-        endingElsewhere({ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs }),
+        fencedOps({ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs }),
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,
@@ -318,7 +318,7 @@ export class World {
         return rows;
       },
       readAhead: (keys) => state.readAhead(keys),
-      leaveBehind: (keys) => state.leaveBehind(keys),
+      evictReadAhead: (keys) => state.evictReadAhead(keys),
     };
   }
 

@@ -106,7 +106,7 @@ describe("a tree that a user removes", () => {
     return treeOpOf(state, id)!;
   };
 
-  it("loses the same entries as with rm, and the rest is reported", async () => {
+  it("loses the same entries as with rm, and the rest is reported [slow]", async () => {
     leaderTerm();
     fixture.machine.done({
       ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },

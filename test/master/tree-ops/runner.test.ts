@@ -49,7 +49,7 @@ describe("operations on trees", () => {
   const isOver = (id: TreeOpId) =>
     eventually("the end", () => treeOpOf(fixture.machine.state, id)?.state === "done");
 
-  it("run concurrently, including over multi-page directories", async () => {
+  it("run concurrently, including over multi-page directories [slow]", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     machine.mkdir("/wide");

@@ -255,10 +255,10 @@ describe("DirectoryLoader", () => {
   it("A13: looks up one of two million names without a full listing", async () => {
     const asked = large(2_000_000);
     const { machine } = fixture;
-    await loader.know(rootInodeId, "n1234567", never);
+    await loader.loadName(rootInodeId, "n1234567", never);
     assert(machine.exists("/n1234567"));
-    await loader.know(rootInodeId, "n1999999", never);
-    await loader.know(rootInodeId, "missing", never);
+    await loader.loadName(rootInodeId, "n1999999", never);
+    await loader.loadName(rootInodeId, "missing", never);
     assert(!machine.exists("/missing") && !machine.at("/").loaded);
     assert.deepEqual(asked, { pages: 1, alone: ["n1234567", "n1999999", "missing"] });
     assert(machine.at("/").childCount <= 1002);
@@ -275,9 +275,9 @@ describe("DirectoryLoader", () => {
 
   it("A13: returns the first of two million names as they arrive", async () => {
     const asked = large(2_000_000);
-    assert.equal(await loader.reach(rootInodeId, undefined, never), "n0000999");
+    assert.equal(await loader.loadPast(rootInodeId, undefined, never), "n0000999");
     assert(asked.pages <= 2, "who reads the first page waits for no other");
-    const upTo = await loader.reach(rootInodeId, "n0000999", never);
+    const upTo = await loader.loadPast(rootInodeId, "n0000999", never);
     assert(upTo !== undefined && upTo >= "n0001999");
     assert(asked.pages <= 4);
   });

@@ -9,7 +9,7 @@ import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
 import type { SyncCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
-import { isContentName } from "../../../src/master/state/mounts/load-commands.ts";
+import { isPrimaryLink } from "../../../src/master/state/mounts/load-commands.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { movesPath } from "../../../src/master/state/core/queries.ts";
@@ -322,8 +322,9 @@ class World {
     for (const each of paths) {
       const known = machine.exists(each) ? machine.at(each) : undefined;
       const stored = this.store.get(each);
-      const isCopy = known !== undefined && !isContentName(machine.state, known, this.#place(each));
-      if (stored !== undefined && known?.persistence === "persisted" && !isCopy) {
+      const hasReplica =
+        known !== undefined && !isPrimaryLink(machine.state, known, this.#place(each));
+      if (stored !== undefined && known?.persistence === "persisted" && !hasReplica) {
         assert.equal(known.source?.fingerprint, stored, `${each} is shown as it was`);
       } else if (stored !== undefined) {
         assert(known !== undefined, `${each} is not shown`);
@@ -337,7 +338,7 @@ class World {
 describe("a UFS changed both externally and through Weir", function () {
   this.timeout(120_000);
 
-  it("converges with the namespace without losing or resurrecting files", async () => {
+  it("converges with the namespace without losing or resurrecting files [slow]", async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async (steps) => {
         const world = new World();

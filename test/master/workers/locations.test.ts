@@ -41,7 +41,7 @@ interface Copy {
 }
 
 describe("Locations", () => {
-  it("match a reference list for reports in any order", () => {
+  it("match a reference list for reports in any order [slow]", () => {
     fc.assert(
       fc.property(
         fc.array(step, { maxLength: 60 }),
@@ -114,7 +114,7 @@ describe("Locations", () => {
     assert.deepEqual([...locations.inodes()].filter(Boolean), []);
   });
 
-  it("A12: of two million block files are taken in pages, in little memory, and forgotten at once", function () {
+  it("A12: of two million block files are taken in pages, in little memory, and forgotten at once [slow]", function () {
     this.timeout(120_000);
     const locations = new Locations();
     const registry = new WorkerRegistry({ clock: new ManualClock(), locations });
@@ -149,7 +149,7 @@ describe("Locations", () => {
       locations.workersWith((of + 1) as InodeId, (of + 1024) as WriteId, 0, 1000);
     for (const of of [0, 1, 65_535, 65_536, 1_234_567, blockFiles - 1])
       assert.deepEqual(has(of), [1]);
-    assert.notEqual(registry.standingOf(1 as WorkerId), undefined);
+    assert.notEqual(registry.reportProgressOf(1 as WorkerId), undefined);
     // The first page after a restart discards the earlier report and reuses its memory.
     report("second", 0, 0, 1);
     assert.deepEqual([has(0), has(1), has(blockFiles - 1)], [[1], [], []]);

@@ -44,7 +44,7 @@ describe("WorkerRegistry", () => {
     const mount = 4 as MountId;
     const away = { mount, forMs: 1, reason: "it is away" };
     const heard: MountId[] = [];
-    const stop = registry.onAnswer((of) => heard.push(of));
+    const stop = registry.onUfsRecovered((of) => heard.push(of));
     registry.report(beat({ unhealthy: [away] }));
     registry.report(beat({ unhealthy: [away, { ...away, mount: 5 as MountId }] }));
     assert.deepEqual(heard, []);

@@ -33,7 +33,7 @@ describe("full reports", () => {
       changes.note(String(inode), blockFile, false);
     }
     const reporter = new Reporter({
-      ...{ changes, isScanned: true, keptInTurn: () => none() },
+      ...{ changes, isScanned: true, dirtyReports: () => none() },
       report: (blockFile) => ({ ...blockFile, blocks: [0], kept: false, length: 1 }),
     });
     const of = { worker: id as WorkerId, incarnation: "a" };
@@ -47,7 +47,7 @@ describe("full reports", () => {
       else reporter.reset();
       return report.slot === "held";
     };
-    const isKnown = () => registry.standingOf(of.worker) !== undefined;
+    const isKnown = () => registry.reportProgressOf(of.worker) !== undefined;
     return { beat, isKnown };
   }
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
-import { endingElsewhere } from "../../../src/master/writeback/fence.ts";
+import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 
 const workerTimeoutMs = 10_000;
@@ -17,7 +17,7 @@ describe("write-back from earlier leader terms", () => {
 
   const ending = () => {
     const { machine, registry, leaderTerm, clock } = fixture;
-    const found = endingElsewhere({
+    const found = fencedOps({
       ...{ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs },
     });
     return found && [...found];

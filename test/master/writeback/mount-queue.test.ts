@@ -83,13 +83,13 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0), [4]);
   });
 
-  it("accepts new operations behind any number of failed ones", () => {
+  it("accepts new operations behind any number of failed ones [slow]", () => {
     for (let id = 1; id <= 110_000; id++) writeback.put({ ...make(id, String(id)), failed }, 0);
     assert.ok(writeback.isLow && !writeback.isFull);
     assert.equal(writeback.stuck().count, 110_000);
   });
 
-  it("starts an independent operation behind 110,000 that wait, and these after the failure", () => {
+  it("starts an independent operation behind 110,000 that wait, and these after the failure [slow]", () => {
     writeback.put({ ...remove(1, "d"), failed }, 0);
     for (let id = 2; id <= 110_001; id++) writeback.put(make(id, `d/${String(id)}`), 0);
     assert.ok(writeback.isLow && !writeback.isFull);

@@ -3,10 +3,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { SessionId, WorkerId } from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import {
-  intervalMs,
-  persistLongWrites,
-} from "../../../src/master/writeback/open-file-writeback.ts";
+import { intervalMs, persistOpenFiles } from "../../../src/master/writeback/open-file-writeback.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { commitCommand, createCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
@@ -53,14 +50,14 @@ describe("files kept open for writing", () => {
         if (op.action.kind === "persist" && movesOn) append("/log");
         return layouts.layoutToPersist(op);
       },
-      remake: async () => undefined,
+      recompute: async () => undefined,
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () => new Set(),
       clusterTimeMs: () => machine.clusterTimeMs,
     });
     machine.onApplied = ({ events }) => queue.applied(events);
-    void persistLongWrites({ reader, propose, leaderTerm, clock, logger: silentLogger });
+    void persistOpenFiles({ reader, propose, leaderTerm, clock, logger: silentLogger });
     session = machine.openSession();
   });
   afterEach(() => fixture.end());
@@ -172,7 +169,7 @@ describe("files kept open for writing", () => {
     assert.equal(intervalMs(100 * gibibyte), 6_400_000);
   });
 
-  it("get one log entry each if they have many links", async () => {
+  it("get one log entry each if they have many links [slow]", async () => {
     const { machine } = fixture;
     const parent = machine.at("/").id;
     for (const path of ["/a", "/b"]) {

@@ -484,30 +484,30 @@ describe("write-back operations under faults", () => {
   const seeds = Number(process.env["EFFECT_SEEDS"] ?? 12);
   const first = Number(process.env["EFFECT_SEED"] ?? 1);
 
-  it("A7: make the UFS converge to the namespace", async function () {
+  it("A7: make the UFS converge to the namespace [slow]", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed);
   });
 
-  it("finish without destroying external writes", async function () {
+  it("finish without destroying external writes [slow]", async function () {
     this.timeout(300_000);
     let conflicts = 0;
     for (let seed = first; seed < first + seeds; seed++) conflicts += await checkWithOutsider(seed);
     assert.ok(conflicts > 0);
   });
 
-  it("A7: converge with hard links", async function () {
+  it("A7: converge with hard links [slow]", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed, { links: true });
   });
 
-  it("A7: converge once rejected names are renamed", async function () {
+  it("A7: converge once rejected names are renamed [slow]", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds / 3; seed++)
       await check(seed, { links: true, refused: badName });
   });
 
-  it("A7: converge during migration between layers", async function () {
+  it("A7: converge during migration between layers [slow]", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed, { isUnion: true });
   });

@@ -50,7 +50,7 @@ describe("WritebackQueue", () => {
       dispatcher,
       propose,
       layoutOf: (op) => layouts.layoutToPersist(op),
-      remake: (inode) => remake(inode),
+      recompute: (inode) => remake(inode),
       isAwaited: () => false,
       isNeeded: () => false,
       endingElsewhere: () => ending,
@@ -425,7 +425,7 @@ describe("WritebackQueue", () => {
     await drained();
   });
 
-  it("goes on behind 6,000 operations that wait for a failing one, and runs them after it", async () => {
+  it("goes on behind 6,000 operations that wait for a failing one, and runs them after it [slow]", async () => {
     const { machine, clock } = fixture;
     machine.isChecked = false;
     let refuses = true;
@@ -584,7 +584,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual(seen, ["persist other", "delete f", "persist f"]);
   });
 
-  it("runs other paths when blocked operations exceed its lookahead", async () => {
+  it("runs other paths when blocked operations exceed its lookahead [slow]", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     const { seen, worker } = recorder((task) =>
@@ -670,7 +670,7 @@ describe("WritebackQueue", () => {
     assert.deepEqual([machine.at("/log").persistence, seen.length], ["persisted", 3]);
   });
 
-  it("gets through many more operations than it looks ahead", async () => {
+  it("gets through many more operations than it looks ahead [slow]", async () => {
     const { machine } = fixture;
     machine.isChecked = false;
     const { seen, worker } = recorder();

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { connect, createServer } from "node:net";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
-import { Forming } from "../../../src/raft/host/bootstrap.ts";
+import { Bootstrapper } from "../../../src/raft/host/bootstrap.ts";
 import { FramedSocket } from "../../../src/raft/host/framed-socket.ts";
 import { admitted, bootstrap } from "../../../src/raft/host/handshake.ts";
 import type { Term } from "../../../src/raft/types.ts";
@@ -17,9 +17,9 @@ async function admit(wasMember: boolean | undefined) {
   await before.initialize({ nodeId: "d", clusterId: "c", members, admittedAt: 7 });
   await before.append({ hardState: { term: 1 as Term, vote: undefined }, entries: [] });
   const journal = before.crash();
-  const forming = new Forming({
+  const forming = new Bootstrapper({
     ...{ name: "master-4", clusterName: "weir", peers: [], journal, logger: silentLogger },
-    onProspect: () => undefined,
+    onStartupMode: () => undefined,
     wasMember: () => wasMember,
   });
   const server = createServer((raw) => void forming.serveAdmission(new FramedSocket(raw)));

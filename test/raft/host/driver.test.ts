@@ -309,7 +309,7 @@ describe("raft host", () => {
     );
   });
 
-  it("keeps the log for who gets a snapshot, but in memory at most twice the bytes that it keeps anyway", async () => {
+  it("keeps the log for who gets a snapshot, but in memory at most twice the bytes that it keeps anyway [slow]", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     const machine = new ListMachine();

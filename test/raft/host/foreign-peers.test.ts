@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { frameHeader, strangerFrameBytes } from "../../../src/lib/codec/framing.ts";
+import { frameHeader, untrustedFrameBytes } from "../../../src/lib/codec/framing.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { encode, struct, text, unsigned } from "../../../src/lib/codec/schema.ts";
 import { type Hello, hello, helloOf, type Identity } from "../../../src/raft/host/handshake.ts";
@@ -110,13 +110,16 @@ describe("raft transport among strangers", function () {
   });
 
   it("ends a connection whose first frame announces more than 64 KiB, and says so", async () => {
-    for (const announced of [2 ** 30, 2 ** 20, strangerFrameBytes + 1]) {
+    for (const announced of [2 ** 30, 2 ** 20, untrustedFrameBytes + 1]) {
       said.length = 0;
       const one = stranger();
       one.socket.write(announcing(announced));
       await eventually("the connection to end", () => one.isClosed);
       assert.equal(said.length, 1);
-      assert.match(said[0]!, /^closed a connection: the peer is not a Weir master: Cannot read a frame/);
+      assert.match(
+        said[0]!,
+        /^closed a connection: the peer is not a Weir master: Cannot read a frame/,
+      );
       assert(said[0]!.includes(`it announces ${announced} bytes, expected at most 65536`));
     }
   });
@@ -156,7 +159,7 @@ describe("raft transport among strangers", function () {
     }
   });
 
-  it("ends a connection that says nothing within seconds", async () => {
+  it("ends a connection that says nothing within seconds [slow]", async () => {
     const silent = stranger();
     await eventually("it to end", () => silent.isClosed);
   });

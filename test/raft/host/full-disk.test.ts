@@ -238,7 +238,7 @@ describe("raft: a follower whose disk is full", function () {
   let cluster: LoopbackCluster;
   afterEach(() => cluster.stop());
 
-  it("votes after a snapshot of entries that wait for room, so that the rest gets a leader", async () => {
+  it("votes after a snapshot of entries that wait for room, so that the rest gets a leader [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 5 });
     await cluster.startAll();
     await cluster.write("a");

@@ -45,7 +45,7 @@ describe("the overflow of the log", () => {
 
   async function behind(match: number): Promise<number[][]> {
     const found: number[][] = [];
-    for await (const { prevIndex, prevTerm, commit, entries } of overflow.appendsBehind(match)) {
+    for await (const { prevIndex, prevTerm, commit, entries } of overflow.appendsAfter(match)) {
       for (const each of entries) assert.deepEqual(each, large(each.index));
       found.push([prevIndex, prevTerm, commit]);
     }

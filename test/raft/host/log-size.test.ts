@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { LogWeight } from "../../../src/raft/host/log-size.ts";
+import { LogSize } from "../../../src/raft/host/log-size.ts";
 import type { Index } from "../../../src/raft/types.ts";
 
 describe("raft host: weight of the log", () => {
@@ -11,14 +11,14 @@ describe("raft host: weight of the log", () => {
     });
     fc.assert(
       fc.property(sizes, (entries) => {
-        const weight = new LogWeight(dirtyBytes);
+        const weight = new LogSize(dirtyBytes);
         const all: number[] = [];
         const behind = (index: number) => all.slice(index).reduce((sum, each) => sum + each, 0);
         let last = 0;
         for (const [place, { bytes, limit }] of entries.entries()) {
           weight.add((place + 1) as Index, bytes);
           all.push(bytes);
-          const index = weight.forgettable(limit);
+          const index = weight.compactableIndex(limit);
           assert(index <= limit || index === last);
           if (index === 0) continue;
           assert(index >= last, "it goes back");
@@ -32,8 +32,8 @@ describe("raft host: weight of the log", () => {
   });
 
   it("forgets nothing of a log that is small", () => {
-    const weight = new LogWeight(1000);
+    const weight = new LogSize(1000);
     for (let index = 1; index <= 100; index++) weight.add(index as Index, 9);
-    assert.equal(weight.forgettable(100), 0);
+    assert.equal(weight.compactableIndex(100), 0);
   });
 });

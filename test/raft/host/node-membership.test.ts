@@ -62,7 +62,7 @@ describe("raft node: members", function () {
   const voters = (count: number) =>
     Array.from({ length: count }, (_, i) => `master-${i + 1}: voter`);
 
-  it("adds an empty master as a learner, which becomes a voter when it has caught up", async () => {
+  it("adds an empty master as a learner, which becomes a voter when it has caught up [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     for (let i = 0; i < 20; i++) await cluster.write(`entry ${i}`);
@@ -78,7 +78,7 @@ describe("raft node: members", function () {
     await cluster.write("with three of four");
   });
 
-  it("tells where everybody listens, and who leads, from the log and not from the file", async () => {
+  it("tells where everybody listens, and who leads, from the log and not from the file [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     const place = await add();
@@ -113,7 +113,7 @@ describe("raft node: members", function () {
     assert.deepEqual(await roles(), voters(2));
   });
 
-  it("grows from one to three and keeps what was written when the first one goes", async () => {
+  it("grows from one to three and keeps what was written when the first one goes [slow]", async () => {
     cluster = await LoopbackCluster.make(1, { retainedEntries: 5 });
     await cluster.startAll();
     for (let i = 0; i < 50; i++) await cluster.write(`entry ${i}`);
@@ -131,7 +131,7 @@ describe("raft node: members", function () {
     assert.equal((await cluster.converged()).length, 51);
   });
 
-  it("does not begin anything with an empty master until it is added, and says what to run", async () => {
+  it("does not begin anything with an empty master until it is added, and says what to run [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -170,7 +170,7 @@ describe("raft node: members", function () {
     assert.equal(leader.members().length, 2);
   });
 
-  it("admits a master whose first admission led to nothing", async () => {
+  it("admits a master whose first admission led to nothing [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     const place = await cluster.addMaster();
@@ -225,7 +225,7 @@ describe("raft node: members", function () {
     };
 
     for (const kind of ["promotion", "removal of a learner"] as const) {
-      it(`is not answered before it is committed: ${kind}`, async () => {
+      it(`is not answered before it is committed: ${kind} [slow]`, async () => {
         cluster = await LoopbackCluster.make(3);
         await cluster.startAll();
         const place = await add(false);
@@ -245,7 +245,7 @@ describe("raft node: members", function () {
       });
     }
 
-    it("is not answered before it is committed: replacement", async () => {
+    it("is not answered before it is committed: replacement [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -274,14 +274,17 @@ describe("raft node: members", function () {
       assert.match(error.message, /its data is of cluster .*remove its data directory and add it/);
       return true;
     });
-    await assert.rejects(leader.addMember({ ...asked, name: "master-9" }), /but reached "master-2"/);
+    await assert.rejects(
+      leader.addMember({ ...asked, name: "master-9" }),
+      /but reached "master-2"/,
+    );
     await assert.rejects(leader.addMember({ ...asked, name: "master-9", raftPort: 1 }), (error) =>
       hasCode(error, "Unavailable"),
     );
     assert.equal(leader.members().length, 1);
   });
 
-  it("ends a master that is removed, and goes on without it", async () => {
+  it("ends a master that is removed, and goes on without it [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -301,7 +304,7 @@ describe("raft node: members", function () {
     assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
-  it("ends a master that was added and removed when it is started again, with nobody there to tell it", async () => {
+  it("ends a master that was added and removed when it is started again, with nobody there to tell it [slow]", async () => {
     cluster = await LoopbackCluster.make(1, { retainedEntries: 5 });
     await cluster.startAll();
     const place = await add();
@@ -320,7 +323,7 @@ describe("raft node: members", function () {
     assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
-  it("tells a master that was away while it was removed", async () => {
+  it("tells a master that was away while it was removed [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -361,14 +364,14 @@ describe("raft node: members", function () {
       return place;
     }
 
-    it("ends, where its log shows that it was one", async () => {
+    it("ends, where its log shows that it was one [slow]", async () => {
       const place = await removeAway(true);
       await cluster.start(place);
       const fatal = await eventually("its end", () => cluster.members[place]!.fatal);
       assert.match(fatal.message, /was removed from cluster "test", as "master-\d" says/);
     });
 
-    it("says what to do, where it may be yet to be added, and is added then", async () => {
+    it("says what to do, where it may be yet to be added, and is added then [slow]", async () => {
       const place = await removeAway(false);
       const { logger, said } = listening();
       await cluster.start(place, { logger });
@@ -388,7 +391,7 @@ describe("raft node: members", function () {
     });
   });
 
-  it("says nothing of the sort to a voter that has lost its majority, though who is left does not know it yet", async () => {
+  it("says nothing of the sort to a voter that has lost its majority, though who is left does not know it yet [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -419,7 +422,7 @@ describe("raft node: members", function () {
     await rolesToBe(...voters(4));
   });
 
-  it("removes the leader itself, and another one follows", async () => {
+  it("removes the leader itself, and another one follows [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -431,7 +434,7 @@ describe("raft node: members", function () {
     assert.equal((await roles()).length, 2);
   });
 
-  it("R19: has a member that lags hear a leader that it does not know yet", async () => {
+  it("R19: has a member that lags hear a leader that it does not know yet [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -454,7 +457,7 @@ describe("raft node: members", function () {
     assert.deepEqual(said, []);
   });
 
-  it("starts from the members of the log, whatever the file says", async () => {
+  it("starts from the members of the log, whatever the file says [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     const place = await add();
@@ -469,7 +472,7 @@ describe("raft node: members", function () {
     await rolesToBe("master-2: voter", "master-3: voter", "master-4: voter");
   });
 
-  it("finds members that have all moved since the log wrote down where they are, by the files", async () => {
+  it("finds members that have all moved since the log wrote down where they are, by the files [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await add(false);
@@ -525,7 +528,7 @@ describe("raft node: members", function () {
         return member === undefined ? [] : [`${member.raftPort} ${member.rpcPort}`];
       });
 
-    it("is known where it is now to all, in one entry, though only its own file says so", async () => {
+    it("is known where it is now to all, in one entry, though only its own file says so [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -553,7 +556,7 @@ describe("raft node: members", function () {
       assert.equal(changes.length, 4);
     });
 
-    it("may have exchanged addresses with others, and all know who is where", async () => {
+    it("may have exchanged addresses with others, and all know who is where [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3, { logger });
       await cluster.startAll();
@@ -581,7 +584,7 @@ describe("raft node: members", function () {
       );
     });
 
-    it("is known by the port for clients that it says, when only that one is another", async () => {
+    it("is known by the port for clients that it says, when only that one is another [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -596,7 +599,7 @@ describe("raft node: members", function () {
       );
     });
 
-    it("is refused an address that is another member's, in words", async () => {
+    it("is refused an address that is another member's, in words [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3, { logger });
       await cluster.startAll();
@@ -614,7 +617,7 @@ describe("raft node: members", function () {
       assert.ok(known(moved.name).includes(before[place]!));
     });
 
-    it("stays where the log has it as long as it is found there, whatever its file calls that", async () => {
+    it("stays where the log has it as long as it is found there, whatever its file calls that [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       const leader = await cluster.leader();
@@ -639,7 +642,7 @@ describe("raft node: members", function () {
   });
 
   describe("a master that lost its data", () => {
-    it("is refused under its old id, says the way back, and comes back by a replacement", async () => {
+    it("is refused under its old id, says the way back, and comes back by a replacement [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -668,7 +671,7 @@ describe("raft node: members", function () {
       assert.equal(again.nodeId, member.nodeId);
     });
 
-    it("is replaced though the leader dies in the middle: the next one finishes it, and answers the same when asked", async () => {
+    it("is replaced though the leader dies in the middle: the next one finishes it, and answers the same when asked [slow]", async () => {
       cluster = await LoopbackCluster.make(5);
       await cluster.startAll();
       await cluster.write("a");
@@ -698,7 +701,7 @@ describe("raft node: members", function () {
       assert.deepEqual(await cluster.converged(), ["a"]);
     });
 
-    it("may be replaced by one at another place, even if the old one is still there", async () => {
+    it("may be replaced by one at another place, even if the old one is still there [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -718,7 +721,7 @@ describe("raft node: members", function () {
   });
 
   describe("forming", () => {
-    it("begins no second cluster where some masters hold data and most lost theirs", async () => {
+    it("begins no second cluster where some masters hold data and most lost theirs [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -737,7 +740,7 @@ describe("raft node: members", function () {
       assert.equal(cluster.members[2]!.node!.status.leaderName, undefined);
     });
 
-    it("goes on when a master crashes between writing its admission and taking part", async () => {
+    it("goes on when a master crashes between writing its admission and taking part [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       const place = await add(false);

@@ -27,7 +27,7 @@ describe("raft node: misfits", function () {
   }
 
   describe("that refuse it", () => {
-    it("do not end a master as long as a quorum takes it", async () => {
+    it("do not end a master as long as a quorum takes it [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(5, { logger });
       await cluster.startAll();
@@ -46,7 +46,7 @@ describe("raft node: misfits", function () {
       assert.deepEqual(fatals, [undefined, undefined, undefined]);
     });
 
-    it("are forgotten when they do not any more", async () => {
+    it("are forgotten when they do not any more [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
@@ -64,7 +64,7 @@ describe("raft node: misfits", function () {
       assert.equal(cluster.members[0]!.fatal, undefined);
     });
 
-    it("do not count when they have no data that could be right", async () => {
+    it("do not count when they have no data that could be right [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
@@ -80,7 +80,7 @@ describe("raft node: misfits", function () {
   });
 
   describe("with the data of a removed member", () => {
-    it("are not added under their old id, and then end", async () => {
+    it("are not added under their old id, and then end [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");

@@ -107,15 +107,15 @@ describe("raft node: snapshots", function () {
     return installs;
   }
 
-  it("goes on behind one with what has left the log meanwhile, and needs no other", async () => {
+  it("goes on behind one with what has left the log meanwhile, and needs no other [slow]", async () => {
     assert.equal(await snapshotsBeside(40), 1);
   });
 
-  it("sends another one when too much has come meanwhile, and says what to do", async () => {
+  it("sends another one when too much has come meanwhile, and says what to do [slow]", async () => {
     assert.equal(await snapshotsBeside(90, "raise master.retainedBytes"), 2);
   });
 
-  it("lets heartbeats and writes pass while a large one is on a slow connection, within bounded memory", async () => {
+  it("lets heartbeats and writes pass while a large one is on a slow connection, within bounded memory [slow]", async () => {
     const { startLate } = await withFollowersBehind({ masters: 3, behind: 1, count: 300 });
     const proxy = proxies[0]!;
     proxy.bytesPer10Ms = 128 * 1024;
@@ -136,7 +136,7 @@ describe("raft node: snapshots", function () {
     assert.equal(proxy.snapshotBytes.length, 1);
   });
 
-  it("goes on at the chunk where the connection broke", async () => {
+  it("goes on at the chunk where the connection broke [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 100 });
     const proxy = proxies[0]!;
     proxy.cutAt = 4 * 1024 * 1024;
@@ -148,7 +148,7 @@ describe("raft node: snapshots", function () {
     assert.ok(!existsSync(cluster.spoolOf(late[0]!)));
   });
 
-  it("sends a chunk again whose byte was flipped on the way", async () => {
+  it("sends a chunk again whose byte was flipped on the way [slow]", async () => {
     const { startLate } = await withFollowersBehind({ masters: 3, behind: 1, count: 100 });
     const proxy = proxies[0]!;
     proxy.flipAt = 4 * 1024 * 1024;
@@ -166,7 +166,7 @@ describe("raft node: snapshots", function () {
     assert.ok(proxy.snapshotBytes[1]! < size - 3 * 1024 * 1024);
   });
 
-  it("leaves nothing behind when the sender dies, and takes the next leader's", async () => {
+  it("leaves nothing behind when the sender dies, and takes the next leader's [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 300 });
     const proxy = proxies[0]!;
     proxy.bytesPer10Ms = 64 * 1024;
@@ -182,7 +182,7 @@ describe("raft node: snapshots", function () {
     await eventually("the file to be gone", () => !existsSync(spool));
   });
 
-  it("removes what came in when the receiver stops", async () => {
+  it("removes what came in when the receiver stops [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 300 });
     proxies[0]!.bytesPer10Ms = 64 * 1024;
     await startLate();
@@ -195,7 +195,7 @@ describe("raft node: snapshots", function () {
     assert.equal((await cluster.converged()).length, 301);
   });
 
-  it("serves several followers at once, each with one", async () => {
+  it("serves several followers at once, each with one [slow]", async () => {
     const { startLate } = await withFollowersBehind({ masters: 5, behind: 2, count: 100 });
     for (const proxy of proxies) proxy.bytesPer10Ms = 64 * 1024;
     await startLate();
@@ -207,7 +207,7 @@ describe("raft node: snapshots", function () {
     for (const proxy of proxies) assert.equal(proxy.snapshotBytes.length, 1);
   });
 
-  it("is followed by the log, not by another one, though more is written meanwhile than is kept", async () => {
+  it("is followed by the log, not by another one, though more is written meanwhile than is kept [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 20 });
     proxies = [];
     await cluster.startAll();
@@ -250,7 +250,7 @@ describe("raft node: snapshots", function () {
     await writing;
   });
 
-  it("brings the members that were active where it was taken", async () => {
+  it("brings the members that were active where it was taken [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 20 });
     const place = await cluster.addMaster();
     await cluster.start(place);

@@ -24,7 +24,7 @@ describe("raft node", function () {
     assert.ok((await node!.readIndex()) <= machine.appliedIndex);
   });
 
-  it("says that it leads though its disk was slow while it began", async () => {
+  it("says that it leads though its disk was slow while it began [slow]", async () => {
     cluster = await LoopbackCluster.make(1);
     // Keeps all threads busy that reach the disk, until after the election.
     const busy = Array.from({ length: 8 }, () => derive("", "", 300_000, 64, "sha512"));
@@ -35,7 +35,7 @@ describe("raft node", function () {
     assert.equal(role, "leader");
   });
 
-  it("keeps what was committed when the leader dies, when it returns, and when all restart", async () => {
+  it("keeps what was committed when the leader dies, when it returns, and when all restart [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     for (let i = 0; i < 20; i++) await cluster.write(`first ${i}`);
@@ -55,7 +55,7 @@ describe("raft node", function () {
     for (const { machine } of cluster.members) assert.deepEqual(machine.texts, after);
   });
 
-  it("keeps it on real files too", async () => {
+  it("keeps it on real files too [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 5 });
     await cluster.useFiles();
     await cluster.startAll();
@@ -76,7 +76,7 @@ describe("raft node", function () {
     assert.equal(before.length, 20);
   });
 
-  it("forgets entries that are few but large, and no more of them after a restart", async () => {
+  it("forgets entries that are few but large, and no more of them after a restart [slow]", async () => {
     const retainedBytes = 160 * 1024;
     cluster = await LoopbackCluster.make(1, { retainedBytes });
     await cluster.startAll();
@@ -96,7 +96,7 @@ describe("raft node", function () {
     assert(member!.journal.state.baseIndex <= 47);
   });
 
-  it("applies after a crash what was not flushed, and of the log that it kept nothing more", async () => {
+  it("applies after a crash what was not flushed, and of the log that it kept nothing more [slow]", async () => {
     cluster = await LoopbackCluster.make(1, { retainedEntries: 1000 });
     await cluster.startAll();
     for (let i = 0; i < 60; i++) await cluster.write(`flushed ${i}`);
@@ -115,7 +115,7 @@ describe("raft node", function () {
     assert.equal(machine.appliedIndex, flushed + 7);
   });
 
-  it("commits many proposals of one turn together, in order", async () => {
+  it("commits many proposals of one turn together, in order [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     const { node, machine } = cluster.members[await cluster.leader()]!;
@@ -153,7 +153,7 @@ describe("raft node", function () {
     await cluster.write("b");
   });
 
-  it("loses and doubles nothing that was proposed while the leadership is handed over", async () => {
+  it("loses and doubles nothing that was proposed while the leadership is handed over [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("start");
@@ -187,7 +187,7 @@ describe("raft node", function () {
     }
   });
 
-  it("R24: what a leader could not flush before it lost the lead fails, and its log follows the others", async () => {
+  it("R24: what a leader could not flush before it lost the lead fails, and its log follows the others [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("start");
@@ -222,7 +222,7 @@ describe("raft node", function () {
     assert.equal(old.fatal, undefined);
   });
 
-  it("brings a follower that is behind the log up by a snapshot", async () => {
+  it("brings a follower that is behind the log up by a snapshot [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 10 });
     await cluster.startAll();
     await cluster.write("start");
@@ -278,7 +278,7 @@ describe("raft node", function () {
   });
 
   describe("forming", () => {
-    it("waits until every listed master is there", async () => {
+    it("waits until every listed master is there [slow]", async () => {
       const warnings: object[] = [];
       const logger = { ...silentLogger, warn: (fields: object) => warnings.push(fields) };
       cluster = await LoopbackCluster.make(3);
@@ -291,7 +291,7 @@ describe("raft node", function () {
       await cluster.write("a");
     });
 
-    it("goes on when a master crashes between writing the members and taking part", async () => {
+    it("goes on when a master crashes between writing the members and taking part [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.start(0);
       await cluster.start(1);

@@ -13,10 +13,7 @@ import {
   keepMs,
   snapshotResume,
 } from "../../../src/raft/host/snapshot-protocol.ts";
-import {
-  besideCommandsBytesPerSecond,
-  SnapshotSender,
-} from "../../../src/raft/host/snapshot-sender.ts";
+import { throttledBytesPerSecond, SnapshotSender } from "../../../src/raft/host/snapshot-sender.ts";
 import type { Transport } from "../../../src/raft/host/transport.ts";
 import type { Index } from "../../../src/raft/types.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -109,7 +106,7 @@ describe("raft: sender of snapshots", () => {
         get isFilling() {
           return isFilling;
         },
-        async *appendsBehind() {},
+        async *appendsAfter() {},
       },
       self: "a",
       onOver: () => over++,
@@ -140,7 +137,7 @@ describe("raft: sender of snapshots", () => {
     await socket.next(5000);
   }
 
-  it("does not hold the log for ever for a follower that breaks every transfer", async () => {
+  it("does not hold the log for ever for a follower that breaks every transfer [slow]", async () => {
     follow = async (socket) => {
       await takeAll(socket);
       socket.close();
@@ -251,7 +248,7 @@ describe("raft: sender of snapshots", () => {
     let arrived: number;
 
     beforeEach(() => {
-      chunkBytes = besideCommandsBytesPerSecond / 10;
+      chunkBytes = throttledBytesPerSecond / 10;
       arrived = 0;
       follow = async (socket) => {
         socket.write([encode(snapshotResume, { chunks: 0, crc: 0 })]);

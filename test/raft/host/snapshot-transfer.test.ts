@@ -189,7 +189,7 @@ class Transfers {
       overflow: {
         follows: () => false,
         isFilling: false,
-        appendsBehind: () => assert.fail("there is none"),
+        appendsAfter: () => assert.fail("there is none"),
       },
       self: "a",
       onOver: () => this.#whenOver(),
@@ -259,7 +259,7 @@ class Transfers {
 describe("a snapshot's transfer", function () {
   this.timeout(60_000);
 
-  it("brings the whole state or nothing, through cuts, flips, restarts and rot, and ends when they do", async () => {
+  it("brings the whole state or nothing, through cuts, flips, restarts and rot, and ends when they do [slow]", async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), refusals, (attempts, refusal) =>
         withTempDir(async (directory) => {

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
   chmodMode,
-  type Guarded,
-  isKeptBySticky,
+  type AccessAttributes,
+  isDeniedBySticky,
   isMember,
   isOwner,
   mayAccess,
@@ -17,7 +17,7 @@ const member: Caller = { uid: 2, gid: 99, groups: [7, 10] };
 const stranger: Caller = { uid: 3, gid: 30, groups: [31] };
 const both: Caller = { uid: 1, gid: 10, groups: [10] };
 
-function file(mode: number): Guarded {
+function file(mode: number): AccessAttributes {
   return { kind: "file", mode, uid: 1, gid: 10 };
 }
 
@@ -132,7 +132,12 @@ describe("access", () => {
     });
 
   /** The text of POSIX 1003.1e, 23.1.7, for one inode and one caller, as sets of letters. */
-  function plainAnswer(who: Caller, inode: Guarded, wanted: readonly string[], acl: Acl): boolean {
+  function plainAnswer(
+    who: Caller,
+    inode: AccessAttributes,
+    wanted: readonly string[],
+    acl: Acl,
+  ): boolean {
     const setOf = (value: number) => new Set<string>(letters.filter((_, i) => value & (4 >> i)));
     const find = (tag: string, key?: number) => {
       const entry = acl.find((each) => each.tag === tag && each.id === key);
@@ -158,7 +163,7 @@ describe("access", () => {
   }
 
   const wanted = fc.subarray([...letters], { minLength: 1 });
-  const inode = (mode: number, uid: number, gid: number): Guarded => ({
+  const inode = (mode: number, uid: number, gid: number): AccessAttributes => ({
     kind: "file",
     mode,
     uid,
@@ -205,11 +210,11 @@ describe("ownership", () => {
 
   it("a sticky directory leaves names to the owners of files, of the directory, and the superuser", () => {
     const directory = { mode: 0o1777, uid: 1 };
-    assert.ok(isKeptBySticky(stranger, directory, { uid: 2 }));
-    assert.ok(!isKeptBySticky(stranger, directory, { uid: 3 }));
-    assert.ok(!isKeptBySticky(owner, directory, { uid: 2 }));
-    assert.ok(!isKeptBySticky(undefined, directory, { uid: 2 }));
-    assert.ok(!isKeptBySticky(stranger, { ...directory, mode: 0o777 }, { uid: 2 }));
+    assert.ok(isDeniedBySticky(stranger, directory, { uid: 2 }));
+    assert.ok(!isDeniedBySticky(stranger, directory, { uid: 3 }));
+    assert.ok(!isDeniedBySticky(owner, directory, { uid: 2 }));
+    assert.ok(!isDeniedBySticky(undefined, directory, { uid: 2 }));
+    assert.ok(!isDeniedBySticky(stranger, { ...directory, mode: 0o777 }, { uid: 2 }));
   });
 
   it("nobody sets a group id that is not his", () => {

@@ -3,7 +3,7 @@ import { deepEqual, equal, match } from "node:assert/strict";
 import fc from "fast-check";
 import {
   type Acl,
-  aclFault,
+  validateAcl,
   aclOfMode,
   chmodAcl,
   decodeAcl,
@@ -19,8 +19,8 @@ const ids = fc.uniqueArray(fc.integer({ min: 0, max: 0xffff_fffe }), { maxLength
 
 /** Any valid list. */
 const acl = fc
-  .record({ ids, groupIds: ids, hasMask: fc.boolean(), bits: fc.array(permissions) })
-  .map(({ ids, groupIds, hasMask, bits }): Acl => {
+  .record({ ids, groupIds: ids, hasWhiteout: fc.boolean(), bits: fc.array(permissions) })
+  .map(({ ids, groupIds, hasWhiteout, bits }): Acl => {
     let at = 0;
     const next = () => bits[at++] ?? 5;
     const isExtended = ids.length + groupIds.length > 0;
@@ -29,7 +29,7 @@ const acl = fc
       ...ids.map((id) => ({ tag: "user" as const, id, permissions: next() })),
       { tag: "groupObj", permissions: next() },
       ...groupIds.map((id) => ({ tag: "group" as const, id, permissions: next() })),
-      ...(isExtended || hasMask ? [{ tag: "mask" as const, permissions: next() }] : []),
+      ...(isExtended || hasWhiteout ? [{ tag: "mask" as const, permissions: next() }] : []),
       { tag: "other", permissions: next() },
     ];
   });
@@ -70,7 +70,7 @@ describe("access control lists", () => {
       fc.property(fc.oneof(damaged, fc.uint8Array({ maxLength: 100 })), (encoded) => {
         const decoded = decodeAcl(encoded);
         if ("fault" in decoded) return;
-        if (decoded.acl.length > 0) equal(aclFault(decoded.acl), undefined);
+        if (decoded.acl.length > 0) equal(validateAcl(decoded.acl), undefined);
         equal(encodeAcl(decoded.acl).length, encoded.length);
       }),
       { numRuns: 1000 },
@@ -97,7 +97,7 @@ describe("access control lists", () => {
       [[{ ...owner, id: 3 }, group, other], /has an id/],
       [[owner, { ...user, id: 0xffff_ffff }, group, mask, other], /invalid id/],
     ];
-    for (const [list, wanted] of cases) match(aclFault(list) ?? "", wanted);
+    for (const [list, wanted] of cases) match(validateAcl(list) ?? "", wanted);
     match(faultOf(Uint8Array.of(1, 0, 0, 0)), /version 1, expected 2/);
     match(faultOf(new Uint8Array(7)), /not a whole number of entries/);
     match(faultOf(Uint8Array.of(2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0)), /unknown entry tag 3/);
@@ -110,9 +110,9 @@ describe("access control lists", () => {
     const [owner, group, other] = aclOfMode(0o640) as [Acl[0], Acl[0], Acl[0]];
     const list: Acl = [owner, ...users, group, { tag: "mask", permissions: 7 }, other];
     equal(list.length, maxAclEntries + 1);
-    match(aclFault(list) ?? "", /1025 entries/);
+    match(validateAcl(list) ?? "", /1025 entries/);
     match(faultOf(encodeAcl(list)), /at most/);
-    equal(aclFault([owner, ...users.slice(1), ...list.slice(-3)]), undefined);
+    equal(validateAcl([owner, ...users.slice(1), ...list.slice(-3)]), undefined);
   });
 
   it("of three entries are just the mode", () => {
@@ -147,7 +147,7 @@ describe("access control lists", () => {
         equal((made.mode & 0o777 & ~modeOfAcl(defaults, 0)) === 0, true);
         const list = made.acl ?? aclOfMode(made.mode);
         equal(modeOfAcl(list, made.mode), made.mode);
-        equal(aclFault(list), undefined);
+        equal(validateAcl(list), undefined);
         // What the mask does not bound stays as it is.
         const named = ({ tag }: Acl[0]) => tag === "user" || tag === "group";
         deepEqual(list.filter(named), defaults.filter(named));

@@ -6,7 +6,7 @@ import {
   endless,
   type FileLock,
   isHeld,
-  obstacleTo,
+  firstConflictingLock,
   withLock,
   withoutRange,
 } from "../../../src/rpc/posix/locks.ts";
@@ -43,7 +43,7 @@ describe("Locks on ranges of bytes", () => {
           const isFree = bytes.every((i) => others.every(([, of]) => of[i]! + wanted < 3));
           if (does === "unlock") held = withoutRange(lock, held);
           else {
-            assert.equal(obstacleTo(lock, held) === undefined, isFree);
+            assert.equal(firstConflictingLock(lock, held) === undefined, isFree);
             assert.equal(
               isHeld(lock, held),
               bytes.every((i) => own[i]! >= wanted),
@@ -73,8 +73,8 @@ describe("Locks on ranges of bytes", () => {
     } as const;
     const held = withLock({ ...lock, owner: "p", from: 5, to: endless }, []);
     const far = { ...lock, owner: "q", from: 2 ** 52, to: 2 ** 52 + 1 };
-    assert.equal(obstacleTo(far, held)?.owner, "p");
-    assert.equal(obstacleTo({ ...far, from: 0, to: 5 }, held), undefined);
+    assert.equal(firstConflictingLock(far, held)?.owner, "p");
+    assert.equal(firstConflictingLock({ ...far, from: 0, to: 5 }, held), undefined);
   });
 });
 

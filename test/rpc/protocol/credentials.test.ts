@@ -4,7 +4,7 @@ import { type MountId, rootInodeId, type SessionId } from "../../../src/lib/ids.
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { type Command, entryPayload } from "../../../src/rpc/protocol/commands.ts";
 import {
-  openedOptions,
+  decryptedOptions,
   payloadWithoutCredentials,
   withoutCredentials,
   withSealedCredentials,
@@ -67,20 +67,20 @@ describe("credentials of stores", () => {
     assert(!JSON.stringify(sealed).includes("hush"));
     assert.notDeepEqual(withSealedCredentials(update, secret!), sealed, "a nonce came again");
     const store = { uri: "s3://b", options: sealed.set };
-    assert.deepEqual(openedOptions(store, secret), options);
+    assert.deepEqual(decryptedOptions(store, secret), options);
     for (const wrong of [other, undefined]) {
       assert.throws(
-        () => openedOptions(store, wrong),
+        () => decryptedOptions(store, wrong),
         /s3:\/\/b: cannot decrypt "accessKey" and "secretKey" .* PATH --option accessKey=\S+ --option secretKey=/,
       );
     }
     const exchanged = { ...sealed.set, accessKey: sealed.set["secretKey"]! };
-    assert.throws(() => openedOptions({ ...store, options: exchanged }, secret), /"accessKey"/);
+    assert.throws(() => decryptedOptions({ ...store, options: exchanged }, secret), /"accessKey"/);
   });
 
   it("are read in the clear where they were given before there was a secret", () => {
     const secret = createSecretKey(Buffer.alloc(32, 1));
-    assert.deepEqual(openedOptions({ uri: "s3://b", options }, secret), options);
+    assert.deepEqual(decryptedOptions({ uri: "s3://b", options }, secret), options);
   });
 
   it("leave an entry without any as it is, to the byte", () => {

@@ -90,7 +90,7 @@ describe("RPC server among strangers", function () {
     assert.deepEqual(said, []);
   });
 
-  it("takes one whose first frame comes slowly, as long as it comes", async () => {
+  it("takes one whose first frame comes slowly, as long as it comes [slow]", async () => {
     const body = encodeBody(length.request, { body: Buffer.alloc(2 ** 20) });
     const request = { kind: "request", id: 1, method: "length", deadlineMs: 20_000, body } as const;
     const bytes = framed(encodeFrame(request));
@@ -104,7 +104,7 @@ describe("RPC server among strangers", function () {
     assert(!slow.isClosed);
   });
 
-  it("holds a bounded part of first frames: the oldest of too many go, said once, and clients are served", async () => {
+  it("holds a bounded part of first frames: the oldest of too many go, said once, and clients are served [slow]", async () => {
     const part = Buffer.concat([announcing(maxMessageBytes), Buffer.alloc(2 ** 20)]);
     const crowd: Stranger[] = [];
     for (let i = 0; i < 90; i++) {
@@ -122,7 +122,7 @@ describe("RPC server among strangers", function () {
     assert.deepEqual(said, ["closed a connection: first frames take more than 67108864 bytes"]);
   });
 
-  it("ends a connection that sends no whole frame in time, however busily it sends", async () => {
+  it("ends a connection that sends no whole frame in time, however busily it sends [slow]", async () => {
     const silent = stranger();
     const slow = stranger();
     const known = stranger();

@@ -117,7 +117,7 @@ describe("RPC", () => {
     }
   });
 
-  it("takes 200 clients that come at once in slow turns, each by its first connection", async function () {
+  it("takes 200 clients that come at once in slow turns, each by its first connection [slow]", async function () {
     this.timeout(60_000);
     const connections: number[] = [];
     server.handle(double, ({ value }, { connection }) => {
@@ -332,7 +332,7 @@ describe("RPC with a half-open peer", () => {
     client.close();
   });
 
-  it("gives the connection up when its probes stay unanswered after a first word", async function () {
+  it("gives the connection up when its probes stay unanswered after a first word [slow]", async function () {
     this.timeout(15_000);
     const client = new RpcClient({ host: "127.0.0.1", port, logger: silentLogger });
     const answer = client.call(double, { value: 1 }, { deadlineMs: 60_000 });

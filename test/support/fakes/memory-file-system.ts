@@ -21,7 +21,7 @@ import {
   type FileLock,
   type LockRange,
   type LockWanted,
-  obstacleTo,
+  firstConflictingLock,
   withLock,
   withoutRange,
 } from "../../../src/rpc/posix/locks.ts";
@@ -218,7 +218,7 @@ export class MemoryFileSystem implements FileSystem {
     const lock = { session: 1 as SessionId, ...wanted };
     for (;;) {
       const held = this.#locks.get(inode) ?? [];
-      if (obstacleTo(lock, held) === undefined) {
+      if (firstConflictingLock(lock, held) === undefined) {
         await follow?.(status);
         this.#locks.set(inode, withLock(lock, this.#locks.get(inode) ?? []));
         return status;
@@ -236,7 +236,10 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
-    return obstacleTo({ session: 1 as SessionId, ...wanted }, this.#locks.get(inode) ?? []);
+    return firstConflictingLock(
+      { session: 1 as SessionId, ...wanted },
+      this.#locks.get(inode) ?? [],
+    );
   }
 
   wasRead(): void {}

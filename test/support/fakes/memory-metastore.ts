@@ -36,7 +36,7 @@ export class MemoryMetastore implements Metastore {
   /** Set by a test to have proposals refused. */
   full = false;
   /** All is in the heap. */
-  readonly rowsWaitedFor = 0;
+  readonly blockingReadCount = 0;
   #values: Map<string, Uint8Array>;
   /** Of the keys of `#values`. */
   #order: KeyOrder;
@@ -141,7 +141,7 @@ export class MemoryMetastore implements Metastore {
     return undefined;
   }
 
-  leaveBehind(): void {}
+  evictReadAhead(): void {}
 
   scan(range: ScanRange): readonly KeyValue[] {
     const { since = range.from, to } = range;

@@ -4,24 +4,24 @@
  */
 import { WeirError } from "../../../src/lib/errors.ts";
 import { temporaryPrefix } from "../../../src/lib/reserved-names.ts";
-import { needExpected } from "../../../src/ufs/conditions.ts";
-import { needPermit, refuseIfAborted } from "../../../src/ufs/errors.ts";
+import { requireExpected } from "../../../src/ufs/conditions.ts";
+import { requirePermit, refuseIfAborted } from "../../../src/ufs/errors.ts";
 import { deleteEach } from "../../../src/ufs/batch-delete.ts";
 import {
   assertLength,
   componentsOf,
-  needLasting,
-  placesOf,
+  rejectExchangePath,
+  internalComponentsOf,
   replacedName,
   splitPath,
 } from "../../../src/ufs/paths.ts";
 import type {
-  Aside,
+  RetainOptions,
   Conditional,
   Expected,
-  FileEnd,
+  FileDeleteResult,
   FileToRemove,
-  Going,
+  OperationControl,
   Move,
   Removal,
   UfsAttributes,
@@ -80,7 +80,7 @@ export class MemoryUfs implements UnderFileSystem {
     path: string,
     options: { offset: number; length: number; fingerprint?: string | undefined },
   ): AsyncIterable<Uint8Array> {
-    placesOf(path, "Cannot read");
+    internalComponentsOf(path, "Cannot read");
     const { fingerprint, offset, length } = options;
     const found = [path, replacedPath(path)].map((each) => this.nodes.get(each));
     const node = found.find(
@@ -99,7 +99,7 @@ export class MemoryUfs implements UnderFileSystem {
     options: { size: number; attributes?: UfsAttributes; keeps?: string | undefined } & Conditional,
   ): Promise<string> {
     componentsOf(path, "Cannot write");
-    needLasting(path, "Cannot write");
+    rejectExchangePath(path, "Cannot write");
     const parts: Uint8Array[] = [];
     for await (const part of source) {
       refuseIfAborted(options.signal, "Cannot write");
@@ -125,8 +125,8 @@ export class MemoryUfs implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  async delete(path: string, what: Removal & Going): Promise<FileEnd> {
-    placesOf(path, "Cannot delete");
+  async delete(path: string, what: Removal & OperationControl): Promise<FileDeleteResult> {
+    internalComponentsOf(path, "Cannot delete");
     if (path === "") throw this.#error("InvalidArgument", "delete", path);
     const changed = await this.#change(what, "delete", path, () => {
       const stat = this.nodes.get(path)?.stat;
@@ -145,12 +145,19 @@ export class MemoryUfs implements UnderFileSystem {
     return { aside: what.of === "file" && this.#lies(what.aside), ...changed };
   }
 
-  deleteFiles(files: readonly FileToRemove[], going: Going): Promise<readonly FileEnd[]> {
+  deleteFiles(
+    files: readonly FileToRemove[],
+    going: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
     this.removedTogether += files.length;
     return deleteEach(this, files, going);
   }
 
-  async rename(from: string, to: string, how: Move & Going): Promise<{ aside: boolean }> {
+  async rename(
+    from: string,
+    to: string,
+    how: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
     componentsOf(from, "Cannot rename");
     componentsOf(to, "Cannot rename");
     if (to.startsWith(`${from}/`)) throw this.#error("InvalidArgument", "rename", from);
@@ -175,9 +182,13 @@ export class MemoryUfs implements UnderFileSystem {
     return { aside: this.#lies(how.aside) };
   }
 
-  async mkdir(path: string, attributes: UfsAttributes = {}, going: Going = {}): Promise<void> {
+  async mkdir(
+    path: string,
+    attributes: UfsAttributes = {},
+    going: OperationControl = {},
+  ): Promise<void> {
     componentsOf(path, "Cannot make");
-    needLasting(path, "Cannot make");
+    rejectExchangePath(path, "Cannot make");
     await this.#change(going, "make directory", path, () => {
       this.#makeParents(path);
       const present = this.nodes.get(path);
@@ -190,7 +201,7 @@ export class MemoryUfs implements UnderFileSystem {
 
   async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
     componentsOf(path, "Cannot make");
-    needLasting(path, "Cannot make");
+    rejectExchangePath(path, "Cannot make");
     await this.#change(going, "make symbolic link", path, () => {
       this.#need(path, going.expected);
       this.#makeParents(path);
@@ -229,12 +240,17 @@ export class MemoryUfs implements UnderFileSystem {
   }
 
   #need(path: string, expected: Expected): void {
-    needExpected(expected, this.nodes.get(path)?.stat.fingerprint, `Cannot change "${path}"`);
+    requireExpected(expected, this.nodes.get(path)?.stat.fingerprint, `Cannot change "${path}"`);
   }
 
-  async #change<T>(going: Going, verb: string, path: string, change: () => T): Promise<T> {
+  async #change<T>(
+    going: OperationControl,
+    verb: string,
+    path: string,
+    change: () => T,
+  ): Promise<T> {
     await this.beforeStep();
-    needPermit(going, `Cannot ${verb} "${path}"`);
+    requirePermit(going, `Cannot ${verb} "${path}"`);
     await this.inFlight();
     const result = change();
     await this.afterStep();
@@ -280,13 +296,13 @@ export class MemoryUfs implements UnderFileSystem {
     return [...this.nodes.keys()].filter((each) => each.startsWith(`${path}/`));
   }
 
-  #keep(path: string, aside: Aside | undefined): void {
+  #keep(path: string, aside: RetainOptions | undefined): void {
     const node = this.nodes.get(path);
     if (aside === undefined || node?.stat.kind !== "file") return;
     this.nodes.set(aside.path, node);
   }
 
-  #lies(aside: Aside | undefined): boolean {
+  #lies(aside: RetainOptions | undefined): boolean {
     return aside !== undefined && this.nodes.has(aside.path);
   }
 

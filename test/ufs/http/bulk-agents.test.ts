@@ -15,7 +15,7 @@ describe("connections that carry much", () => {
   const keepAlive = true;
 
   for (const kind of ["http", "https"] as const) {
-    it(`give bytes over ${kind} that stay as they are when the next ones come`, async () => {
+    it(`give bytes over ${kind} that stay as they are when the next ones come [slow]`, async () => {
       const sockets = new Set<unknown>();
       const answer = (request: IncomingMessage, response: { end(body: Uint8Array): void }) => {
         sockets.add(request.socket);

@@ -41,7 +41,7 @@ describe("a web server as under storage", () => {
     await ufs.close();
   });
 
-  it("goes on where a connection broke, and repeats what is refused for a while", async () => {
+  it("goes on where a connection broke, and repeats what is refused for a while [slow]", async () => {
     const ufs = await open();
     const content = Buffer.alloc(3_000_000, "0123456789abc");
     writeFileSync(join(directory, "f"), content);

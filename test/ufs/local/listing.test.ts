@@ -51,12 +51,12 @@ describe("the names of a large local directory", () => {
   /** Signs of progress while the directory is gone through once. */
   const once = Math.floor(count / 1024);
 
-  it("come in order, and the directory is gone through once for each window, not for each page", async () => {
+  it("come in order, and the directory is gone through once for each window, not for each page [slow]", async () => {
     assert.deepEqual(await listed(), all);
     assert.equal(progress, once * Math.ceil(count / windowLength));
   });
 
-  it("are those of now where the directory changes between pages", async () => {
+  it("are those of now where the directory changes between pages [slow]", async () => {
     const seen = await listed(async (length) => {
       if (length === 300) await writeFile(join(directory, `${nameOf(350)}-new`), "");
       if (length === 400) await unlink(join(directory, nameOf(450)));
@@ -65,14 +65,14 @@ describe("the names of a large local directory", () => {
     assert.deepEqual(seen, wanted);
   });
 
-  it("are looked up anew after a change that the next one may hide, since times go by steps", async () => {
+  it("are looked up anew after a change that the next one may hide, since times go by steps [slow]", async () => {
     laterMs = 0;
     await next("");
     await next(nameOf(99));
     assert.equal(progress, once * 2);
   });
 
-  it("serve two who list different parts, without going through for each of their pages", async () => {
+  it("serve two who list different parts, without going through for each of their pages [slow]", async () => {
     await next(nameOf(0), 1);
     await next(nameOf(2000), 1);
     for (let i = 0; i < 20; i++) {

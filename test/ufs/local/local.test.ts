@@ -132,7 +132,7 @@ describe("a local directory as under storage", () => {
     assert.deepEqual(await readdir(directory), ["d"]);
   });
 
-  it("gives no room of the disk to zeros: 8 GiB with a few bytes in them take next to none", async () => {
+  it("gives no room of the disk to zeros: 8 GiB with a few bytes in them take next to none [slow]", async () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);
     const zeros = new Uint8Array(1024 * 1024);
@@ -205,7 +205,7 @@ describe("a local directory as under storage", () => {
     assert.deepEqual(await readdir(directory), ["f"]);
   });
 
-  it("lets no program run with the rights of somebody whose it is not", async () => {
+  it("lets no program run with the rights of somebody whose it is not [slow]", async () => {
     const directory = await freshDirectory();
     const script = `
       import assert from "node:assert/strict";
@@ -237,7 +237,7 @@ describe("a local directory as under storage", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
-  it("changes directories that are its own and have no write bit, and restores their modes", async () => {
+  it("changes directories that are its own and have no write bit, and restores their modes [slow]", async () => {
     const directory = await freshDirectory();
     const script = `
       import assert from "node:assert/strict";

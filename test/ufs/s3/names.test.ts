@@ -49,7 +49,7 @@ const leadsTo = (parsed: ParsedName, wanted: string): boolean =>
     : wanted.startsWith(parsed.head) && parsed.digest === digestOf(wanted);
 
 describe("names of keys", () => {
-  it("can stand in a directory, lead back to their part, and are never those of another one", () => {
+  it("can stand in a directory, lead back to their part, and are never those of another one [slow]", () => {
     fc.assert(
       fc.property(part, part, (a, b) => {
         for (const [shown, isObject] of [
@@ -70,7 +70,7 @@ describe("names of keys", () => {
     );
   });
 
-  it("are kept by their bytes, be they UTF-8 or not", () => {
+  it("are kept by their bytes, be they UTF-8 or not [slow]", () => {
     fc.assert(
       fc.property(name, (each) => {
         assert.equal(nameOf(partOf(each)), each);

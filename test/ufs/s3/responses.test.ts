@@ -1,31 +1,39 @@
 /** How objects are told from each other by what a server says of them. */
 import assert from "node:assert/strict";
-import { isOf, metadataOfKept, printOf, untilToldApartMs } from "../../../src/ufs/s3/responses.ts";
+import {
+  objectMatchesFingerprint,
+  hiddenCopyMetadata,
+  objectFingerprint,
+  overwriteDelayMs,
+} from "../../../src/ufs/s3/responses.ts";
 
 describe("the fingerprint of an object", () => {
   const print = (ETag: string, ContentLength: number, second: number) =>
-    printOf({ ETag, ContentLength, LastModified: new Date(1000 * second) });
+    objectFingerprint({ ETag, ContentLength, LastModified: new Date(1000 * second) });
 
   it("A14: is its etag, and where that tells nothing size and time as well", () => {
     assert.equal(print('"abc"', 5, 10), "abc");
     assert.notEqual(print('""', 5, 10), print('""', 5, 11));
     assert.notEqual(print('""', 5, 10), print('""', 6, 10));
-    assert.ok(isOf(print('""', 5, 10), ""), "by its bare etag");
+    assert.ok(objectMatchesFingerprint(print('""', 5, 10), ""), "by its bare etag");
   });
 
   it("of a hidden copy is that of the original, whatever the time of the copy", () => {
     const head = { ETag: '""', ContentLength: 5, LastModified: new Date(10_000), $metadata: {} };
-    const copy = { ...head, LastModified: new Date(12_000), Metadata: metadataOfKept(head)! };
-    assert.equal(printOf(copy), printOf(head));
-    assert.equal(printOf({ ...copy, Metadata: metadataOfKept(copy)! }), printOf(head));
-    assert.equal(metadataOfKept({ ...head, ETag: '"abc"' }), undefined);
+    const copy = { ...head, LastModified: new Date(12_000), Metadata: hiddenCopyMetadata(head)! };
+    assert.equal(objectFingerprint(copy), objectFingerprint(head));
+    assert.equal(
+      objectFingerprint({ ...copy, Metadata: hiddenCopyMetadata(copy)! }),
+      objectFingerprint(head),
+    );
+    assert.equal(hiddenCopyMetadata({ ...head, ETag: '"abc"' }), undefined);
   });
 
   it("has no equal, as what replaces an object is written in a later second where only time tells", () => {
     const written = { ETag: '""', LastModified: new Date(10_000) };
-    assert.equal(untilToldApartMs(written, 10_300), 700);
-    assert.equal(untilToldApartMs(written, 11_000), 0);
-    assert.equal(untilToldApartMs(written, 3_610_000), 0);
-    assert.equal(untilToldApartMs({ ...written, ETag: '"abc"' }, 10_300), 0);
+    assert.equal(overwriteDelayMs(written, 10_300), 700);
+    assert.equal(overwriteDelayMs(written, 11_000), 0);
+    assert.equal(overwriteDelayMs(written, 3_610_000), 0);
+    assert.equal(overwriteDelayMs({ ...written, ETag: '"abc"' }, 10_300), 0);
   });
 });

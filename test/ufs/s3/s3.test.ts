@@ -394,7 +394,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       await putProvenance(ufs, "d/a", { former, now: fingerprint }, {});
       await union.rename("d", "e", { of: "directory" });
       const now = (await union.stat("e/a"))?.fingerprint;
-      assert.equal(await union.presentOf("e/a", "o:elsewhere"), now);
+      assert.equal(await union.currentFingerprintOf("e/a", "o:elsewhere"), now);
       await union.delete("e/a", { of: "file", fingerprint: `w:${fingerprint}` });
       assert.equal(await ufs.stat("e/a"), undefined);
       await other.close();

@@ -68,7 +68,7 @@ class SlowBucket {
 }
 
 describe("uploads to buckets", () => {
-  it("share the memory for their parts, and all come to their end", async () => {
+  it("share the memory for their parts, and all come to their end [slow]", async () => {
     const bucket = new SlowBucket();
     const size = 2 * smallestPartBytes;
     const uploads = Promise.all([1, 2, 3].map(() => bucket.upload(size)));
@@ -90,7 +90,7 @@ describe("uploads to buckets", () => {
     assert.equal(await bucket.upload(smallestPartBytes), '"all"');
   });
 
-  it("leave memory to those to other buckets, whatever their own one does", async () => {
+  it("leave memory to those to other buckets, whatever their own one does [slow]", async () => {
     const all = new UploadMemory(3 * smallestPartBytes);
     const [dead, well] = [new SlowBucket(all.ofBucket()), new SlowBucket(all.ofBucket())];
     const ending = new AbortController();

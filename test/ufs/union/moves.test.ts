@@ -5,7 +5,7 @@ import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 
 for (const order of orders) {
   describe(`moves in a union of ${order.join(", ")}`, () => {
-    it("show the file in the place of what it replaced, wherever they were cut short", () =>
+    it("show the file in the place of what it replaced, wherever they were cut short [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         await put(cold, "f", "old");
         await put(cold, "tmp", "new");
@@ -14,7 +14,7 @@ for (const order of orders) {
         assert.equal(await cold.stat("tmp"), undefined);
       }));
 
-    it("take files to another layer out of a directory that was removed and made again", () =>
+    it("take files to another layer out of a directory that was removed and made again [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const down = { from: "hot", to: "cold" };
         await put(ufs, "logs/x", "x");
@@ -30,7 +30,7 @@ for (const order of orders) {
         }
       }));
 
-    it("leave all files of a directory readable where they were, up to the last step", () =>
+    it("leave all files of a directory readable where they were, up to the last step [slow]", () =>
       withUnion(order, async ({ ufs, hot, cold, archive, watched }) => {
         const places = { a: hot, b: cold, c: archive, "sub/d": cold, "sub/e": archive };
         const known = new Map<string, string>();
@@ -59,14 +59,14 @@ for (const order of orders) {
         assert.equal(await text(ufs, "e/a"), "late");
       }));
 
-    it("leave a file below a directory known as it was, wherever they were cut short", () =>
+    it("leave a file below a directory known as it was, wherever they were cut short [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         await retried((union) => union.rename("d", "e", { of: "directory" }));
         assert.equal(await text(ufs, "e/f", known), "content");
       }));
 
-    it("leave a file known as it was when it gets another time, and no other one", () =>
+    it("leave a file known as it was when it gets another time, and no other one [slow]", () =>
       atEveryCut(order, async ({ ufs, hot, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         const replaced = `cold:${await put(cold, "d/g", "content")}`;
@@ -82,7 +82,7 @@ for (const order of orders) {
         await assert.rejects(text(ufs, "e/g", replaced), (e) => hasCode(e, "NotFound"));
       }));
 
-    it("leave what a write replaces readable as it was known, until that is forgotten", () =>
+    it("leave what a write replaces readable as it was known, until that is forgotten [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const keeps = `cold:${await put(cold, "d/f", "old")}`;
         await ufs.rename("d", "e", { of: "directory" });

@@ -70,7 +70,8 @@ async function linesOf(ufs: UnionFileSystem, known: Known, directory: string): P
     const path = directory === "" ? name : `${directory}/${name}`;
     const content = kind === "file" ? await text(ufs, path) : (target ?? "");
     const before = known.get(content.split(" ")[0]!);
-    const isKnown = before !== undefined && (await ufs.presentOf(path, before)) !== undefined;
+    const isKnown =
+      before !== undefined && (await ufs.currentFingerprintOf(path, before)) !== undefined;
     lines.push(`${path}: ${kind} ${mode.toString(8)} "${content}"${isKnown ? " known" : ""}`);
     if (kind === "directory") lines.push(...(await linesOf(ufs, known, path)));
   }
@@ -91,7 +92,7 @@ for (const order of orders) {
   describe(`a union of ${order.join(", ")}, cut short anywhere and asked again`, function () {
     this.timeout(120_000);
     for (const [name, change] of Object.entries(changes)) {
-      it(`shows the same after ${name}`, async () => {
+      it(`shows the same after ${name} [slow]`, async () => {
         const wanted = await withUnion(order, async (of) => {
           const known = await fill(of);
           await change(of.ufs, known);

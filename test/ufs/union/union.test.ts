@@ -499,10 +499,10 @@ describe("a union of stores", () => {
         await move(ufs, "d/f", "d/g");
         const now = (await ufs.stat("d/g"))!.fingerprint;
         assert.match(now, /^hot:/);
-        assert.equal(await ufs.presentOf("d/g", known), now);
+        assert.equal(await ufs.currentFingerprintOf("d/g", known), now);
         await put(hot, "d/g", "other");
-        assert.equal(await ufs.presentOf("d/g", known), undefined);
-        assert.equal(await ufs.presentOf("d/f", known), undefined);
+        assert.equal(await ufs.currentFingerprintOf("d/g", known), undefined);
+        assert.equal(await ufs.currentFingerprintOf("d/f", known), undefined);
       });
 
       it("goes down past a mask of its own", async () => {

@@ -24,7 +24,7 @@ export interface WatchedUnion extends Record<Order[number], UnderFileSystem> {
   readonly watched: (before: () => Promise<void>) => UnionFileSystem;
 }
 
-const looks = new Set<string | symbol>(["list", "stat", "read", "formerOf"]);
+const looks = new Set<string | symbol>(["list", "stat", "read", "previousFingerprints"]);
 
 function watch(ufs: UnderFileSystem, before: () => Promise<void>): UnderFileSystem {
   return new Proxy(ufs, {

@@ -60,8 +60,8 @@ describe("a worker's block report", () => {
     for (let inode = 20_000; inode < 120_500; inode++) note(inode, true);
     const report = (id: BlockFileId) =>
       id.inode > 6_000 ? undefined : { ...id, blocks: [0], kept: false, length: 1 };
-    const keptInTurn = function* (): Generator<never, undefined> {};
-    const paged = new Reporter({ changes, isScanned: true, report, keptInTurn });
+    const dirtyReports = function* (): Generator<never, undefined> {};
+    const paged = new Reporter({ changes, isScanned: true, report, dirtyReports });
     assert.equal(paged.next().slot, "wanted");
     paged.slotAnswered(true);
     const told = new Set<number>();
@@ -76,14 +76,14 @@ describe("a worker's block report", () => {
   });
 
   it("repeatedly cycles through all dirty block files", () => {
-    const keptInTurn = function* () {
+    const dirtyReports = function* () {
       for (let inode = 1; inode <= 1200; inode++) {
         yield { ...blockFileOf(inode), blocks: [0], kept: true, length: 1 };
       }
       return undefined;
     };
     const changes = new ChangeLog();
-    const turns = new Reporter({ changes, isScanned: true, report: () => undefined, keptInTurn });
+    const turns = new Reporter({ changes, isScanned: true, report: () => undefined, dirtyReports });
     const told = Array.from({ length: 4 }, () => {
       const { changed } = turns.next();
       turns.acknowledged();

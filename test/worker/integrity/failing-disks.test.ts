@@ -86,7 +86,11 @@ describe("failing disks", () => {
       [],
       "its bytes are to be copied",
     );
-    assert.equal((await readdir(failing.asidePath)).length, 2, "the disk may give them one day");
+    assert.equal(
+      (await readdir(failing.quarantinePath)).length,
+      2,
+      "the disk may give them one day",
+    );
     for (const inode of untouched)
       assert.equal(blockStore.peek(blockFileOf(inode))!.directory, other);
     assert.equal(failing.usedBytes, 0);
@@ -116,7 +120,10 @@ describe("failing disks", () => {
     const told: string[] = [];
     const logger = { ...silentLogger, error: (_: unknown, text: string) => told.push(text) };
     emptying = emptyFailingDisks({ blockStore, clock: systemClock, logger }, ending.signal);
-    await until(() => told.some((text) => text.includes("no local space for the dirty replicas")), "it to be said");
+    await until(
+      () => told.some((text) => text.includes("no local space for the dirty replicas")),
+      "it to be said",
+    );
     assert.equal(blockStore.peek(blockFileOf(kept))!.directory, failing);
     assert.ok((await read(kept, 1)).equals(bytes.subarray(MiB)));
     assert.equal(blockStore.report(blockFileOf(kept))!.isEndangered, true, "others are to keep it");
@@ -202,7 +209,7 @@ describe("failing disks", () => {
   it("are disabled until restart if they hang before their identity is read", async () => {
     await write(writers, blockFileOf(1), bytes);
     const { directory } = blockStore.peek(blockFileOf(1))!;
-    directory.giveUp();
+    directory.disableUntilRestart();
     await assert.rejects(read(1, 1), (error) => hasCode(error, "Unavailable"));
     assert.equal(blockStore.report(blockFileOf(1))!.isEndangered, true);
     assert.equal(blockStore.diskTrouble!.failing[0]!.hangs, true);

@@ -85,7 +85,7 @@ describe("scrubber", () => {
     await scrubbing;
   });
 
-  it("starts the next round on time despite continuous writes", async () => {
+  it("starts the next round on time despite continuous writes [slow]", async () => {
     for (const inode of [1, 2]) await write(writers, blockFileOf(inode), randomBytes(MiB));
     blockStore.peek(blockFileOf(1))!.writers += 1;
     const scrubbing = run(MiB);

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { atMountPoint } from "../../../src/client/admin/lineages.ts";
 import type { Confinement } from "../../../src/lineage/confinement.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
-import { makePlaces, needNoLinks } from "../../../src/worker/jobs/staging-paths.ts";
+import { createJobDirectories, requireNoLinks } from "../../../src/worker/jobs/staging-paths.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 const user = { uid: 15_001, gid: 15_002 };
@@ -18,7 +18,7 @@ async function run(directory: string, script: string, confinement: Confinement) 
     ...{ directory: "data", ...atMountPoint(join(directory, "mnt")) },
   };
   const files = { inputs: [{ path: "/../data/tool" }], outputs: [{ path: "/made/out" }] };
-  const places = await makePlaces(join(directory, "7"), { job, ...files });
+  const places = await createJobDirectories(join(directory, "7"), { job, ...files });
   await writeFile(places.inputs[0]!.path, `#!/bin/sh\n${script}`, { mode: 0o700 });
   const { signal } = new AbortController();
   return { ...places, ...(await new LocalRunner({ confinement }).run({ job, ...places, signal })) };
@@ -50,7 +50,7 @@ describe("a job with its files at a mount point [needs: root]", function () {
         const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;
         const ran = await run(directory, script, { user, view });
         assert.equal(ran.exitCode, status, ran.stderrTail);
-        if (status === 0) await assert.rejects(needNoLinks(ran), { code: "JobFailed" });
+        if (status === 0) await assert.rejects(requireNoLinks(ran), { code: "JobFailed" });
         assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
       }));
   }

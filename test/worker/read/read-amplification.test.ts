@@ -68,7 +68,7 @@ describe("reading a large uncached file", () => {
   };
   const cached = () => blockStore.report(blockFileOf(1, writeId))?.blocks ?? [];
 
-  it("A22: fetches a small multiple of the requested bytes for random reads, not whole blocks", async () => {
+  it("A22: fetches a small multiple of the requested bytes for random reads, not whole blocks [slow]", async () => {
     const random = seededRandom(22);
     const count = 400;
     for (let i = 0; i < count; i++) await read(random.below(size / 4096) * 4096, 4096);
@@ -77,7 +77,7 @@ describe("reading a large uncached file", () => {
     assert.ok(loader.storeBytes <= 5 * asked, `${loader.storeBytes} bytes for ${asked}`);
   });
 
-  it("A22: fetches and caches the data once for a sequential read", async () => {
+  it("A22: fetches and caches the data once for a sequential read [slow]", async () => {
     for (let at = 0; at < size; at += MiB) await read(at, MiB);
     await until(() => cached().length === 2, "both blocks to be here");
     assert.equal(loader.storeBytes, size);

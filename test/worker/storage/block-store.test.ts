@@ -594,7 +594,7 @@ describe("block store", () => {
     await Promise.all([unfinished.abort(), partly.abort()]);
   });
 
-  it("serves reads during the startup scan", async () => {
+  it("serves reads during the startup scan [slow]", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const inodes = Array.from({ length: 400 }, (_, i) => i + 1);
     for (const inode of inodes)
@@ -658,14 +658,14 @@ describe("block store", () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
     const inodes = [1, 2, 3, 4, 5, 6];
     for (const inode of inodes) await write(first.writers, blockFileOf(inode), randomBytes(9000));
-    const { blockFilesPath, asidePath } = first.blockStore.tiers[0]!.directories[0]!;
+    const { blockFilesPath, quarantinePath } = first.blockStore.tiers[0]!.directories[0]!;
     await first.blockStore.close();
     opened.length = 0;
     for (const inode of inodes) await writeFile(join(blockFilesPath, `${inode}.100.meta`), "?");
     const { blockStore } = await openWith([16 * MiB, 16 * MiB]);
     assert.equal(blockStore.count, 0);
     assert.deepEqual(await readdir(blockFilesPath), []);
-    const names = (await readdir(asidePath)).map((name) => name.replace(/^\d+\./, "")).sort();
+    const names = (await readdir(quarantinePath)).map((name) => name.replace(/^\d+\./, "")).sort();
     assert.deepEqual(
       names,
       inodes.flatMap((inode) => [`${inode}.100`, `${inode}.100.meta`]),

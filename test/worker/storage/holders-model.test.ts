@@ -10,7 +10,7 @@ import { isInodeUnused } from "../../../src/master/state/content/block-files.ts"
 import {
   inodeOf,
   isBlockFileLost,
-  isStaying,
+  acceptsNewReplicas,
   liveHoldersOf,
   workerOf,
 } from "../../../src/master/state/core/queries.ts";
@@ -74,9 +74,9 @@ function validationErrorOf(world: World, of: Unstored): string | undefined {
   // A deleted file without readers stays for its grace period but is not re-replicated.
   if (isInodeUnused(inodeOf(state, of.id.inode))) return undefined;
   const name = blockFileName(of.id);
-  const staying = world.workers.filter(({ worker }) => isStaying(state, worker)).length;
+  const staying = world.workers.filter(({ worker }) => acceptsNewReplicas(state, worker)).length;
   const live = liveHoldersOf(state, of);
-  const holders = live.filter((each) => isStaying(state, each));
+  const holders = live.filter((each) => acceptsNewReplicas(state, each));
   const present = world.holdersOf(of);
   if (present.length === 0) {
     return isBlockFileLost(state, of) ? undefined : `${name} is gone, and not declared lost`;
@@ -113,10 +113,10 @@ async function check(seed: number): Promise<void> {
 }
 
 describe("dirty data", () => {
-  const seeds = Number(process.env["KEEPERS_SEEDS"] ?? 6);
-  const first = Number(process.env["KEEPERS_SEED"] ?? 1);
+  const seeds = Number(process.env["HOLDERS_SEEDS"] ?? 6);
+  const first = Number(process.env["HOLDERS_SEED"] ?? 1);
 
-  it("eventually has the desired replica count, and is lost only when no disk has it", async function () {
+  it("eventually has the desired replica count, and is lost only when no disk has it [slow]", async function () {
     this.timeout(300_000);
     for (let seed = first; seed < first + seeds; seed++) await check(seed);
   });

@@ -19,9 +19,9 @@ import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import type { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
-import { WorkerProofs } from "../../../src/master/auth/worker-auth.ts";
+import { WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
-import { blockFileOfKept } from "../../../src/master/state/core/keys.ts";
+import { blockFileOfKey } from "../../../src/master/state/core/keys.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
 import { type BlockFile, blockFile } from "../../../src/master/state/core/model.ts";
 import { liveHoldersOf, workerOf } from "../../../src/master/state/core/queries.ts";
@@ -94,7 +94,7 @@ class Master {
       server as unknown as RpcServer,
       {
         ...{ ufs: state, registry, locations, proposer, config },
-        proofs: new WorkerProofs(undefined),
+        proofs: new WorkerAuth(undefined),
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {} },
         leading: () => this.services,
@@ -326,7 +326,7 @@ export class World {
   get unstored(): Unstored[] {
     return this.machine.state.entries("blockFile/").flatMap(([key, value]) => {
       const usage = decode(blockFile, value, key);
-      return usage.references === 0 ? [] : [{ ...usage, id: blockFileOfKept(key) }];
+      return usage.references === 0 ? [] : [{ ...usage, id: blockFileOfKey(key) }];
     });
   }
 

@@ -98,7 +98,7 @@ describe("power cut", () => {
   });
   after(() => root.remove());
 
-  it("preserves synced data regardless of later unsynced writes", async () => {
+  it("preserves synced data regardless of later unsynced writes [slow]", async () => {
     const life = async (written: readonly Step[], seed: number): Promise<void> => {
       const run = String(runs++);
       const first = await openStore(tiersAt(`${run}-before`));

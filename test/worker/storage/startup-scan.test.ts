@@ -28,7 +28,7 @@ const count = 1200;
 const data = Buffer.alloc(100, "x");
 
 describe("the startup scan of many block files", () => {
-  it("recovers each one once while serving reads, whether or not it matches its metadata", async () => {
+  it("recovers each one once while serving reads, whether or not it matches its metadata [slow]", async () => {
     const root = await temporaryDirectory();
     const configs = twoTiers(root.path, [2 ** 30, 2 ** 30]);
     const first = await openStore(configs);
@@ -76,10 +76,10 @@ describe("the startup scan of many block files", () => {
       );
       const kept = [...blockStore.blockFiles].filter((each) => each.kept).length;
       assert.equal(kept, 3 + 0.9 * count);
-      const { kept: isKept, isUnsure } = blockStore.peek(released!)!;
-      assert.deepEqual({ isKept, isUnsure }, { isKept: false, isUnsure: true });
+      const { kept: isKept, isUnverified } = blockStore.peek(released!)!;
+      assert.deepEqual({ isKept, isUnverified }, { isKept: false, isUnverified: true });
       assert.equal((await stat(file(2))).size, 200_000);
-      assert.equal((await readdir(fast!.asidePath)).length, 2);
+      assert.equal((await readdir(fast!.quarantinePath)).length, 2);
       assert.deepEqual(troubles.sort(), [
         "failed to recover a block file",
         "found a duplicate block file",

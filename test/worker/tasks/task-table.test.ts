@@ -94,7 +94,7 @@ describe("a worker's task table", () => {
     attemptAt(0).outlives(new Promise<void>((resolve) => (landed = resolve)));
     attempts[0]!.end({ kind: "failed", taskId: 1, code: "DeadlineExceeded", message: "late" });
     await turn();
-    assert.equal((tasks.results(9)[0] as { goesOn?: boolean }).goesOn, true);
+    assert.equal((tasks.results(9)[0] as { isStillRunning?: boolean }).isStillRunning, true);
     assert.deepEqual(tasks.ending, [7], "a leader must know that it hangs");
     take(1, [deletion(2)]);
     await turn();

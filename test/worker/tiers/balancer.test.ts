@@ -90,7 +90,11 @@ describe("the tier balancer", () => {
     await fill([11], { kept: true });
     assert.deepEqual(placesOf([9, 10, 11]), [0, 0, 1], "there is no room for it above");
     use(11, 1);
-    assert.deepEqual([...blockStore.takeReadAgain()], [], "one read alone changes nothing");
+    assert.deepEqual(
+      [...blockStore.takePromotionCandidates()],
+      [],
+      "one read alone changes nothing",
+    );
     let isReading = true;
     let reads = 0;
     const reading = (async () => {

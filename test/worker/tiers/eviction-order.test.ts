@@ -61,7 +61,7 @@ describe("eviction order", () => {
     assert.deepEqual([found(0), found(3_600_000)], [100, 150]);
   });
 
-  it("LRFU matches or beats the hit rate of LRU on a build workload at any tier size", () => {
+  it("LRFU matches or beats the hit rate of LRU on a build workload at any tier size [slow]", () => {
     const trace = readTrace("build");
     const parts = [0.1, 0.2, 0.35, 0.5, 0.7];
     const gains = parts.map((part) => {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
-  chooseLeavers,
+  chooseDemotions,
   chooseVictims,
   isEvictable,
   isMovable,
@@ -62,7 +62,7 @@ describe("eviction", () => {
           const [lowBytes, highBytes] = [Math.min(one, other), Math.max(one, other)];
           const usedBytes = all.reduce((sum, each) => sum + each.candidate.bytes, 0);
           const allowed = new Map(all.map((each) => [each.candidate, each.canLeave]));
-          const leavers = chooseLeavers(
+          const leavers = chooseDemotions(
             ...[allowed.keys(), usedBytes, { highBytes, lowBytes }],
             (each) => allowed.get(each)!,
           );

@@ -5,7 +5,7 @@ import { blockFileName } from "../../../src/blocks/types.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
-import { lookAtDisks } from "../../../src/worker/tiers/free-space.ts";
+import { refreshFreeSpace } from "../../../src/worker/tiers/free-space.ts";
 import type { TierDirectory } from "../../../src/worker/tiers/directory.ts";
 import { blockFileOf, openStore, temporaryDirectory, write } from "../tools.ts";
 
@@ -45,7 +45,7 @@ describe("disks of one tier", () => {
       directory.fileSystem = () =>
         Promise.resolve({ device: size, totalBytes: size, freeBytes: size - directory.usedBytes });
     }
-    await lookAtDisks(blockStore.tiers);
+    await refreshFreeSpace(blockStore.tiers);
     for (let inode = 1; inode <= 10; inode++) await write(writers, blockFileOf(inode), bytes);
     assert.deepEqual([small.usedBytes, large.usedBytes], [2 * MiB, 8 * MiB]);
     await write(writers, blockFileOf(11), bytes);
@@ -69,7 +69,7 @@ describe("disks of one tier", () => {
     };
     setSize(one, 8 * MiB);
     setSize(other, 0);
-    await lookAtDisks(blockStore.tiers);
+    await refreshFreeSpace(blockStore.tiers);
     for (let inode = 1; inode <= 6; inode++) {
       await write(writers, blockFileOf(inode), bytes);
       await blockStore.release(blockFileOf(inode));
@@ -77,7 +77,7 @@ describe("disks of one tier", () => {
     const sink = await writers.open(blockFileOf(7), { resumeAt: 0 });
     await sink.append(Buffer.alloc(2 * MiB));
     setSize(other, MiB);
-    await lookAtDisks(blockStore.tiers);
+    await refreshFreeSpace(blockStore.tiers);
     await sink.append(Buffer.alloc(2 * MiB));
     await sink.close({ keep: true });
     assert.equal(placeOf(7), one);
@@ -90,7 +90,7 @@ describe("disks of one tier", () => {
     assert.equal(small.usedBytes, 0);
     await write(writers, blockFileOf(2), bytes);
     assert.equal(placeOf(2), large, "the full one is left alone until it is looked at again");
-    await lookAtDisks(blockStore.tiers);
+    await refreshFreeSpace(blockStore.tiers);
     await write(writers, blockFileOf(3), bytes);
     assert.equal(placeOf(3), small);
   });

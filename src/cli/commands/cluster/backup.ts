@@ -14,7 +14,7 @@ import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { attempt } from "../../attempt.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { layoutOfConfig, restoredDataDir } from "../../start/restored.ts";
-import { sourceOf } from "../../whole-state-source.ts";
+import { sourceOf } from "../../source-master.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -22,7 +22,7 @@ import {
   outputOf,
   commandsBelow,
 } from "../../context.ts";
-import { answer, bytesText, countText, sheet, table } from "../../output.ts";
+import { printResult, bytesText, countText, sheet, table } from "../../output.ts";
 
 interface CreateOptions extends CommonOptions {
   readonly from?: string;
@@ -59,7 +59,7 @@ export function registerBackup(program: Command, context: CliContext): void {
         create(config, path, options.from),
       );
       const { header, end, bytes } = written;
-      answer(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
+      printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
         sheet([
           ["backup", path],
           ["size", bytesText(bytes)],
@@ -75,7 +75,7 @@ export function registerBackup(program: Command, context: CliContext): void {
     "ls /backups",
   ]).action(async (directory: string, options: CommonOptions) => {
     const found = await listBackups(resolve(context.cwd, directory));
-    answer(outputOf(context, options), found, () =>
+    printResult(outputOf(context, options), found, () =>
       table(
         ["BACKUP", "TAKEN", "FROM", "INDEX", "INODES", "SIZE", "STATE"],
         found.map(({ path, header, end, bytes, damage }) => [
@@ -95,7 +95,7 @@ export function registerBackup(program: Command, context: CliContext): void {
     "verify /backups/weir-20260701T020000Z.weirbackup",
   ]).action(async (file: string, options: CommonOptions) => {
     const { path, bytes, header, end } = await verifyBackup(resolve(context.cwd, file));
-    answer(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
+    printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
       sheet([
         ["backup", path],
         ["state", "intact: all checksums match"],
@@ -138,7 +138,7 @@ export function registerBackup(program: Command, context: CliContext): void {
         local === undefined
           ? nextSteps(config, name, start)
           : "\nNow start the cluster:\n  weir start\n";
-      answer(outputOf(context, options), { dataDir, name, ...restored }, () =>
+      printResult(outputOf(context, options), { dataDir, name, ...restored }, () =>
         sheet([
           ["restored", `${source.path} (index ${String(source.header.index)})`],
           ["into", dataDir],

@@ -14,7 +14,7 @@ import {
   outputOf,
   commandsBelow,
 } from "../../context.ts";
-import { answer, durationText, type Output, table } from "../../output.ts";
+import { printResult, durationText, type Output, table } from "../../output.ts";
 
 /** Timeout for committing a membership change. */
 const changeTimeoutMs = 60_000;
@@ -62,7 +62,7 @@ export function registerCluster(program: Command, context: CliContext): void {
   ]).action((options: CommonOptions) =>
     withLeader(context, options, async (connection, output) => {
       const found = await membersOf(connection);
-      answer(output, found, () => membersText(found.members));
+      printResult(output, found, () => membersText(found.members));
     }),
   );
 
@@ -91,7 +91,7 @@ export function registerCluster(program: Command, context: CliContext): void {
           ),
         );
         if (options.wait === true) await waitFor(connection, name, promote);
-        answer(output, { name, nodeId, ...address, promote }, () =>
+        printResult(output, { name, nodeId, ...address, promote }, () =>
           addedText(name, promote, options.wait === true),
         );
       }),
@@ -104,7 +104,7 @@ export function registerCluster(program: Command, context: CliContext): void {
       await attempt({ verb: "remove", subjects: [name] }, () =>
         change(connection, masterApi.removeMember, { name }),
       );
-      answer(
+      printResult(
         output,
         { name },
         () =>
@@ -120,7 +120,7 @@ export function registerCluster(program: Command, context: CliContext): void {
         await attempt({ verb: "promote", subjects: [name] }, () =>
           change(connection, masterApi.promoteMember, { name }),
         );
-        answer(output, { name }, () => `Promoted "${name}": it is a voter now`);
+        printResult(output, { name }, () => `Promoted "${name}": it is a voter now`);
       }),
   );
 
@@ -143,7 +143,7 @@ export function registerCluster(program: Command, context: CliContext): void {
           ),
         );
         if (options.wait === true) await waitFor(connection, name, true);
-        answer(output, { name, nodeId, ...address }, () =>
+        printResult(output, { name, nodeId, ...address }, () =>
           addedText(name, true, options.wait === true),
         );
       }),
@@ -158,7 +158,7 @@ export function registerCluster(program: Command, context: CliContext): void {
       const { from } = await change(connection, masterApi.transferLeadership, { to: name });
       const to = await leaderAfter(connection, from);
       const tookMs = performance.now() - start;
-      answer(
+      printResult(
         output,
         { from, to, tookMs: Math.round(tookMs) },
         () => `"${to}" is now the leader, replacing "${from}" (took ${durationText(tookMs)})`,

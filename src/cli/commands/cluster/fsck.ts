@@ -8,7 +8,7 @@ import { checkOffline } from "../../../master/fsck/offline.ts";
 import { RpcClient } from "../../../rpc/transport/client.ts";
 import type { Finding, FsckEnd } from "../../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { sourceOf } from "../../whole-state-source.ts";
+import { sourceOf } from "../../source-master.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -16,7 +16,7 @@ import {
   outputOf,
   withCommonOptions,
 } from "../../context.ts";
-import { answer, countOf, countText } from "../../output.ts";
+import { printResult, countOf, countText } from "../../output.ts";
 import { showMessage, showPath } from "../../paths.ts";
 
 interface FsckOptions extends CommonOptions {
@@ -61,14 +61,14 @@ Examples:
           ? await online(configOf(context, options), options, progressOf(context, options))
           : await checkOffline(resolve(context.cwd, source), {
               limit: options.limit,
-              told: progressOf(context, options),
+              onProgress: progressOf(context, options),
             });
       const findings = end.findings.map(({ path, ...rest }) => ({
         ...rest,
         path: path === undefined ? undefined : showPath(path),
       }));
       const output = outputOf(context, options);
-      answer(output, output.json ? { ...end, findings } : end, textOf);
+      printResult(output, output.json ? { ...end, findings } : end, textOf);
       // Orphaned replicas are removed automatically, so they are not an error.
       if (end.found > end.findings.filter(({ check }) => check === "orphan").length) {
         context.setExitCode(exitCodeOf.Corrupt);

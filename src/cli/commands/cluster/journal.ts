@@ -14,7 +14,7 @@ import { decode } from "../../../lib/codec/schema.ts";
 import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import { type CliContext, outputOf } from "../../context.ts";
-import { answer, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
 
 type Entry = ReadableLog["entries"][number];
 
@@ -69,7 +69,7 @@ export function registerJournal(program: Command, context: CliContext): void {
         ...(options.decode === true && { content: contentOf(entry) }),
       }));
       const value = { ...summary, ...(options.entries === true && { entries: rows }) };
-      answer(outputOf(context, options), value, () => {
+      printResult(outputOf(context, options), value, () => {
         const listed = rows.map((row) => [
           row.index,
           row.term,
@@ -96,7 +96,7 @@ export function registerJournal(program: Command, context: CliContext): void {
       const { baseIndex, entries } = state;
       const lastIndex = baseIndex + entries.length;
       const value = { segments: segmentCount, frames: frameCount, baseIndex, lastIndex, tornTails };
-      answer(outputOf(context, options), value, () => {
+      printResult(outputOf(context, options), value, () => {
         const torn = tornTails.map(
           ({ path, from, to }) =>
             `torn tail: "${path}", bytes ${from} to ${to}: an unacknowledged write, truncated at the next start\n`,

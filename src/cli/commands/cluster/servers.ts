@@ -3,7 +3,7 @@ import type { Command } from "commander";
 import type { CliContext } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 
-export function registerParts(program: Command, context: CliContext): void {
+export function registerServers(program: Command, context: CliContext): void {
   const part = (name: "master" | "worker", description: string) =>
     program
       .command(name)

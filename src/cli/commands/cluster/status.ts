@@ -18,7 +18,7 @@ import {
   withCommonOptions,
 } from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
-import { answer, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { stateOf } from "./workers.ts";
 
@@ -50,7 +50,7 @@ export function registerStatus(program: Command, context: CliContext): void {
         mounts,
         mount: { path, mounted: mountAt(path) !== undefined },
       };
-      answer(outputOf(context, options), status, statusText);
+      printResult(outputOf(context, options), status, statusText);
       context.setExitCode(problems.length > 0 || status.leader === undefined ? 1 : 0);
     });
 }

@@ -4,7 +4,7 @@ import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { isAlive, signalProcess } from "../../../lib/os/process-identity.ts";
 import { type CliContext, type CommonOptions, outputOf, withCommonOptions } from "../../context.ts";
-import { answer } from "../../output.ts";
+import { printResult } from "../../output.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
 import { readPidFiles } from "../../../lib/os/pid-file.ts";
@@ -56,8 +56,10 @@ export function registerStop(program: Command, context: CliContext): void {
           `Cannot confirm that the cluster stopped cleanly. ${recoveryHint}`,
         );
       }
-      answer(outputOf(context, options), { stopped: supervisor.pid, ...report }, ({ messages }) =>
-        [...messages, "Stopped"].join("\n"),
+      printResult(
+        outputOf(context, options),
+        { stopped: supervisor.pid, ...report },
+        ({ messages }) => [...messages, "Stopped"].join("\n"),
       );
       context.setExitCode(report.isSafe ? 0 : 1);
     });

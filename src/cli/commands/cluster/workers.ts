@@ -8,7 +8,7 @@ import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
-import { answer, bytesText, countOf, countText, durationText, table } from "../../output.ts";
+import { printResult, bytesText, countOf, countText, durationText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
 
 /** Minimum poll interval during a drain. It grows to keep polling under 10% of the time. */
@@ -47,7 +47,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
     withClient(context, options, async (client, output) => {
       const all = await client.replicas.workers();
       const shown = await Promise.all(all.map((each) => rowOf(client, each)));
-      answer(output, shown, workersText);
+      printResult(output, shown, workersText);
     }),
   );
 
@@ -62,14 +62,14 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--cancel", "Cancel the drain and return the worker to service")
     .action((name: string, options: DrainOptions) =>
       withPaths(context, options, { verb: "drain", subjects: [name] }, async (client, output) => {
-        const { id } = called(name, await client.replicas.workers());
+        const { id } = findNamedWorker(name, await client.replicas.workers());
         const end = options.cancel === true;
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.wait && options.background !== true && !end;
         const duties = await (isWaitedFor
           ? drained(context, client, name)
           : client.replicas.dutiesOf(id));
-        answer(output, { id, draining: !end, duties }, () =>
+        printResult(output, { id, draining: !end, duties }, () =>
           end ? `Worker ${id} is back in service` : `Worker ${id} holds ${dutiesText(duties)}`,
         );
       }),
@@ -82,7 +82,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--force", "Accept the loss of unpersisted data that only this worker holds")
     .action((name: string, options: CommonOptions & { force?: true }) =>
       withPaths(context, options, { verb: "forget", subjects: [name] }, async (client, output) => {
-        const { id, state } = called(name, await client.replicas.workers());
+        const { id, state } = findNamedWorker(name, await client.replicas.workers());
         if (state === "live") {
           throw new WeirError(
             "Busy",
@@ -97,7 +97,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
           );
         }
         await client.replicas.forget(id);
-        answer(output, { id, lost: alone }, () => `Worker ${id} is forgotten`);
+        printResult(output, { id, lost: alone }, () => `Worker ${id} is forgotten`);
       }),
     );
 }
@@ -111,7 +111,7 @@ export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "drainin
  * Finds a worker by id, address or host. Exported for tests.
  * @throws WeirError `NotFound` if none matches, `InvalidArgument` if several do
  */
-export function called(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
+export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
   const exact = workers.find(({ id, address }) => String(id) === name || address === name);
   if (exact !== undefined) return exact;
   const onHost = workers.filter(({ host }) => host === name);
@@ -141,7 +141,7 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
   let max = 0;
   for (;;) {
     const beginMs = performance.now();
-    const { id, state } = called(name, await client.replicas.workers());
+    const { id, state } = findNamedWorker(name, await client.replicas.workers());
     const duties = await client.replicas.dutiesOf(id);
     if (duties.blockFiles === 0) return duties;
     max = Math.max(max, duties.bytes);

@@ -14,7 +14,7 @@ import {
 } from "../../acl-text.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { answer } from "../../output.ts";
+import { printResult } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
@@ -42,7 +42,7 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
           const attributes = Object.fromEntries(
             values.map(([name, value]) => [showPath(name), base64(value)]),
           );
-          answer(output, { path, attributes }, () =>
+          printResult(output, { path, attributes }, () =>
             values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
           );
         }),
@@ -70,7 +70,7 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
             const at = parsePath(path);
             if (remove !== undefined) await client.removeXattr(at, fromText(remove));
             else await client.setXattr(at, fromText(name!), valueOf(value));
-            answer(output, { path, name: name ?? remove }, () => "");
+            printResult(output, { path, name: name ?? remove }, () => "");
           }),
         ),
     );
@@ -117,7 +117,7 @@ function registerAcls(command: FsCommand, context: CliContext): void {
       attempt({ verb: "read the access list of", subjects: [path] }, async () => {
         const { status, access, defaults } = await client.getAcls(parsePath(path));
         const { uid, gid } = status;
-        answer(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
+        printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
           [
             `# file: ${path}`,
             `# owner: ${String(uid)}`,
@@ -146,7 +146,7 @@ function registerAcls(command: FsCommand, context: CliContext): void {
       withClient(context, options, (client, output) =>
         attempt({ verb: "change the access list of", subjects: [path] }, async () => {
           await changeAcls(client, path, options);
-          answer(output, { path }, () => "");
+          printResult(output, { path }, () => "");
         }),
       ),
     );

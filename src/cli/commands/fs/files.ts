@@ -6,11 +6,11 @@ import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
-import { answer, bytesText, countOf } from "../../output.ts";
+import { printResult, bytesText, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseSize } from "../../units.ts";
 import { copyTree } from "./copy-tree.ts";
-import { type Move, placesOf } from "./names.ts";
+import { type Move, resolveMoveTargets } from "./names.ts";
 import type { WriteOptions } from "./transfer.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
@@ -30,7 +30,7 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
         await eachInTurn(context, paths, touching, (path) =>
           touch(client, parsePath(path), options.create),
         );
-        answer(output, { touched: paths }, () => "");
+        printResult(output, { touched: paths }, () => "");
       }),
     );
   command("cp <from> <to...>", "Copy files, or whole trees, within the namespace", [
@@ -56,7 +56,7 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
         options: CommonOptions & WriteOptions & { recursive?: true; preserve?: true },
       ) =>
         withClient(context, options, async (client, output) => {
-          const places = await placesOf(client, [first, ...others], false);
+          const places = await resolveMoveTargets(client, [first, ...others], false);
           const copyOptions = {
             ...options,
             recursive: options.recursive === true,
@@ -70,7 +70,7 @@ export function registerFiles(command: FsCommand, context: CliContext): void {
           );
           const sum = (field: "files" | "bytes") =>
             copied.reduce((total, each) => total + each[field], 0);
-          answer(
+          printResult(
             output,
             { files: sum("files"), bytes: sum("bytes") },
             ({ files, bytes }) => `${countOf(files, "file")}, ${bytesText(bytes)}`,
@@ -102,7 +102,7 @@ function registerHeadAndTail(command: FsCommand, context: CliContext): void {
             }
             if (!output.json) return;
             const base64 = Buffer.concat(chunks).toString("base64");
-            answer(output, { path, offset, size, base64 }, () => "");
+            printResult(output, { path, offset, size, base64 }, () => "");
           }),
         ),
       );
@@ -145,7 +145,7 @@ function registerTest(command: FsCommand, context: CliContext): void {
           const asked = Object.entries(tests).filter(([name]) => options[name] === true);
           const result = status !== undefined && asked.every(([, is]) => is(status));
           if (!result) context.setExitCode(1);
-          answer(output, { path, result }, () => "");
+          printResult(output, { path, result }, () => "");
         }),
       ),
     );

@@ -13,7 +13,7 @@ import {
 } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
 import { eachInTurn } from "../../each-path.ts";
-import { answer, bytesText, countOf } from "../../output.ts";
+import { printResult, bytesText, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseReplicas } from "../../units.ts";
 import { registerAttributes } from "./attributes.ts";
@@ -102,7 +102,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
           for await (const chunk of chunks) buffers.push(chunk);
           const content = Buffer.concat(buffers);
           const base64 = content.toString("base64");
-          answer(output, { path, size: content.length, base64 }, () => "");
+          printResult(output, { path, size: content.length, base64 }, () => "");
         });
       }),
   );
@@ -134,7 +134,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
             status.kind === "directory"
               ? await getTree(client, from, local)
               : await getFile(client, from, status, local);
-          answer(output, done, transferredText);
+          printResult(output, done, transferredText);
         },
       ),
     );
@@ -145,7 +145,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
         const status = await client.stat(at);
         const { replicas, refusal }: StateOfFile =
           status.kind === "file" ? await client.policies.get(at) : {};
-        answer(output, { path, ...statusValue(status), replicas, refusal }, () =>
+        printResult(output, { path, ...statusValue(status), replicas, refusal }, () =>
           statusSheet(path, status, { replicas, refusal }),
         );
       }),
@@ -156,7 +156,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
     withPaths(context, options, { verb: "read", subjects: [path] }, async (client, output) => {
       const hash = createHash("sha256");
       for await (const chunk of client.readFile(parsePath(path))) hash.update(chunk);
-      answer(
+      printResult(
         output,
         { path, sha256: hash.digest("hex") },
         (value) => `${value.sha256}  ${value.path}`,
@@ -203,7 +203,7 @@ function registerWriting(command: FsCommand, context: CliContext): void {
               local === "-"
                 ? await putStream(client, context.stdin, to, options)
                 : await putTree(client, local, to, options.recursive === true, options);
-            answer(output, done, transferredText);
+            printResult(output, done, transferredText);
           },
         ),
     );
@@ -222,7 +222,11 @@ function registerPlacement(command: FsCommand, context: CliContext): void {
           `Cannot locate "${path}": it is a ${status.kind}, expected a file`,
         );
       }
-      answer(output, { path, ...locationsOf(await client.replicas.locations(at)) }, locationsText);
+      printResult(
+        output,
+        { path, ...locationsOf(await client.replicas.locations(at)) },
+        locationsText,
+      );
     }),
   );
 }

@@ -7,7 +7,7 @@ import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { attempt } from "../../attempt.ts";
 import { eachInTurn } from "../../each-path.ts";
-import { answer, type Output } from "../../output.ts";
+import { printResult, type Output } from "../../output.ts";
 import { joinPath, lastPart, parsePath } from "../../paths.ts";
 import { statusValue } from "./file-text.ts";
 
@@ -25,10 +25,10 @@ export function registerNames(command: FsCommand, context: CliContext): void {
         const change = options.mode === undefined ? undefined : parseModeChange(options.mode);
         const mode = change === undefined ? undefined : changedMode(change, 0o777, true);
         const parents = options.parents === true;
-        const made = await eachInTurn(context, paths, makeOf, async (path) => ({
+        const made = await eachInTurn(context, paths, createOperationOf, async (path) => ({
           ...{ path, status: await client.mkdir(parsePath(path), { parents, mode }) },
         }));
-        showMade(output, made);
+        showCreated(output, made);
       }),
     );
   command("mv <from> <to...>", "Rename a path, or move paths into a directory", [
@@ -49,11 +49,11 @@ export function registerNames(command: FsCommand, context: CliContext): void {
         withClient(context, options, async (client, output) => {
           const { clobber, exchange } = options;
           const isPlain = !options.targetDirectory || exchange === true;
-          const moves = await placesOf(client, [first, ...others], isPlain);
+          const moves = await resolveMoveTargets(client, [first, ...others], isPlain);
           await eachInTurn(context, moves, renameOf, ({ from, to }) =>
             client.rename(parsePath(from), parsePath(to), { noReplace: !clobber, exchange }),
           );
-          answer(output, moves.length === 1 ? moves[0]! : { moved: moves }, () => "");
+          printResult(output, moves.length === 1 ? moves[0]! : { moved: moves }, () => "");
         }),
     );
   command("rm <path...>", "Remove files, links and empty directories", [
@@ -65,21 +65,21 @@ export function registerNames(command: FsCommand, context: CliContext): void {
     .action((paths: string[], options: CommonOptions & { recursive?: true; force?: true }) =>
       withClient(context, options, async (client, output) => {
         await eachInTurn(context, paths, removeOf, (path) => remove(client, path, options));
-        answer(output, { removed: paths }, () => "");
+        printResult(output, { removed: paths }, () => "");
       }),
     );
 }
 
 /** Prints created paths with --json: one as an object, several as a list. */
-export function showMade(
+export function showCreated(
   output: Output,
   made: readonly { readonly path: string; readonly status: FileStatus }[],
 ): void {
   const values = made.map(({ path, status }) => ({ path, ...statusValue(status) }));
-  answer(output, values.length === 1 ? values[0]! : { made: values }, () => "");
+  printResult(output, values.length === 1 ? values[0]! : { made: values }, () => "");
 }
 
-export const makeOf = (path: string) => ({ verb: "create", subjects: [path] });
+export const createOperationOf = (path: string) => ({ verb: "create", subjects: [path] });
 const removeOf = (path: string) => ({ verb: "remove", subjects: [path] });
 const renameOf = ({ from, to }: Move) => ({
   ...{ verb: "rename", subjects: [from, to], preposition: "to" },
@@ -95,7 +95,7 @@ export interface Move {
  * Pairs each source with its target: the last path, or a name inside it if it is a directory.
  * @throws WeirError `NotDirectory` if there are several sources and no target directory
  */
-export async function placesOf(
+export async function resolveMoveTargets(
   client: WeirClient,
   paths: readonly string[],
   isPlain: boolean,

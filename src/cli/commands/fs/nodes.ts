@@ -8,7 +8,7 @@ import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
 import { parsePath } from "../../paths.ts";
-import { makeOf, type Move, placesOf, showMade } from "./names.ts";
+import { createOperationOf, type Move, resolveMoveTargets, showCreated } from "./names.ts";
 
 type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
@@ -35,14 +35,14 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
         options: CommonOptions & { symbolic?: true; force?: true },
       ) =>
         withClient(context, options, async (client, output) => {
-          const places = await placesOf(client, [first, ...others], false);
+          const places = await resolveMoveTargets(client, [first, ...others], false);
           const linking = ({ from, to }: Move) => ({
             ...{ verb: "link", subjects: [from, to], preposition: "as" },
           });
           const made = await eachInTurn(context, places, linking, async (place) => ({
             ...{ path: place.to, status: await link(client, place, options) },
           }));
-          showMade(output, made);
+          showCreated(output, made);
         }),
     );
   command("mkfifo <path...>", "Create named pipes", [
@@ -53,10 +53,10 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
     .action((paths: string[], options: CommonOptions & { mode: number }) =>
       withClient(context, options, async (client, output) => {
         const { mode } = options;
-        const made = await eachInTurn(context, paths, makeOf, async (path) => ({
+        const made = await eachInTurn(context, paths, createOperationOf, async (path) => ({
           ...{ path, status: await client.makeNode(parsePath(path), { kind: "fifo", mode }) },
         }));
-        showMade(output, made);
+        showCreated(output, made);
       }),
     );
   command(
@@ -74,13 +74,13 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
         options: CommonOptions & { mode: number },
       ) =>
         withClient(context, options, (client, output) =>
-          attempt(makeOf(path), async () => {
+          attempt(createOperationOf(path), async () => {
             const kind =
               kindOfType[type] ?? reject(path, `unknown type "${type}", expected c, b, p or s`);
             const rdev = deviceOf(path, kind, [major, minor]);
             const { mode } = options;
             const status = await client.makeNode(parsePath(path), { kind, mode, rdev });
-            showMade(output, [{ path, status }]);
+            showCreated(output, [{ path, status }]);
           }),
         ),
     );

@@ -10,7 +10,7 @@ import {
   withClient,
 } from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
-import { answer, countOf, type Output } from "../../output.ts";
+import { printResult, countOf, type Output } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { localUsers, parseGroup, parseOwnership } from "../../users.ts";
 
@@ -84,7 +84,7 @@ async function changeAll(
   const changed = await eachInTurn(context, paths, changing, (path) =>
     options.recursive === true ? changeTree(client, path, change) : changeOne(client, path, change),
   );
-  answer(output, { changed }, () => (options.recursive === true ? textOf(changed) : ""));
+  printResult(output, { changed }, () => (options.recursive === true ? textOf(changed) : ""));
   if (changed.some(({ failed }) => failed > 0)) context.setExitCode(1);
 }
 

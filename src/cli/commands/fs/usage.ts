@@ -5,7 +5,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { answer, bytesText, countText, type Output, sheet, table } from "../../output.ts";
+import { printResult, bytesText, countText, type Output, sheet, table } from "../../output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { parseNumber } from "../../units.ts";
 import { showQuotas } from "../policy/quota.ts";
@@ -43,7 +43,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
             lines.push(...(await usagesBelow(client, { path: at, inode, kind }, below)));
           });
         }
-        answer(output, lines.map(lineValue), () => duTable(lines));
+        printResult(output, lines.map(lineValue), () => duTable(lines));
       }),
     );
   command("count <path...>", "Count the directories, files and bytes under paths", [
@@ -58,7 +58,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
           lines.push({ path: at, kind, ...(await client.policies.usage(at)) });
         });
       }
-      answer(output, lines.map(lineValue), () =>
+      printResult(output, lines.map(lineValue), () =>
         table(
           ["DIRECTORIES", "FILES", "BYTES", "PATH"],
           lines.map(({ usage, path, complete }) => [
@@ -147,7 +147,7 @@ async function showSpace(client: WeirClient, output: Output): Promise<void> {
   const { inodes, capacityBytes, usedBytes } = await client.inodes.statFs();
   const { usage, complete } = await client.policies.usage("/");
   const value = { capacityBytes, usedBytes, freeBytes: capacityBytes - usedBytes, inodes };
-  answer(output, { ...value, namespace: { ...usage, complete } }, () =>
+  printResult(output, { ...value, namespace: { ...usage, complete } }, () =>
     sheet([
       ["tiers", bytesText(capacityBytes)],
       ["used", bytesText(usedBytes)],

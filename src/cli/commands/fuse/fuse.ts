@@ -7,9 +7,9 @@ import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "..
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { restartMount } from "../../fuse-mounts/restart.ts";
-import { pathInTable, type SeenMount, seenMounts } from "../../fuse-mounts/seen-mount.ts";
-import { takeAway } from "../../fuse-mounts/take-away.ts";
-import { answer, table } from "../../output.ts";
+import { pathInTable, type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
+import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
+import { printResult, table } from "../../output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { readTypes, writeTypes } from "../fs/type-choices.ts";
 
@@ -60,7 +60,7 @@ export function registerFuse(program: Command, context: CliContext): void {
       const log = resolve(cwd, options.log ?? logOfMount(mountPoint, environment));
       const signal = context.interruption();
       const ready = await mountInBackground({ args, log, environment, signal });
-      answer(
+      printResult(
         outputOf(context, options),
         { ...ready, log },
         ({ mountPoint, transport, pid }) =>
@@ -74,15 +74,15 @@ export function registerFuse(program: Command, context: CliContext): void {
     .option("--lazy", "Unmount even if it is busy; programs that use it get errors")
     .action(async (dir: string, options: CommonOptions & { readonly lazy?: true }) => {
       const directory = await pathInTable(context.cwd, dir);
-      const mount = (await seenMounts()).findLast((each) => each.directory === directory);
+      const mount = (await listFuseMounts()).findLast((each) => each.directory === directory);
       if (mount === undefined) {
         throw new WeirError(
           "NotFound",
           `Cannot unmount "${dir}": it is not a Weir mount; see \`weir fuse list\``,
         );
       }
-      await takeAway(mount, { lazy: options.lazy === true });
-      answer(outputOf(context, options), { directory }, () => `Unmounted ${directory}`);
+      await unmountAndWait(mount, { lazy: options.lazy === true });
+      printResult(outputOf(context, options), { directory }, () => `Unmounted ${directory}`);
     });
   command(
     "restart [dir]",
@@ -93,13 +93,13 @@ export function registerFuse(program: Command, context: CliContext): void {
     const directory = await pathInTable(context.cwd, path);
     const pid = await restartMount(directory);
     const text = `Restarted the mount at ${directory} (process ${String(pid)})`;
-    answer(outputOf(context, options), { directory, pid }, () => text);
+    printResult(outputOf(context, options), { directory, pid }, () => text);
   });
   command("list", "List the Weir mounts on this machine and their state", [
     "list",
     "list --json",
   ]).action(async (options: CommonOptions) => {
-    answer(outputOf(context, options), await seenMounts(), mountsText);
+    printResult(outputOf(context, options), await listFuseMounts(), mountsText);
   });
   registerMountHelper(command, context);
 }
@@ -151,7 +151,7 @@ Examples:
 }
 
 /** Formats the mount table, followed by a hint for each dead or unresponsive mount. */
-export function mountsText(mounts: readonly SeenMount[]): string {
+export function mountsText(mounts: readonly FuseMountStatus[]): string {
   const rows = mounts.map(({ directory, cluster, transport, pid, state }) => [
     ...[directory, cluster ?? "-", transport ?? "-", pid === undefined ? "-" : String(pid)],
     state,

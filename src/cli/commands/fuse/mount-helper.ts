@@ -14,7 +14,7 @@ import {
 } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { answer } from "../../output.ts";
+import { printResult } from "../../output.ts";
 import { shellWord } from "../../shell-word.ts";
 import { argumentsOf } from "../../start/programs.ts";
 
@@ -39,7 +39,7 @@ export function registerMountHelper(
   ]).action((file: string | undefined, options: CommonOptions) => {
     const path = resolve(context.cwd, file ?? "/sbin/mount.weir");
     installHelper(path);
-    answer(
+    printResult(
       outputOf(context, options),
       { path },
       () => `Wrote ${path}. Next: mount -t weir ${machineConfig} /mnt/weir`,
@@ -75,7 +75,7 @@ export function registerMountHelper(
         signal: context.interruption(),
       });
       if (options.verbose !== true && options.json !== true) return;
-      answer(outputOf(context, options), ready, () => `weir: ${spec} mounted on ${directory}`);
+      printResult(outputOf(context, options), ready, () => `weir: ${spec} mounted on ${directory}`);
     });
 }
 

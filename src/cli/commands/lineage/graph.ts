@@ -3,7 +3,7 @@ import { type Command, Option } from "commander";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
-import { answer, countOf, durationText, table } from "../../output.ts";
+import { printResult, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 interface GraphOptions extends CommonOptions {
@@ -19,7 +19,9 @@ export function registerLineageGraph(
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, { verb: "plan", subjects: [path] }, async (client, output) => {
       const steps = await client.lineages.plan(parsePath(path));
-      answer(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () => planText(steps));
+      printResult(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () =>
+        planText(steps),
+      );
     }),
   );
   command("graph <path>", "Show the jobs that a file depends on, and those that depend on it", [
@@ -36,7 +38,7 @@ export function registerLineageGraph(
       return withPaths(context, options, operation, async (client, output) => {
         const nodes = await client.lineages.graph(parsePath(path));
         const json = output.json || options.format === "json";
-        answer({ ...output, json }, nodes.map(nodeValue), () =>
+        printResult({ ...output, json }, nodes.map(nodeValue), () =>
           options.format === "dot" ? dotOf(nodes) : nodeTable(nodes),
         );
       });

@@ -6,7 +6,15 @@ import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import type { RecoveryBound } from "../../../rpc/protocol/recovery-bound.ts";
 import { type CliContext, type CommonOptions, withClient, commandsBelow } from "../../context.ts";
 import { attempt, withPaths } from "../../attempt.ts";
-import { answer, bytesText, countOf, countText, durationText, sheet, table } from "../../output.ts";
+import {
+  printResult,
+  bytesText,
+  countOf,
+  countText,
+  durationText,
+  sheet,
+  table,
+} from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { registerLineageGraph } from "./graph.ts";
@@ -38,14 +46,14 @@ export function registerLineage(program: Command, context: CliContext): void {
     await withClient(context, options, async (client, output) => {
       const id = await client.lineages.record(lineage);
       const recorded = await client.lineages.get(id);
-      answer(output, lineageValue(recorded), () => `Recorded as lineage ${String(id)}`);
+      printResult(output, lineageValue(recorded), () => `Recorded as lineage ${String(id)}`);
     });
   });
   command("run <id>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const done = await client.lineages.run(parseId(id));
-        answer(output, lineageValue(done), () => lineageSheet(done));
+        printResult(output, lineageValue(done), () => lineageSheet(done));
       }),
   );
   command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
@@ -54,7 +62,7 @@ export function registerLineage(program: Command, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const all: LineageInfo[] = [];
         for await (const each of client.lineages.all(options.label)) all.push(each);
-        answer(output, all.map(lineageValue), () =>
+        printResult(output, all.map(lineageValue), () =>
           table(
             ["LINEAGE", "STATE", "OUTPUTS", "INPUTS", "JOB"],
             all.map((each) => [
@@ -72,7 +80,7 @@ export function registerLineage(program: Command, context: CliContext): void {
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const found = await client.lineages.get(parseId(id));
-        answer(output, lineageValue(found), () => lineageSheet(found));
+        printResult(output, lineageValue(found), () => lineageSheet(found));
       }),
   );
   command("recover <path>", "Recompute a file if it is lost", ["recover /logs.sorted"]).action(
@@ -81,7 +89,7 @@ export function registerLineage(program: Command, context: CliContext): void {
         const jobs = await attempt({ verb: "recover", subjects: [path] }, () =>
           client.lineages.recover(parsePath(path)),
         );
-        answer(output, { path, jobs }, () =>
+        printResult(output, { path, jobs }, () =>
           jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
         );
       }),
@@ -93,7 +101,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   ]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const bound = await client.lineages.bound();
-      answer(output, bound, () => boundSheet(bound));
+      printResult(output, bound, () => boundSheet(bound));
     }),
   );
   command(
@@ -103,7 +111,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   ).action((id: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const lineages = await client.lineages.invalidate(parseId(id));
-      answer(output, { id: Number(id), invalidated: lineages }, () => {
+      printResult(output, { id: Number(id), invalidated: lineages }, () => {
         return `Will run again when the outputs are read: lineage ${lineages.join(", ")}`;
       });
     }),
@@ -119,7 +127,7 @@ export function registerLineage(program: Command, context: CliContext): void {
       { verb: "checkpoint", subjects: [path] },
       async (client, output) => {
         const files = await client.lineages.checkpoint(parsePath(path));
-        answer(output, { path, files }, () => `${countOf(files, "file")} persisted`);
+        printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
       },
     ),
   );
@@ -135,7 +143,7 @@ export function registerLineage(program: Command, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const cascade = options.cascade === true;
         const forgotten = await client.lineages.delete(parseId(id), { cascade });
-        answer(
+        printResult(
           output,
           { id: Number(id), forgotten },
           () => `Removed lineage ${forgotten.join(", ")}`,

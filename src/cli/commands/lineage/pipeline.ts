@@ -9,7 +9,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { answer, table } from "../../output.ts";
+import { printResult, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline.ts";
 
@@ -49,7 +49,7 @@ export function registerApply(
             ),
           );
         }
-        answer(output, applied, () =>
+        printResult(output, applied, () =>
           table(
             ["JOB", "LINEAGE", "RESULT"],
             applied.map(({ name, id, isNew }) => [name, id, isNew ? "recorded" : "unchanged"]),

@@ -2,7 +2,7 @@
 import { type Command, Option } from "commander";
 import { hasCode } from "../../../lib/errors.ts";
 import { type CliContext, withClient, withCommonOptions } from "../../context.ts";
-import { answer } from "../../output.ts";
+import { printResult } from "../../output.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { lineageSheet, lineageValue } from "./lineage.ts";
 import { runTraced } from "./trace.ts";
@@ -30,7 +30,7 @@ Examples:
       if (options.trace === true) {
         return withClient(context, options, async (client, output) => {
           const done = await runTraced(argv, options, { client, context });
-          answer(output, lineageValue(done), () => lineageSheet(done));
+          printResult(output, lineageValue(done), () => lineageSheet(done));
         });
       }
       const lineage = lineageOf(argv, options);
@@ -38,7 +38,7 @@ Examples:
         const id = await client.lineages.record(lineage);
         try {
           const done = await client.lineages.run(id);
-          answer(output, lineageValue(done), () => lineageSheet(done));
+          printResult(output, lineageValue(done), () => lineageSheet(done));
         } catch (error) {
           // Delete the lineage, whose outputs would block a retry. The masters keep it if the job
           // succeeded after all.

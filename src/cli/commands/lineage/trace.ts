@@ -2,13 +2,13 @@
 import { adopt, isUnchanged } from "../../../client/admin/adoption.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { isOfWeir, mountAt } from "../../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt } from "../../../lib/os/mount-table.ts";
 import { pathBelow } from "../../../lineage/mount-tree.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
 import { validateJob } from "../../../rpc/protocol/job-validation.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, configOf } from "../../context.ts";
-import { pathInTable } from "../../fuse-mounts/seen-mount.ts";
+import { pathInTable } from "../../fuse-mounts/list.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { jobOf, type JobOptions } from "./job-options.ts";
 
@@ -24,7 +24,7 @@ export async function runTraced(
   const { fuse } = configOf(context, options);
   const point = options.mountPoint ?? fuse.mountPoint;
   const realPoint = await pathInTable(context.cwd, point);
-  if (!isOfWeir(mountAt(realPoint)) || fuse.subdirectory !== "/") {
+  if (!isWeirMount(mountAt(realPoint)) || fuse.subdirectory !== "/") {
     throw recordError(`expected a mount of the whole namespace at "${point}" (weir fuse mount)`);
   }
   const here = pathBelow(realPoint, context.cwd);

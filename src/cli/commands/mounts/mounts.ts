@@ -11,7 +11,7 @@ import {
   type commandsBelow,
   withClient,
 } from "../../context.ts";
-import { answer, countOf, table } from "../../output.ts";
+import { printResult, countOf, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
@@ -109,7 +109,7 @@ export function registerMounts(
             await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
           }
           const layers = options.layer === undefined ? {} : { layers: options.layer };
-          answer(
+          printResult(
             output,
             { path, uri, readOnly, shared, ...layers },
             () => `Mounted ${source} at ${path}`,
@@ -176,7 +176,7 @@ export function registerMounts(
             // Print only option names, because values may be secrets.
             ...(count === 0 ? {} : { set: Object.keys(set), unset }),
           };
-          answer(output, { path, ...changed }, () => `Updated the mount at ${path}`);
+          printResult(output, { path, ...changed }, () => `Updated the mount at ${path}`);
         },
       ),
     );
@@ -191,7 +191,11 @@ export function registerMounts(
         const discarded = await client.mounts.remove(parsePath(path), { force });
         const lost =
           discarded === 0 ? "" : `, and discarded ${countOf(discarded, "unpersisted change")}`;
-        answer(output, { path, ...(force ? { discarded } : {}) }, () => `Unmounted ${path}${lost}`);
+        printResult(
+          output,
+          { path, ...(force ? { discarded } : {}) },
+          () => `Unmounted ${path}${lost}`,
+        );
       }),
     );
   command("mounts", "List the UFS mounts and their health", ["mounts"]).action(
@@ -203,7 +207,7 @@ export function registerMounts(
           problems: problems.filter(({ mountId }) => mountId === mount.id),
           path: showPath(mount.path),
         }));
-        answer(output, mounts, mountsText);
+        printResult(output, mounts, mountsText);
       }),
   );
 }

@@ -3,7 +3,7 @@ import type { Command } from "commander";
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { attempt } from "../../attempt.ts";
-import { answer, countOf, countText, durationText, type Output } from "../../output.ts";
+import { printResult, countOf, countText, durationText, type Output } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseInterval } from "../../units.ts";
 
@@ -48,7 +48,7 @@ export function registerSync(command: FsCommand, context: CliContext): void {
           }
           const { intervalMs, setOn, ageMs } = await client.policies.syncInterval(at);
           const from = setOn === undefined ? undefined : showPath(setOn);
-          answer(output, { path, intervalMs, setOn: from, ageMs }, () =>
+          printResult(output, { path, intervalMs, setOn: from, ageMs }, () =>
             [
               `${intervalText(intervalMs)} (${from === undefined ? "master.syncIntervalMs" : `set on ${from}`})`,
               ageMs === undefined ? "" : `last listed ${durationText(ageMs)} ago`,
@@ -83,7 +83,7 @@ async function walk(
       const onProgress = progressTo(context, output);
       const done = await client.sync(parsePath(path), { recursive, known, signal, onProgress });
       const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
-      answer(output, { path, ...done, failures }, () =>
+      printResult(output, { path, ...done, failures }, () =>
         [
           summaryOf(done),
           ...failures.map((each) => `${each.path}: ${each.message}`),

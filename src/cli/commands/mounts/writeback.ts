@@ -12,7 +12,7 @@ import {
   withClient,
 } from "../../context.ts";
 import { eachInTurn } from "../../each-path.ts";
-import { answer, countOf, durationText, table } from "../../output.ts";
+import { printResult, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 type CommandFactory = (name: string, description: string, examples: readonly string[]) => Command;
@@ -40,7 +40,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
     .action((options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
         const found = await writebackEntriesOf(client, options.failed === true);
-        answer(output, found.map(shown), (all) =>
+        printResult(output, found.map(shown), (all) =>
           table(
             ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
             all.map(({ op, kind, path, to, state, attempts, ageMs, error }) => [
@@ -83,7 +83,7 @@ export function registerConflicts(command: CommandFactory, context: CliContext):
   ).action((path: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const isDone = await client.writeback.revert(parsePath(path));
-      answer(output, { path, isDone }, () =>
+      printResult(output, { path, isDone }, () =>
         isDone
           ? `${path} has its UFS version; weir fs conflicts lists any newer content`
           : `${path} returns to its UFS version after earlier write-back; see weir writeback ls`,
@@ -102,7 +102,7 @@ export function registerConflicts(command: CommandFactory, context: CliContext):
         const rows = found.map(({ kind, path, detail, at }) => {
           return { kind, path: showPath(path), detail, at: new Date(at.sec * 1000).toISOString() };
         });
-        answer(output, rows, (all) =>
+        printResult(output, rows, (all) =>
           table(
             ["PATH", "TIME", "DETAIL"],
             all.map(({ path, at, detail }) => [path, at, detail]),
@@ -140,7 +140,7 @@ function registerDecision(
           : ids.map((id) => parseOp(id, params.verb));
         const deciding = (op: WritebackOpId) => ({ verb: params.verb, subjects: [String(op)] });
         await eachInTurn(context, ops, deciding, (op) => params.decide(client, [op]));
-        answer(output, { ops }, () => `${countOf(ops.length, "operation")} ${params.done}`);
+        printResult(output, { ops }, () => `${countOf(ops.length, "operation")} ${params.done}`);
       }),
     );
 }

@@ -8,7 +8,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import type { DataJob } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
-import { answer, countOf } from "../../output.ts";
+import { printResult, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize } from "../../units.ts";
 import { loadNames } from "../mounts/sync.ts";
@@ -101,7 +101,7 @@ function run(
         const { kind } = await client.stat(at, { follow: true });
         if (kind !== "directory") {
           const [value, text] = await onFile(client);
-          answer(output, value, () => text);
+          printResult(output, value, () => text);
           return;
         }
       }

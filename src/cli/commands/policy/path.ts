@@ -5,7 +5,7 @@ import type { Medium } from "../../../rpc/protocol/namespace.ts";
 import { type PathPolicy, type PolicyKey, policyKeys } from "../../../rpc/protocol/path-policy.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
-import { answer, durationText, sheet, table } from "../../output.ts";
+import { printResult, durationText, sheet, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseDuration, parseInterval, parseNumber, parseSize, spanText } from "../../units.ts";
 import {
@@ -59,12 +59,12 @@ function registerReading(command: PathCommand, context: CliContext): void {
         const at = parsePath(path);
         const { own, effective, replicas } = await client.policies.get(at);
         if (options.own === true) {
-          answer(output, { path, ...policyValue(own) }, () =>
+          printResult(output, { path, ...policyValue(own) }, () =>
             effectiveSheet({ policy: own, sources: [] }, at),
           );
           return;
         }
-        answer(output, { path, ...effectiveValue(effective), replicas }, () =>
+        printResult(output, { path, ...effectiveValue(effective), replicas }, () =>
           effectiveSheet(effective, at, replicas),
         );
       }),
@@ -83,7 +83,7 @@ function registerReading(command: PathCommand, context: CliContext): void {
             if (isBelow(at, above)) found.push({ path: at, policy });
           }
           found.sort((a, b) => (a.path < b.path ? -1 : 1));
-          answer(
+          printResult(
             output,
             found.map((each) => ({ path: showPath(each.path), ...policyValue(each.policy) })),
             () =>
@@ -107,9 +107,9 @@ function registerReplicas(command: PathCommand, context: CliContext): void {
   command("replicas", "List under-replicated files and the reason for each", ["replicas"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const { count, files } = await client.policies.short();
+        const { count, files } = await client.policies.listUnderReplicated();
         const shown = files.map((each) => ({ ...each, path: showPath(each.path) }));
-        answer(output, { count, files: shown }, () =>
+        printResult(output, { count, files: shown }, () =>
           count === 0
             ? "No files are under-replicated"
             : table(
@@ -200,7 +200,7 @@ function registerSetting(command: PathCommand, context: CliContext): void {
       withPaths(context, options, { verb: "clear", subjects: [path] }, async (client, output) => {
         await client.policies.clear(parsePath(path), keys);
         const cleared = keys.length === 0 ? "all" : keys.map((key) => keyNames[key]);
-        answer(output, { path, cleared }, () => "");
+        printResult(output, { path, cleared }, () => "");
       }),
     );
 }
@@ -215,7 +215,7 @@ function registerClock(command: PathCommand, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         if (options.accept === true) await client.policies.acceptClock();
         const found = await client.policies.clock();
-        answer(output, found, ({ trusted, driftMs, toleranceMs }) =>
+        printResult(output, found, ({ trusted, driftMs, toleranceMs }) =>
           sheet([
             ["trusted", trusted ? "yes" : "no: TTL deletion is suspended"],
             ["drift", durationText(Math.abs(driftMs))],
@@ -245,7 +245,7 @@ function registerShortcuts(command: PathCommand, context: CliContext): void {
         const eligible = workers.filter(
           ({ tiers }) => medium === undefined || tiers.some((tier) => tier.medium === medium),
         ).length;
-        answer(output, { path, pinned: true, medium, workers: eligible }, () =>
+        printResult(output, { path, pinned: true, medium, workers: eligible }, () =>
           eligible > 0
             ? ""
             : `No worker has ${medium ?? "any"} tiers; other tiers are used until one does`,
@@ -345,7 +345,7 @@ function clearOf(
     { verb: "clear", subjects: [path] },
     async (client, output) => {
       await client.policies.clear(parsePath(path), [key]);
-      answer(output, { path, cleared: [keyNames[key]] }, () => "");
+      printResult(output, { path, cleared: [keyNames[key]] }, () => "");
     },
   );
 }
@@ -359,7 +359,7 @@ function setTo(
 ): Promise<void> {
   return withPaths(context, options, { verb: "set", subjects: [path] }, async (client, output) => {
     const own = await setPolicy(client, parsePath(path), policy, parts);
-    answer(output, { path, ...policyValue(own) }, () => "");
+    printResult(output, { path, ...policyValue(own) }, () => "");
   });
 }
 

@@ -34,7 +34,7 @@ export function withOwnerOptions(command: Command): Command {
 }
 
 /** Returns whether any field is defined. */
-export function isSaid(parts: Readonly<Record<string, unknown>> | undefined): boolean {
+export function hasAnyField(parts: Readonly<Record<string, unknown>> | undefined): boolean {
   return parts !== undefined && Object.values(parts).some((part) => part !== undefined);
 }
 
@@ -45,17 +45,17 @@ export function merged(
 ): { readonly values: Partial<PathPolicy>; readonly gone: readonly PolicyKey[] } {
   const values: { -readonly [K in PolicyKey]?: PathPolicy[K] } = {};
   const gone: PolicyKey[] = [];
-  if (isSaid(quota)) {
+  if (hasAnyField(quota)) {
     const { bytes, inodes } = { ...own.quota, ...givenFields(quota) };
     if (bytes === undefined && inodes === undefined) gone.push("quota");
     else values.quota = { bytes, inodes };
   }
-  if (isSaid(replication)) {
+  if (hasAnyField(replication)) {
     const { min = 0, max } = { ...own.replication, ...givenFields(replication) };
     if (min === 0 && max === undefined) gone.push("replication");
     else values.replication = { min, max };
   }
-  if (isSaid(owner)) {
+  if (hasAnyField(owner)) {
     const { uid, gid, mode, umask } = { ...own.owner, ...givenFields(owner) };
     if ([uid, gid, mode, umask].every((part) => part === undefined)) gone.push("owner");
     else values.owner = { uid, gid, mode, umask };
@@ -82,7 +82,7 @@ export async function setPolicy(
 ): Promise<PathPolicy> {
   const { values, gone } = merged((await policies.get(path)).own, parts);
   const wanted = { ...whole, ...values };
-  if (isSaid(wanted) || gone.length === 0) await policies.set(path, wanted);
+  if (hasAnyField(wanted) || gone.length === 0) await policies.set(path, wanted);
   if (gone.length > 0) await policies.clear(path, gone);
   return (await policies.get(path)).own;
 }

@@ -6,7 +6,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { DataPolicyInfo, Migration } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
-import { answer, bytesText, sheet, table } from "../../output.ts";
+import { printResult, bytesText, sheet, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseDuration, parseSize, spanText } from "../../units.ts";
 import { limitOption } from "./data-jobs.ts";
@@ -70,20 +70,20 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
         attempt({ verb: "set policy", subjects: [name, path], preposition: "for" }, async () => {
           const policy = { migration: migrationOf(options), everyMs: options.every };
           await client.dataPolicies.set(name, parsePath(path), policy);
-          answer(output, policyValue(await policyOf(client, name)), policySheet);
+          printResult(output, policyValue(await policyOf(client, name)), policySheet);
         }),
       ),
     );
   command("ls", "List the policies", ["ls"]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      answer(output, (await client.dataPolicies.all()).map(policyValue), listText);
+      printResult(output, (await client.dataPolicies.all()).map(policyValue), listText);
     }),
   );
   command("show <name>", "Show a policy and its recent runs", ["show cool"]).action(
     (name: string, options: CommonOptions) =>
       withClient(context, options, (client, output) =>
         attempt({ verb: "show policy", subjects: [name] }, async () => {
-          answer(output, policyValue(await policyOf(client, name)), policySheet);
+          printResult(output, policyValue(await policyOf(client, name)), policySheet);
         }),
       ),
   );
@@ -92,7 +92,7 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
       withClient(context, options, (client, output) =>
         attempt({ verb: "delete policy", subjects: [name] }, async () => {
           await client.dataPolicies.delete(name);
-          answer(output, { name }, () => `Deleted policy ${name}`);
+          printResult(output, { name }, () => `Deleted policy ${name}`);
         }),
       ),
   );

@@ -5,7 +5,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { Quota, Usage } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
-import { answer, bytesText, countText, type Output, table } from "../../output.ts";
+import { printResult, bytesText, countText, type Output, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { orNone, setPolicy } from "./policy-parts.ts";
 import { parseNumber, parseSize } from "../../units.ts";
@@ -52,7 +52,7 @@ export function registerQuota(parent: Command, context: CliContext): void {
           }
           const parts = { quota: { bytes, inodes } };
           const { quota: now } = await setPolicy(client, parsePath(path), {}, parts);
-          answer(output, { path, ...now }, () => "");
+          printResult(output, { path, ...now }, () => "");
         }),
       ),
     );
@@ -76,7 +76,7 @@ export function registerQuota(parent: Command, context: CliContext): void {
       withClient(context, options, (client, output) =>
         attempt({ verb: "clear the quota of", subjects: [path] }, async () => {
           await client.policies.clear(parsePath(path), ["quota"]);
-          answer(output, { path, cleared: ["quota"] }, () => "");
+          printResult(output, { path, cleared: ["quota"] }, () => "");
         }),
       ),
   );
@@ -115,7 +115,7 @@ function printLimits(output: Output, limits: readonly Limit[]): void {
     usedInodes: usage.files + usage.directories,
     complete,
   }));
-  answer(output, values, (all) =>
+  printResult(output, values, (all) =>
     table(
       ["PATH", "BYTES", "USED", "INODES", "USED"],
       all.map(({ path, bytes, usedBytes, inodes, usedInodes, complete }) => [

@@ -7,7 +7,7 @@ import type { TreeOpId } from "../../../lib/ids.ts";
 import type { TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
-import { answer, type Output, table } from "../../output.ts";
+import { printResult, type Output, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, treeOpValue, workText } from "./tree-text.ts";
 
@@ -25,7 +25,7 @@ export function registerTree(program: Command, context: CliContext): void {
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const operations = await client.treeOps.all();
-        answer(output, operations.map(treeOpValue), () => listText(operations));
+        printResult(output, operations.map(treeOpValue), () => listText(operations));
       }),
   );
   command("wait <id>", "Wait for an operation to finish", ["wait 3"]).action(
@@ -42,7 +42,7 @@ export function registerTree(program: Command, context: CliContext): void {
         attempt({ verb: "cancel operation", subjects: [text] }, async () => {
           const id = parseId(text);
           await client.treeOps.cancel(id);
-          answer(
+          printResult(
             output,
             treeOpValue(await client.treeOps.get(id)),
             () => `Cancelled operation ${text}`,
@@ -87,7 +87,8 @@ export async function followTreeOp(
 ): Promise<void> {
   const { client, output, isBackground } = options;
   if (!isBackground) await finishTreeOp(context, output, client, started);
-  else answer(output, treeOpValue(started), () => `Operation ${String(started.id)} is running`);
+  else
+    printResult(output, treeOpValue(started), () => `Operation ${String(started.id)} is running`);
 }
 
 /**
@@ -120,7 +121,7 @@ export async function finishTreeOp(
   }
   if (current.failed > 0) context.setExitCode(1);
   const isTrial = current.work.kind === "migrate" && current.work.isTrial;
-  answer(
+  printResult(
     output,
     treeOpValue(current),
     () => `${progressText(current)}\n${detailsText(current, { isTrial })}`,

@@ -9,7 +9,7 @@ import { bytesText, countText, durationText, rateText } from "../../output.ts";
 import { fileUri } from "../../../lib/config/local-layout.ts";
 import { removeTree } from "../../start/remove-tree.ts";
 import { measureTree } from "../data.ts";
-import type { Ran } from "../run.ts";
+import type { TimedOutput } from "../run.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 
 const largeBytes = 128_000_000;
@@ -20,7 +20,7 @@ export const realTree: Step = {
     const { runner, data, mount, scratch } = tour;
     const size = await measureTree(data);
     await runner.weir(["fs", "mount", "/tree", fileUri(data), "--read-only"]);
-    let compared: Ran;
+    let compared: TimedOutput;
     if (mount === undefined) {
       const copy = join(scratch, "tree");
       const fetched = await runner.weir(["fs", "get", "--recursive", "/tree", copy]);
@@ -55,11 +55,11 @@ async function largeFile({ scratch }: TourContext): Promise<string> {
   return file;
 }
 
-async function hashThrough({ runner, mount }: TourContext, path: string): Promise<Ran> {
+async function hashThrough({ runner, mount }: TourContext, path: string): Promise<TimedOutput> {
   if (mount !== undefined) return runner.run("sha256sum", [join(mount, path)]);
   return runner.weir(["fs", "checksum", path]);
 }
 
-function hashOf({ stdout }: Ran): string {
+function hashOf({ stdout }: TimedOutput): string {
   return stdout.split(" ")[0]!.trim();
 }

@@ -1,5 +1,5 @@
 /** Negotiates the protocol version and features (FUSE_INIT). Pure. */
-import type { InitAnswer } from "./replies.ts";
+import type { InitResponse } from "./replies.ts";
 import { initFlag, initFlag2, protocol } from "./structures.ts";
 
 /** Features to enable if the kernel offers them. */
@@ -38,7 +38,7 @@ const pageBytes = 4096;
 
 /**
  * Returns the INIT response, or undefined if the kernel's protocol is too old. `areLocksShared`
- * enables cluster-wide locks, and `isPassing` enables passthrough.
+ * enables cluster-wide locks, and `isUnlikelyReused` enables passthrough.
  */
 export function negotiate(
   offered: {
@@ -51,24 +51,25 @@ export function negotiate(
   {
     maxBytes,
     areLocksShared,
-    isPassing,
+    isUnlikelyReused,
   }: {
     readonly maxBytes: number;
     readonly areLocksShared: boolean;
-    readonly isPassing: boolean;
+    readonly isUnlikelyReused: boolean;
   },
-): InitAnswer | undefined {
+): InitResponse | undefined {
   const { major, minor } = offered;
   if (major !== protocol.major || minor < protocol.minMinor) return undefined;
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
     flags: offered.flags & (areLocksShared ? wanted | locks : wanted),
-    flags2: offered.flags2 & (initFlag2.directMmap | (isPassing ? initFlag2.passthrough : 0)),
+    flags2:
+      offered.flags2 & (initFlag2.directMmap | (isUnlikelyReused ? initFlag2.passthrough : 0)),
     maxBackground,
     congestion,
     maxWrite: maxBytes,
     maxPages: maxBytes / pageBytes,
-    stackDepth: isPassing ? 1 : 0,
+    stackDepth: isUnlikelyReused ? 1 : 0,
   };
 }

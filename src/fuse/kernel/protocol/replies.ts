@@ -190,7 +190,7 @@ export class DirectoryReply {
   }
 }
 
-export interface InitAnswer {
+export interface InitResponse {
   readonly minor: number;
   readonly maxReadahead: number;
   readonly flags: number;
@@ -203,7 +203,7 @@ export interface InitAnswer {
   readonly stackDepth: number;
 }
 
-export function initReply(major: number, response: InitAnswer): Buffer {
+export function initReply(major: number, response: InitResponse): Buffer {
   const reply = allocateReply(output.init.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   reply.writeUInt32LE(major, at(output.init.major));

@@ -60,7 +60,7 @@ export class Cell implements Contents, Span {
   }
 
   /** Whether reuse is unlikely: the row was created and never read, or was read ahead. */
-  get isPassing(): boolean {
+  get isUnlikelyReused(): boolean {
     return this.chunk !== undefined || this.isReadAhead;
   }
 

@@ -37,7 +37,7 @@ export function changesIn(
 }
 
 /** Returns the greatest changed, non-deleted key in a range. `newest` is as in `changesIn`. */
-export function lastLiving(
+export function lastLiveKey(
   generations: readonly Generation[],
   newest: (key: string) => Uint8Array | null | undefined,
   range: KeyRange,

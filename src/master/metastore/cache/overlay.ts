@@ -115,7 +115,7 @@ export class Overlay {
     for (const cell of generation.cells) {
       if (cell.generation !== generation.number) continue;
       cell.generation = 0;
-      if (cell.isAbsent || cell.isPassing) evictable.push(cell.key);
+      if (cell.isAbsent || cell.isUnlikelyReused) evictable.push(cell.key);
     }
     return evictable;
   }

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { batchHeaderBytes, type LogContent, readLog } from "./log.ts";
 import { type Live, liveIn } from "./manifest.ts";
-import { lookThrough } from "./table.ts";
+import { verifyTable } from "./table.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
 interface Log extends LogContent {
@@ -22,7 +22,7 @@ interface Log extends LogContent {
  * Returns a description of any corruption, or undefined if the database is intact or absent. Skips
  * tables in `verified` and adds newly verified ones to it.
  */
-export async function findDamage(
+export async function findCorruption(
   directory: string,
   verified?: VerifiedTables,
 ): Promise<string | undefined> {
@@ -49,7 +49,7 @@ export async function findDamage(
       const path = join(directory, name);
       const stats = await stat(path, { bigint: true });
       if (verified?.has(name, stats) === true) continue;
-      const damaged = await damageOf(await readFile(path));
+      const damaged = await findTableCorruption(await readFile(path));
       if (damaged !== undefined) return at(name, damaged);
       verified?.add(name, stats);
     }
@@ -62,8 +62,8 @@ export async function findDamage(
 }
 
 /** Returns the offset of any corruption in a table, yielding to the event loop periodically. */
-export async function damageOf(table: Buffer): Promise<number | undefined> {
-  const look = lookThrough(table);
+export async function findTableCorruption(table: Buffer): Promise<number | undefined> {
+  const look = verifyTable(table);
   for (;;) {
     const { done, value } = look.next();
     if (done === true) return value;

@@ -8,7 +8,7 @@ import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { type Clock, sleepOn } from "../../../lib/clock.ts";
 import type { Logger } from "../../../lib/logger.ts";
-import { at, damageOf, liveTables } from "./check.ts";
+import { at, findTableCorruption, liveTables } from "./check.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
 /** Scrub rate limit, about 3 % of one core. */
@@ -95,7 +95,7 @@ export class TableScrub {
     const table = await this.#bytesOf(name).catch(() => undefined);
     // LevelDB has deleted the table in the meantime.
     if (stats === undefined || table === undefined) return 0;
-    const damaged = await damageOf(table);
+    const damaged = await findTableCorruption(table);
     if (damaged === undefined) {
       verified.add(name, stats);
       this.#readMs.set(name, clock.monotonicMs());
@@ -129,7 +129,7 @@ export class TableScrub {
     if (live?.has(Number.parseInt(name, 10)) !== true) return;
     // Read it again: the table may still have been incomplete the first time.
     const table = await this.#bytesOf(name).catch(() => undefined);
-    const damaged = table === undefined ? undefined : await damageOf(table);
+    const damaged = table === undefined ? undefined : await findTableCorruption(table);
     if (damaged !== undefined) onDamage(at(name, offset));
   }
 }

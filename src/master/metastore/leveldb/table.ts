@@ -26,11 +26,11 @@ export interface TableFile {
   damaged(offset: number): Error;
 }
 
-/** Number of blocks (about 256 KiB) that `lookThrough` verifies between yields. */
+/** Number of blocks (about 256 KiB) that `verifyTable` verifies between yields. */
 const blocksAtOnce = 64;
 
 /** Returns the offset of any corruption in a table. Yields so that the caller can do other work. */
-export function* lookThrough(table: Buffer): Generator<undefined, number | undefined> {
+export function* verifyTable(table: Buffer): Generator<undefined, number | undefined> {
   const footerAt = Math.max(0, table.length - footerBytes);
   const indexes = indexesIn(table.subarray(footerAt));
   if (indexes === undefined) return footerAt;

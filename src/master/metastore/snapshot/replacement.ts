@@ -20,13 +20,13 @@ const batchBytes = 512 * 1024;
 const rowsPerTurn = 1000;
 
 /** An open database and its directory name. */
-export interface Named {
+export interface NamedDatabase {
   readonly name: string;
   readonly database: Database;
 }
 
 /** The expected log position and hash of a snapshot. */
-export interface Wanted {
+export interface ExpectedState {
   readonly index: number;
   readonly term: number;
   /** The state hash, if known. */
@@ -39,7 +39,7 @@ export type Contents =
   | { readonly kind: "files"; readonly chunks: AsyncIterable<Uint8Array> };
 
 interface Snapshot {
-  readonly wanted: Wanted;
+  readonly wanted: ExpectedState;
   readonly contents: Contents;
 }
 
@@ -56,7 +56,10 @@ export type CheckerReply =
  * Opens the active database.
  * @throws WeirError `Busy`, `Corrupt`; `NotSupported` for a different format version
  */
-export async function openCurrent(directory: string, options: DatabaseOptions): Promise<Named> {
+export async function openCurrent(
+  directory: string,
+  options: DatabaseOptions,
+): Promise<NamedDatabase> {
   const name = await currentDatabase(directory);
   const database = await Database.open(join(directory, name), options);
   return { name, database };
@@ -71,7 +74,7 @@ export async function openNext(
   name: string,
   options: DatabaseOptions,
   snapshot: Snapshot,
-): Promise<Named & { readonly sum: StateHash }> {
+): Promise<NamedDatabase & { readonly sum: StateHash }> {
   const next = nextDatabase(name);
   const path = join(directory, next);
   await rm(path, { recursive: true, force: true });
@@ -124,7 +127,7 @@ async function createDatabase(
  * Writes the received database files and verifies them against their recorded state hash.
  * @throws WeirError `Corrupt`; `Unavailable` if verification cannot run
  */
-async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: Wanted) {
+async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: ExpectedState) {
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
     const operation = `Cannot install a snapshot of index ${index}`;

@@ -5,7 +5,7 @@ import { latestIn, type Run, runsOf } from "./checkpoint-entries.ts";
 import type { HeldFile } from "./checkpoint.ts";
 import { ChunkWriter, decodeChunk } from "./chunk-codec.ts";
 import { type RowHash, StateHash } from "../state-hash.ts";
-import { damage, isOwnKey, notWritten } from "../stored-rows.ts";
+import { metastoreCorruptError, isInternalKey, corruptRowMessage } from "../stored-rows.ts";
 import { everything, type KeyRange, type KeyValue } from "../types.ts";
 import { checkedValue } from "../row-checksum.ts";
 
@@ -53,9 +53,9 @@ export class SnapshotRows {
     const sum = new StateHash();
     const hash: RowHash = { low: 0, high: 0 };
     for (const { key, value: row } of latestIn(this.#runs, range)) {
-      if (row === undefined || isOwnKey(key)) continue;
+      if (row === undefined || isInternalKey(key)) continue;
       const value = checkedValue(key, row, hash);
-      if (value === undefined) throw this.#damaged(notWritten(key));
+      if (value === undefined) throw this.#damaged(corruptRowMessage(key));
       sum.addRow(hash);
       yield [key, value];
     }
@@ -76,14 +76,14 @@ export class SnapshotRows {
   }
 
   #damaged(reason: string): WeirError {
-    const error = damage(this.#source.path, reason);
+    const error = metastoreCorruptError(this.#source.path, reason);
     this.#onDamage?.(error);
     return error;
   }
 }
 
 /** Returns a reader that runs on the current thread, one chunk per event loop iteration. */
-export function readHere(rows: SnapshotRows): SnapshotReader {
+export function readOnCurrentThread(rows: SnapshotRows): SnapshotReader {
   let isClosed = false;
   return {
     async *chunks(range) {

@@ -10,7 +10,7 @@
  */
 import {
   chmodMode,
-  isKeptBySticky,
+  isDeniedBySticky,
   isMember,
   isOwner,
   permission,
@@ -19,7 +19,7 @@ import {
   withoutSetId,
 } from "../../../rpc/posix/access.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
-import { type Context, needMutable, refuse } from "../core/context.ts";
+import { type Context, requireMutable, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
 
@@ -31,7 +31,7 @@ function describeCaller({ caller }: Context): string {
 }
 
 /** Requires search permission on the directory. */
-export function needSearch(context: Context, directory: Inode): void {
+export function requireSearch(context: Context, directory: Inode): void {
   if (
     context.caller === undefined ||
     may(context.state, context.caller, directory, permission.execute)
@@ -41,7 +41,7 @@ export function needSearch(context: Context, directory: Inode): void {
 }
 
 /** Requires permission to create or remove entries in the directory. */
-export function needWriteIn(context: Context, directory: Inode): void {
+export function requireWriteIn(context: Context, directory: Inode): void {
   // One entry of an access control list has to grant both (acl(5)).
   requireChangeable(context, directory, permission.write | permission.execute);
 }
@@ -55,7 +55,7 @@ function requireChangeable(context: Context, directory: Inode, wanted: number): 
 }
 
 /** Requires write permission on the inode. */
-export function needWrite(context: Context, inode: Inode): void {
+export function requireWrite(context: Context, inode: Inode): void {
   if (context.caller === undefined || may(context.state, context.caller, inode, permission.write))
     return;
   refuse("PermissionDenied", `${describeCaller(context)} may not write it`);
@@ -66,16 +66,16 @@ export function needWrite(context: Context, inode: Inode): void {
  * file may become read-only after it is opened. The master does not track opens, so it assumes that
  * the owner opened the file for writing.
  */
-export function needWriteOrOwn(context: Context, inode: Inode): void {
-  if (!isOwner(context.caller, inode)) needWrite(context, inode);
+export function requireWriteOrOwn(context: Context, inode: Inode): void {
+  if (!isOwner(context.caller, inode)) requireWrite(context, inode);
 }
 
 /** Requires permission to unlink `child` from `directory`, honouring the sticky bit. */
-export function needRemovable(context: Context, directory: Inode, child: Inode): void {
-  needMutable(context, child);
+export function requireRemovable(context: Context, directory: Inode, child: Inode): void {
+  requireMutable(context, child);
   if (context.caller === undefined) return;
-  needWriteIn(context, directory);
-  if (!isKeptBySticky(context.caller, directory, child)) return;
+  requireWriteIn(context, directory);
+  if (!isDeniedBySticky(context.caller, directory, child)) return;
   refuse(
     "NotPermitted",
     `the directory is sticky, and ${describeCaller(context)} owns neither it nor the entry`,
@@ -83,7 +83,7 @@ export function needRemovable(context: Context, directory: Inode, child: Inode):
 }
 
 /** Requires permission to rename `source`, replacing `target` if there is one. */
-export function needMovable(
+export function requireMovable(
   context: Context,
   move: {
     readonly sourceParent: Inode;
@@ -93,9 +93,9 @@ export function needMovable(
   },
 ): void {
   const { sourceParent, source, targetParent, target } = move;
-  needRemovable(context, sourceParent, source);
-  if (target === undefined) needWriteIn(context, targetParent);
-  else needRemovable(context, targetParent, target);
+  requireRemovable(context, sourceParent, source);
+  if (target === undefined) requireWriteIn(context, targetParent);
+  else requireRemovable(context, targetParent, target);
   // Moving a directory changes its ".." entry.
   if (source.kind === "directory" && sourceParent.id !== targetParent.id) {
     requireChangeable(context, source, permission.write);
@@ -103,12 +103,12 @@ export function needMovable(
 }
 
 /** Requires the caller to be the inode's owner or the superuser. */
-export function needOwner(context: Context, inode: Inode): void {
+export function requireOwner(context: Context, inode: Inode): void {
   if (isOwner(context.caller, inode)) return;
   refuse("NotPermitted", `${describeCaller(context)} does not own it`);
 }
 
-export function needSuperuser(context: Context): void {
+export function requireSuperuser(context: Context): void {
   if (context.caller === undefined) return;
   refuse("NotPermitted", `${describeCaller(context)} is not the superuser`);
 }
@@ -126,10 +126,14 @@ interface NewOwnership {
  * `inherits` means that the group comes from the parent. An executable loses its setgid bit if the
  * caller is not in the group.
  */
-export function ownMode(context: Context, created: NewOwnership, inherits: boolean): number {
+export function checkedCreateMode(
+  context: Context,
+  created: NewOwnership,
+  inherits: boolean,
+): number {
   const { caller } = context;
   if (caller === undefined) return created.mode;
-  if (created.kind === "charDevice" || created.kind === "blockDevice") needSuperuser(context);
+  if (created.kind === "charDevice" || created.kind === "blockDevice") requireSuperuser(context);
   if (created.uid !== caller.uid) {
     refuse("NotPermitted", `${describeCaller(context)} cannot create it for user ${created.uid}`);
   }
@@ -142,8 +146,8 @@ export function ownMode(context: Context, created: NewOwnership, inherits: boole
 }
 
 /** Requires permission to hard-link the inode, following Linux's `fs.protected_hardlinks`. */
-export function needLinkable(context: Context, inode: Inode): void {
-  needMutable(context, inode);
+export function requireLinkable(context: Context, inode: Inode): void {
+  requireMutable(context, inode);
   if (isOwner(context.caller, inode)) return;
   const isPlain = inode.kind === "file" && inode.mode === withoutSetId(inode);
   if (isPlain && may(context.state, context.caller, inode, permission.read | permission.write))
@@ -162,14 +166,18 @@ interface AttributesWanted {
 }
 
 /** Requires permission to set this owner or group. */
-export function needMayChown(context: Context, inode: Inode, { uid, gid }: AttributesWanted): void {
+export function requireMayChown(
+  context: Context,
+  inode: Inode,
+  { uid, gid }: AttributesWanted,
+): void {
   const { caller } = context;
   if (caller === undefined) return;
   if (uid !== undefined && (uid !== inode.uid || caller.uid !== inode.uid)) {
     refuse("NotPermitted", `${describeCaller(context)} cannot change the owner to user ${uid}`);
   }
   if (gid === undefined) return;
-  needOwner(context, inode);
+  requireOwner(context, inode);
   if (gid !== inode.gid && !isMember(caller, gid)) {
     refuse("NotPermitted", `${describeCaller(context)} does not belong to group ${gid}`);
   }

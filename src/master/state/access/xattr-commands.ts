@@ -13,15 +13,15 @@ import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxXattrNameBytes, maxXattrValueBytes } from "../../../rpc/posix/xattr.ts";
 import {
   type Context,
-  needInode,
-  needWritable,
+  requireInode,
+  requireWritable,
   patchInode,
   Refusal,
   refuse,
 } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
-import { shown } from "../namespace/commands.ts";
-import { needPrivate } from "../mounts/private-mounts.ts";
+import { statusResult } from "../namespace/commands.ts";
+import { requirePrivate } from "../mounts/private-mounts.ts";
 import { xattrOf } from "../core/queries.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { xattrRefusal } from "./xattr-permissions.ts";
@@ -29,8 +29,8 @@ import { putXattr } from "./xattrs.ts";
 
 /** Returns the inode after checking that the caller may change the attribute. */
 function requireChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {
-  const inode = needInode(context, command.inode);
-  needWritable(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireWritable(context, inode);
   const { name } = command;
   if (name.length > maxXattrNameBytes) {
     refuse(
@@ -60,7 +60,7 @@ export function setXattr(context: Context, command: Of<"setXattr">): CommandResu
     ...putXattr(context, inode, name, value),
     ctime: context.wallTime,
   });
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Removes an extended attribute and returns the inode's status. */
@@ -69,12 +69,12 @@ export function removeXattr(context: Context, command: Of<"removeXattr">): Comma
   const { name } = command;
   if (xattrOf(context.state, inode.id, name) === undefined) {
     // Removing a missing ACL succeeds, because the mode is an implicit ACL.
-    if (name.startsWith("system.")) return shown(context, inode.id);
+    if (name.startsWith("system.")) return statusResult(context, inode.id);
     refuse("NoData", `it has no attribute "${name}"`);
   }
   const fields = putXattr(context, inode, name, undefined);
   patchInode(context, inode.id, { ...fields, ctime: context.wallTime });
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Decodes and validates an ACL. Returns undefined if it is empty. */
@@ -89,10 +89,10 @@ function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefin
   if (name !== accessAclName || acl === undefined) {
     const value = acl === undefined ? undefined : encodeAcl(acl);
     patchInode(context, inode.id, { ...putXattr(context, inode, name, value), ctime });
-    return shown(context, inode.id);
+    return statusResult(context, inode.id);
   }
   const mode = chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid);
-  needPrivate(context, inode, mode);
+  requirePrivate(context, inode, mode);
   const value = isEquivalentToMode(acl) ? undefined : encodeAcl(acl);
   const changed = patchInode(context, inode.id, {
     ...putXattr(context, inode, name, value),
@@ -102,5 +102,5 @@ function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefin
   if (mode !== inode.mode) {
     queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
   }
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }

@@ -70,7 +70,7 @@ function noZero(value: number): number | undefined {
 }
 
 /** Updates the inode's access ACL to match a new mode. */
-export function chmodList(context: Context, inode: Inode, mode: number): void {
+export function updateAclForMode(context: Context, inode: Inode, mode: number): void {
   const acl = aclOf(context.state, inode);
   if (acl !== undefined) putXattr(context, inode, accessAclName, encodeAcl(chmodAcl(acl, mode)));
 }

@@ -13,13 +13,13 @@ import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import { needHolders, needStaying, setHolders } from "./block-files.ts";
-import { type Context, needInode, patchInode, patchUnseen, refuse } from "../core/context.ts";
+import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
+import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { ExtentRows } from "./extent-rows.ts";
 import { bytesOf } from "./extents.ts";
 import { extentKey, sparseKey } from "../core/keys.ts";
 import { type Inode, presence, storedExtent } from "../core/model.ts";
-import { blockFileOf, namedSource } from "../core/queries.ts";
+import { blockFileOf, referencedSourceId } from "../core/queries.ts";
 
 type BlockFileGc = Inode["blockFileGc"];
 
@@ -40,13 +40,13 @@ export function blockFileGcAfter(
   if (now.deadBytes === 0 || now.extentCount === 0) return known;
   const deadBytes = Math.min((known?.deadBytes ?? 0) + now.deadBytes, Number.MAX_SAFE_INTEGER);
   const wasWanted = known?.isWanted === true;
-  const isWanted = wasWanted || isWorthALook(context, deadBytes, now.extentCount);
+  const isWanted = wasWanted || exceedsGcThreshold(context, deadBytes, now.extentCount);
   if (isWanted && !wasWanted) context.state.put(sparseKey(inode.id), presence);
   return { deadBytes, isWanted, running: known?.running };
 }
 
 /** Returns whether a file has enough dead bytes to justify scanning its extents. */
-export function isWorthALook(
+export function exceedsGcThreshold(
   { blockSizeBytes }: { readonly blockSizeBytes: number },
   deadBytes: number,
   extents: number,
@@ -55,23 +55,23 @@ export function isWorthALook(
 }
 
 /** Returns whether the write's data is now in the UFS object and needs no block file. */
-export function isOfSource(inode: Inode, writeId: WriteId): boolean {
-  return writeId === inode.source?.writeId || writeId === namedSource(inode);
+export function isSourceWrite(inode: Inode, writeId: WriteId): boolean {
+  return writeId === inode.source?.writeId || writeId === referencedSourceId(inode);
 }
 
 /** Returns the `writeId` for the new block file. Abandons any GC already running on the file. */
 export function startBlockFileGc(context: Context, command: Of<"startBlockFileGc">): CommandResult {
-  const { id, blockFileGc } = needInode(context, command.inode);
+  const { id, blockFileGc } = requireInode(context, command.inode);
   if (blockFileGc?.isWanted !== true)
     refuse("InvalidArgument", "the file does not need garbage collection");
   const writeId = context.position as number as WriteId;
-  patchUnseen(context, id, { blockFileGc: { ...blockFileGc, running: writeId } });
+  patchInternal(context, id, { blockFileGc: { ...blockFileGc, running: writeId } });
   return { ok: true, writeId };
 }
 
 /** Redirects extents to the new block file. Returns their number in `id`; 0 orphans that file. */
 export function moveExtents(context: Context, command: Of<"moveExtents">): CommandResult {
-  const inode = needInode(context, command.inode);
+  const inode = requireInode(context, command.inode);
   const { blockFileGc } = inode;
   const { writeId, extents } = command;
   if (blockFileGc?.running !== writeId)
@@ -82,8 +82,8 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
     refuse("InvalidArgument", `${extents.length} extents have ${size} bytes, expected ${wanted}`);
   }
   const holders = [...new Set(command.holders)];
-  needHolders(context, holders);
-  needStaying(context, holders);
+  requireHolders(context, holders);
+  requireActiveHolders(context, holders);
   const rows = new ExtentRows(context, inode);
   let wanted: number | undefined;
   let moved = 0;
@@ -91,7 +91,7 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   for (const copied of extents) {
     const left = livePrefixOf(context, inode, copied);
     const from = blockFileOf(context.state, inode.id, copied.writeId);
-    if (left !== undefined && from !== undefined && !isOfSource(inode, copied.writeId)) {
+    if (left !== undefined && from !== undefined && !isSourceWrite(inode, copied.writeId)) {
       rows.put({ ...left, writeId, blockIndex: 0, offset }, left);
       if (from.wanted !== undefined) wanted = Math.max(from.wanted, wanted ?? 0);
       moved++;
@@ -100,7 +100,7 @@ export function moveExtents(context: Context, command: Of<"moveExtents">): Comma
   }
   if (moved > 0) setHolders(context, { inode: inode.id, writeId }, { holders, size, wanted });
   rows.settle();
-  patchUnseen(context, inode.id, { blockFileGc: { ...blockFileGc, running: undefined } });
+  patchInternal(context, inode.id, { blockFileGc: { ...blockFileGc, running: undefined } });
   if (moved > 0) patchInode(context, inode.id, { placement: context.position });
   return { ok: true, id: moved };
 }
@@ -115,11 +115,11 @@ function livePrefixOf({ state }: Context, inode: Inode, copied: Extent): Extent 
 
 /** Ends garbage collection of a file. Succeeds if it has already ended. */
 export function endBlockFileGc(context: Context, command: Of<"endBlockFileGc">): CommandResult {
-  const { id, blockFileGc, extentCount } = needInode(context, command.inode);
+  const { id, blockFileGc, extentCount } = requireInode(context, command.inode);
   if (blockFileGc?.isWanted !== true) return { ok: true };
   const deadBytes = Math.max(0, blockFileGc.deadBytes - command.deadBytes);
-  const isWanted = command.deadBytes === 0 || isWorthALook(context, deadBytes, extentCount);
+  const isWanted = command.deadBytes === 0 || exceedsGcThreshold(context, deadBytes, extentCount);
   if (!isWanted) context.state.delete(sparseKey(id));
-  patchUnseen(context, id, { blockFileGc: { deadBytes, isWanted, running: undefined } });
+  patchInternal(context, id, { blockFileGc: { deadBytes, isWanted, running: undefined } });
   return { ok: true };
 }

@@ -10,13 +10,13 @@
  *    hint: reaping checks again.
  */
 import type { InodeId, WorkerId, WriteId } from "../../../lib/ids.ts";
-import { type Context, patchUnseen, refuse } from "../core/context.ts";
+import { type Context, patchInternal, refuse } from "../core/context.ts";
 import {
   blockFileKey,
   garbageKey,
-  keptKey,
+  holderIndexKey,
   retainedKey,
-  shortKey,
+  underReplicatedKey,
   wholeInode,
 } from "../core/keys.ts";
 import { type BlockFile, blockFile, type Inode, presence } from "../core/model.ts";
@@ -25,7 +25,7 @@ import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 
 /** Requires at least one holder, and that all holders are registered workers. */
-export function needHolders(context: Context, holders: readonly WorkerId[]): void {
+export function requireHolders(context: Context, holders: readonly WorkerId[]): void {
   if (holders.length === 0) refuse("InvalidArgument", "no worker holds the data");
   for (const holder of holders) {
     if (workerOf(context.state, holder) === undefined) {
@@ -38,7 +38,7 @@ export function needHolders(context: Context, holders: readonly WorkerId[]): voi
  * Fails with `Stale` if any holder is draining or gone, or if all are lost, so that the writer
  * picks other workers. This keeps new data off draining workers and never acknowledges lost data.
  */
-export function needStaying(context: Context, holders: readonly WorkerId[]): void {
+export function requireActiveHolders(context: Context, holders: readonly WorkerId[]): void {
   const all = holders.map((holder) => workerOf(context.state, holder)!);
   const leaving = all.find(({ state, draining }) => state === "gone" || draining === true);
   if (leaving !== undefined) refuse("Stale", `worker ${leaving.id} no longer accepts new data`);
@@ -77,8 +77,9 @@ export function setHolders(
     until: before?.until,
     wanted: wanted ?? before?.wanted,
   };
-  for (const worker of holders) context.state.put(keptKey(worker, inode, writeId), presence);
-  if (isUnderReplicated(now)) context.state.put(shortKey(holders.length, inode, writeId), presence);
+  for (const worker of holders) context.state.put(holderIndexKey(worker, inode, writeId), presence);
+  if (isUnderReplicated(now))
+    context.state.put(underReplicatedKey(holders.length, inode, writeId), presence);
   context.state.write(blockFile, blockFileKey(inode, writeId), now);
   return now.size - (before?.size ?? 0);
 }
@@ -103,9 +104,9 @@ function deleteIndexRows(
   record: BlockFile | undefined,
 ): void {
   if (record === undefined) return;
-  for (const worker of record.holders) context.state.delete(keptKey(worker, inode, writeId));
+  for (const worker of record.holders) context.state.delete(holderIndexKey(worker, inode, writeId));
   if (isUnderReplicated(record))
-    context.state.delete(shortKey(record.holders.length, inode, writeId));
+    context.state.delete(underReplicatedKey(record.holders.length, inode, writeId));
 }
 
 /** Adjusts reference counts and retires block files that reach 0. `source` is not counted. */
@@ -147,7 +148,7 @@ export function holdInode(context: Context, inode: InodeId): void {
   const key = retainedKey(context.session, inode);
   if (context.state.get(key) !== undefined) return;
   context.state.put(key, presence);
-  patchUnseen(context, inode, { holds: inodeOf(context.state, inode)!.holds + 1 });
+  patchInternal(context, inode, { holds: inodeOf(context.state, inode)!.holds + 1 });
 }
 
 export function isInodeUnused(inode: Inode | undefined): boolean {

@@ -4,48 +4,54 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater, laterOf } from "../../../rpc/posix/relatime.ts";
-import { holdInode, needHolders, needStaying, retireInode, setHolders } from "./block-files.ts";
+import {
+  holdInode,
+  requireHolders,
+  requireActiveHolders,
+  retireInode,
+  setHolders,
+} from "./block-files.ts";
 import { changeContent } from "./content.ts";
 import {
   type Context,
-  needInode,
-  needWritable,
-  needWritableMount,
+  requireInode,
+  requireWritable,
+  requireWritableMount,
   patchInode,
-  patchUnseen,
+  patchInternal,
   refuse,
 } from "../core/context.ts";
 import { beginDraft, noteCommit } from "../writeback/drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, validationErrorOf, reachOf } from "./extents.ts";
-import { holeIn, makeHole, needNameable } from "./holes.ts";
+import { holeIn, punchRange, requirePunchable } from "./holes.ts";
 import { readingKey, retainedKey } from "../core/keys.ts";
-import { endLease, grantLease, needFile, needNoOtherLease } from "./leases.ts";
+import { endLease, grantLease, requireFile, requireNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "../core/model.ts";
 import { isUnfinished } from "../writeback/superseded.ts";
-import { shown } from "../namespace/commands.ts";
+import { statusResult } from "../namespace/commands.ts";
 import { objectToRestore, restoreFromUfs } from "../writeback/old-objects.ts";
-import { modeAfterWrite, needWrite, needWriteOrOwn } from "../access/permissions.ts";
-import { inodeOf, isUnmade, readingsOf, ufsPathOf } from "../core/queries.ts";
-import { earliestSeen, needTime } from "../namespace/times.ts";
+import { modeAfterWrite, requireWrite, requireWriteOrOwn } from "../access/permissions.ts";
+import { inodeOf, isUncomputed, readingsOf, ufsPathOf } from "../core/queries.ts";
+import { earliestSeen, requireTime } from "../namespace/times.ts";
 import {
   persistByWriteType,
   persistFile,
   queueAttributes,
-  queueMake,
+  queueCreate,
   ufsMayHold,
 } from "../writeback/queue.ts";
 
 /** Grants the write lease. Returns the status and the `writeId` that the session may commit. */
 export function lease(context: Context, command: Of<"lease">): CommandResult {
-  const inode = needInode(context, command.inode);
-  needWriteOrOwn(context, inode);
-  return shown(context, inode.id, grantLease(context, inode.id));
+  const inode = requireInode(context, command.inode);
+  requireWriteOrOwn(context, inode);
+  return statusResult(context, inode.id, grantLease(context, inode.id));
 }
 
 /** Returns the file if the session holds its lease under this write id. Otherwise `LeaseLost`. */
 function requireLease(context: Context, command: Of<"commit"> | Of<"releaseLease">): Inode {
-  const inode = needInode(context, command.inode);
+  const inode = requireInode(context, command.inode);
   const { session, writeId } = inode.lease ?? {};
   if (session !== context.session || writeId !== command.writeId) {
     refuse("LeaseLost", `the lease for write ${command.writeId} has ended`);
@@ -60,7 +66,7 @@ function requireLease(context: Context, command: Of<"commit"> | Of<"releaseLease
  */
 export function commit(context: Context, command: Of<"commit">): CommandResult {
   const inode = requireLease(context, command);
-  needWritableMount(context, inode);
+  requireWritableMount(context, inode);
   const { writeId, size, extents } = command;
   const holders = [...new Set(command.holders)];
   const part = inode.lease?.part;
@@ -71,11 +77,11 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   const { blockSizeBytes } = context;
   const validationError = validationErrorOf(extents, { writeId, size, blockSizeBytes });
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
-  needTime(command.mtime);
+  requireTime(command.mtime);
   let unreferencedBytes = 0;
   if (extents.length > 0) {
-    needHolders(context, holders);
-    if (!isContinuation) needStaying(context, holders);
+    requireHolders(context, holders);
+    if (!isContinuation) requireActiveHolders(context, holders);
     const length = reachOf(extents, blockSizeBytes);
     const update = { holders, size: length, wanted: command.wanted };
     const grown = setHolders(context, { inode: inode.id, writeId }, update);
@@ -94,7 +100,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   noteCommit(context, inode.id, command.release);
   if (command.release) endLease(context, inode.id);
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Preserves the modification time that a client already reported, if it is in the recent past. */
@@ -103,7 +109,7 @@ function preserveReportedTime(
   { id, ctime }: Inode,
   time: Timestamp | undefined,
 ): void {
-  const seenAt = needTime(time);
+  const seenAt = requireTime(time);
   if (seenAt === undefined || isLater(seenAt, context.wallTime)) return;
   if (!isLater(seenAt, earliestSeen(context.wallTime))) return;
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
@@ -116,7 +122,7 @@ function recordPartialCommit(
   baseVersion: number,
 ): CommandResult {
   const { lease: held, version } = inodeOf(context.state, id)!;
-  patchUnseen(context, id, { lease: { ...held!, part: { of: baseVersion, is: version } } });
+  patchInternal(context, id, { lease: { ...held!, part: { of: baseVersion, is: version } } });
   const detail = `it replaces more than ${replaceLimit} extents and was partly applied; retry to continue`;
   return { ok: false, code: "Busy", detail };
 }
@@ -136,15 +142,15 @@ function dropSetId(context: Context, inode: Inode): void {
 
 /** Sets the size and returns the status. The lease holder skips the permission check. */
 export function truncate(context: Context, command: Of<"truncate">): CommandResult {
-  const inode = needInode(context, command.inode);
-  needFile(inode);
-  needWritable(context, inode);
-  if (inode.lease?.session !== context.session) needWrite(context, inode);
-  needNoOtherLease(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireFile(inode);
+  requireWritable(context, inode);
+  if (inode.lease?.session !== context.session) requireWrite(context, inode);
+  requireNoOtherLease(context, inode);
   const { size } = command;
   // Truncating to 0 also discards content that a job or a restore has yet to supply.
   const isReplaced =
-    size === 0 && (isUnmade(context.state, inode) || inode.pendingRestore !== undefined);
+    size === 0 && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;
   if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
@@ -153,27 +159,27 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
     if (inode.persistence !== "none" && !isUnfinished(inode)) {
       queueAttributes(context, touched, { mode: undefined, uid: undefined, gid: undefined, mtime });
     }
-    return shown(context, inode.id);
+    return statusResult(context, inode.id);
   }
   changeContent(context, inode, { added: [], size });
   if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
   if (isDraft) beginDraft(context, inode.id);
   dropSetId(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Punches a hole and returns the status. The version changes only if the range held data. */
 export function punch(context: Context, command: Of<"punch">): CommandResult {
-  const inode = needInode(context, command.inode);
-  needFile(inode);
-  needWritable(context, inode);
-  if (inode.lease?.session !== context.session) needWrite(context, inode);
-  needNoOtherLease(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireFile(inode);
+  requireWritable(context, inode);
+  if (inode.lease?.session !== context.session) requireWrite(context, inode);
+  requireNoOtherLease(context, inode);
   const range = holeIn(inode, command);
-  if (range.from >= range.to) return shown(context, inode.id);
-  needNameable(context, inode, range);
-  const { isWhole } = makeHole(context, inode, range);
+  if (range.from >= range.to) return statusResult(context, inode.id);
+  requirePunchable(context, inode, range);
+  const { isWhole } = punchRange(context, inode, range);
   const isChanged = inodeOf(context.state, inode.id)!.version !== inode.version;
   if (isChanged) dropSetId(context, inode);
   if (!isWhole) {
@@ -181,14 +187,14 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
     return { ok: false, code: "Busy", detail };
   }
   if (isChanged && inode.lease === undefined) persistByWriteType(context, inode.id);
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Ends the session's write lease and returns the status. */
 export function releaseLease(context: Context, command: Of<"releaseLease">): CommandResult {
   requireLease(context, command);
   endLease(context, command.inode, command);
-  return shown(context, command.inode);
+  return statusResult(context, command.inode);
 }
 
 /** Maximum number of version holds on one file, across all sessions. */
@@ -200,8 +206,8 @@ export const maxReadings = 1000;
  */
 export function retain(context: Context, command: Of<"retain">): CommandResult {
   const { session } = context;
-  const inode = needInode(context, command.inode);
-  needFile(inode);
+  const inode = requireInode(context, command.inode);
+  requireFile(inode);
   if (session === 0) refuse("InvalidArgument", "a hold needs a session");
   const { version } = command;
   if (version === 0 || version > inode.version) {
@@ -217,7 +223,7 @@ export function retain(context: Context, command: Of<"retain">): CommandResult {
     context.state.write(readings, readingKey(inode.id), [...known, { session, version }]);
     holdInode(context, inode.id);
   }
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Releases the session's hold on an inode, or only on one version if given. Idempotent. */
@@ -248,16 +254,16 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
   if (context.state.get(key) === undefined) return;
   context.state.delete(key);
   dropReadings(context, inode, () => true, session);
-  patchUnseen(context, inode, { holds: inodeOf(context.state, inode)!.holds - 1 });
+  patchInternal(context, inode, { holds: inodeOf(context.state, inode)!.holds - 1 });
   retireInode(context, inode);
 }
 
 /** Requests write-back. The returned status is `pending` unless the UFS has the current version. */
 export function persist(context: Context, command: Of<"persist">): CommandResult {
-  const inode = needInode(context, command.inode);
-  needWritableMount(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireWritableMount(context, inode);
   // fsync may send this for a file that was created read-only.
-  needWriteOrOwn(context, inode);
+  requireWriteOrOwn(context, inode);
   if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "it has been unlinked");
   if (inode.draft?.kind === "overwrite") {
     refuse("Busy", "it is being overwritten; close or fsync it first");
@@ -267,20 +273,20 @@ export function persist(context: Context, command: Of<"persist">): CommandResult
     context.notes.events.push({ kind: "persistRequested", inode: inode.id });
   } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
     refuse("NotSupported", `a UFS cannot store a ${inode.kind}`);
-  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueMake(context, inode);
-  return shown(context, inode.id);
+  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueCreate(context, inode);
+  return statusResult(context, inode.id);
 }
 
 /** Reverts a file to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
 export function revert(context: Context, command: Of<"revert">): CommandResult {
   if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
-  const inode = needInode(context, command.inode);
-  needFile(inode);
-  needWritable(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireFile(inode);
+  requireWritable(context, inode);
   if (inode.lease !== undefined || inode.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; close it first");
   }
-  if (inode.persistedVersion === inode.version) return shown(context, inode.id);
+  if (inode.persistedVersion === inode.version) return statusResult(context, inode.id);
   if (objectToRestore(context, inode) === undefined) {
     refuse("InvalidArgument", "Weir knows of no earlier version in the UFS");
   }
@@ -288,5 +294,5 @@ export function revert(context: Context, command: Of<"revert">): CommandResult {
   changeContent(context, inode, { added: [], size: inode.size });
   restoreFromUfs(context, inode.id, { keepsBytes: true });
   persistByWriteType(context, inode.id);
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }

@@ -13,22 +13,22 @@ import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import { needHolders, needStaying, setHolders } from "./block-files.ts";
-import { type Context, needInode, patchInode, patchUnseen, refuse } from "../core/context.ts";
+import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
+import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { decodeExtent, ExtentRows, replacedRanges, replaceLimit } from "./extent-rows.ts";
 import { type ByteRange, coveredBy, cut, dataIn } from "./extents.ts";
 import { compactKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { blockFileOf, shownSource } from "../core/queries.ts";
+import { blockFileOf, visibleSource } from "../core/queries.ts";
 
 type Compaction = Inode["compaction"];
 type Running = NonNullable<NonNullable<Compaction>["running"]>;
 
 /** Files with at most this many extents are not compacted. */
-export const fewExtents = 1000;
+export const compactionThreshold = 1000;
 
 /** Returns the extents that map the compacted range to its new block file. */
-export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
+export function compactedExtents(running: Running, blockSizeBytes: number): Extent[] {
   const { writeId, from, to } = running;
   const extents: Extent[] = [];
   for (let at = from; at < to; at += blockSizeBytes) {
@@ -43,7 +43,7 @@ export function placesOf(running: Running, blockSizeBytes: number): Extent[] {
 export function rangesOfCompaction(inode: Inode, writeId: WriteId, blockSizeBytes: number) {
   const running = inode.compaction?.running;
   if (running?.writeId !== writeId) return [];
-  const added = placesOf(running, blockSizeBytes);
+  const added = compactedExtents(running, blockSizeBytes);
   return replacedRanges(inode, { added, size: inode.size }, blockSizeBytes);
 }
 
@@ -71,7 +71,7 @@ export function compactionAfter(
     running !== undefined &&
     now.removed.some(({ from, to }) => from < running.to && to > running.from);
   const after = isHit ? withoutRunning(known) : known;
-  const { above = fewExtents, isWanted = false } = known ?? {};
+  const { above = compactionThreshold, isWanted = false } = known ?? {};
   if (isWanted || now.extentCount <= above) return after;
   // Extents that average a quarter of a block are large enough.
   if (now.size >= (now.extentCount * context.blockSizeBytes) / 4) return after;
@@ -81,7 +81,7 @@ export function compactionAfter(
 
 /** Returns the `writeId` for the new block file. Fails with `Busy` if a compaction is running. */
 export function startCompaction(context: Context, command: Of<"startCompaction">): CommandResult {
-  const inode = needInode(context, command.inode);
+  const inode = requireInode(context, command.inode);
   const { compaction } = inode;
   if (compaction?.isWanted !== true) refuse("InvalidArgument", "the file does not need compaction");
   if (compaction.running !== undefined) {
@@ -96,13 +96,15 @@ export function startCompaction(context: Context, command: Of<"startCompaction">
     );
   }
   const writeId = context.position as number as WriteId;
-  patchUnseen(context, inode.id, { compaction: { ...compaction, running: { writeId, from, to } } });
+  patchInternal(context, inode.id, {
+    compaction: { ...compaction, running: { writeId, from, to } },
+  });
   return { ok: true, writeId };
 }
 
 /** Replaces the range's extents with the compacted block file. The version does not change. */
 export function compactContent(context: Context, command: Of<"compactContent">): CommandResult {
-  const inode = needInode(context, command.inode);
+  const inode = requireInode(context, command.inode);
   const { writeId } = command;
   const { compaction } = inode;
   const running = compaction?.running;
@@ -110,9 +112,9 @@ export function compactContent(context: Context, command: Of<"compactContent">):
     refuse("Stale", `compaction ${writeId} is no longer running`);
   }
   const holders = [...new Set(command.holders)];
-  needHolders(context, holders);
-  needStaying(context, holders);
-  const added = placesOf(running, context.blockSizeBytes);
+  requireHolders(context, holders);
+  requireActiveHolders(context, holders);
+  const added = compactedExtents(running, context.blockSizeBytes);
   const found = rangesOfCompaction(inode, writeId, context.blockSizeBytes)
     .flatMap((range) => context.state.scan(range))
     .map(decodeExtent);
@@ -135,9 +137,10 @@ export function compactContent(context: Context, command: Of<"compactContent">):
     refuse("InvalidArgument", "compaction would not reduce the number of extents");
   rows.settle();
   // Compaction filled the small holes between the extents.
-  const filled = running.to - running.from - dataIn([running], found, shownSource(inode)?.end ?? 0);
+  const filled =
+    running.to - running.from - dataIn([running], found, visibleSource(inode)?.end ?? 0);
   const holes = Math.max(0, (inode.holes ?? 0) - filled);
-  patchUnseen(context, inode.id, {
+  patchInternal(context, inode.id, {
     extentCount: rows.count,
     holes: holes === 0 ? undefined : holes,
     compaction: { ...compaction, running: undefined, done: writeId },
@@ -148,12 +151,12 @@ export function compactContent(context: Context, command: Of<"compactContent">):
 
 /** Cancels the run with `writeId`, or without one clears the compaction flag. Idempotent. */
 export function endCompaction(context: Context, command: Of<"endCompaction">): CommandResult {
-  const { compaction, id, extentCount, version } = needInode(context, command.inode);
+  const { compaction, id, extentCount, version } = requireInode(context, command.inode);
   if (compaction === undefined) return { ok: true };
   const { writeId } = command;
   if (writeId !== undefined) {
     if (compaction.running?.writeId === writeId) {
-      patchUnseen(context, id, { compaction: withoutRunning(compaction) });
+      patchInternal(context, id, { compaction: withoutRunning(compaction) });
     }
     return { ok: true };
   }
@@ -165,7 +168,7 @@ export function endCompaction(context: Context, command: Of<"endCompaction">): C
   }
   context.state.delete(compactKey(id));
   // Do not try again until the number of extents has doubled.
-  const above = Math.max(fewExtents, 2 * extentCount);
-  patchUnseen(context, id, { compaction: { ...compaction, isWanted: false, above } });
+  const above = Math.max(compactionThreshold, 2 * extentCount);
+  patchInternal(context, id, { compaction: { ...compaction, isWanted: false, above } });
   return { ok: true };
 }

@@ -6,8 +6,8 @@
  * Invariants
  * 1. `extentCount` is the number of extent rows. It is 0 in source form.
  * 2. Source bytes have the same offset in the file and in the object, whether they are visible
- *    between extents or referenced by one (`namedSource`). A later upload of the file therefore has
- *    the same bytes at those offsets.
+ *    between extents or referenced by one (`referencedSourceId`). A later upload of the file
+ *    therefore has the same bytes at those offsets.
  * 3. If the source is visible between extents, no extent references it.
  * 4. A command touches the rows it adds plus a bounded number of others. Larger deletions run
  *    incrementally (truncation.ts). Larger overwrites continue when the command is resent.
@@ -16,7 +16,7 @@ import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { clearExtents, startClearing } from "./truncation.ts";
 import { compactionAfter, withoutRunning } from "./compaction.ts";
-import { type Context, patchInode, patchUnseen, refuse } from "../core/context.ts";
+import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
   clearStepLimit,
@@ -43,8 +43,8 @@ import {
 import { extentRange, offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
-import { blockFileOf, holesOf, namedSource, shownSource } from "../core/queries.ts";
-import { needStorableSize } from "../writeback/ufs-limits.ts";
+import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
+import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
 /** Extents per changed range that do not count towards `replaceLimit`. Commits have few ranges. */
@@ -101,7 +101,7 @@ export function changeContent(
   inode: Inode,
   change: ContentChange & { readonly unnamedBytes?: number },
 ): { readonly isWhole: boolean } {
-  needStorableSize(context.state, inode, change.size);
+  requireStorableSize(context.state, inode, change.size);
   requireOutsideTail(inode, change.added);
   const { extents, isTailLong, until } = affectedExtents(context, inode, change);
   const isWhole = until === undefined;
@@ -128,7 +128,7 @@ export function changeContent(
   rows.settle();
   const cleared = isTailLong ? startClearing(context, inode, size) : inode.cleared;
   const extentCount = isTailLong && size === 0 ? 0 : rows.count;
-  const taken = dataIn(removed, liveExtents(inode, extents), shownSource(inode)?.end ?? 0);
+  const taken = dataIn(removed, liveExtents(inode, extents), visibleSource(inode)?.end ?? 0);
   const data = inode.size - (inode.holes ?? 0) - taken + bytesOf(added);
   const compaction = compactionAfter(context, inode, { removed, extentCount, size });
   const lost = inode.extentCount === 0 ? 0 : taken + (isTailLong ? inode.size - size : 0);
@@ -158,12 +158,15 @@ export function changeContent(
 }
 
 /** Reports a change to a job input. Returns inode fields that let jobs find the old version. */
-export function keepForJobs(context: Context, inode: Inode): Pick<Inode, "former" | "madeVersion"> {
+export function keepForJobs(
+  context: Context,
+  inode: Inode,
+): Pick<Inode, "former" | "producedVersion"> {
   if (inode.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
   const former = formerObject(inode);
   const isJobOutput = former !== undefined && inode.lineageId !== undefined;
-  return { former, madeVersion: isJobOutput ? inode.version : inode.madeVersion };
+  return { former, producedVersion: isJobOutput ? inode.version : inode.producedVersion };
 }
 
 /** Returns the UFS object that recorded jobs can still read after the file changes. */
@@ -294,7 +297,7 @@ export function moveSource(
 ): void {
   const source = moveToNewObject(context, inode, size, fingerprint);
   const oldObject = source === undefined ? { fingerprint, size, mtime: inode.mtime } : undefined;
-  patchUnseen(context, inode.id, { source, oldObject });
+  patchInternal(context, inode.id, { source, oldObject });
 }
 
 /**
@@ -311,7 +314,7 @@ function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
     blockSizeBytes,
   });
   if (writeId === undefined || inode.lease?.writeId === writeId) return undefined;
-  if (inode.source !== undefined && writeId === namedSource(inode)) {
+  if (inode.source !== undefined && writeId === referencedSourceId(inode)) {
     return inode.source.size === inode.size ? inode.source.writeId : undefined;
   }
   return blockFileOf(context.state, inode.id, writeId)?.size === inode.size ? writeId : undefined;
@@ -328,5 +331,5 @@ function moveToNewObject(
   const { shown, holes } = inode.source;
   if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
   // `named` aliases the old write id, so no extent has to be rewritten.
-  return { writeId, fingerprint, size, named: namedSource(inode), holes };
+  return { writeId, fingerprint, size, named: referencedSourceId(inode), holes };
 }

@@ -18,7 +18,7 @@ import { type ByteRange, cut, dataIn, withSource } from "./extents.ts";
 import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { shownSource } from "../core/queries.ts";
+import { visibleSource } from "../core/queries.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
@@ -28,13 +28,13 @@ const maxBlocks = 1000;
  * Punches `range`, which must lie inside the file, and creates a new version unless it is already a
  * hole. `isWhole` is false if there were too many extents and only a prefix was punched.
  */
-export function makeHole(
+export function punchRange(
   context: Context,
   inode: Inode,
   range: ByteRange,
 ): { readonly isWhole: boolean } {
   const { state, blockSizeBytes } = context;
-  const source = shownSource(inode);
+  const source = visibleSource(inode);
   const isShown = source !== undefined && range.from < source.end;
   const rows = new ExtentRows(context, inode);
   let hole = range;
@@ -87,9 +87,9 @@ export function holeIn(inode: Inode, { from, to }: ByteRange): ByteRange {
   return { from, to: Math.min(to, inode.size, inode.cleared?.tailFrom ?? inode.size) };
 }
 
-/** Returns the extent scans that `makeHole` needs. */
+/** Returns the extent scans that `punchRange` needs. */
 export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
-  const source = shownSource(inode);
+  const source = visibleSource(inode);
   if (source === undefined || range.from >= source.end) {
     return [overlapping(inode, range, blockSizeBytes)];
   }
@@ -97,8 +97,8 @@ export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: num
 }
 
 /** Fails with `NotSupported` if one command cannot convert the UFS object into extents. */
-export function needNameable(context: Context, inode: Inode, { from }: ByteRange): void {
-  const source = shownSource(inode);
+export function requirePunchable(context: Context, inode: Inode, { from }: ByteRange): void {
+  const source = visibleSource(inode);
   if (source === undefined || from >= source.end) return;
   const blocks = Math.ceil(source.end / context.blockSizeBytes);
   if (isClearedAtOnce(inode) && blocks <= maxBlocks) return;

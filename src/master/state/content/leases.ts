@@ -9,14 +9,14 @@ import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { retireBlockFile, retireInode } from "./block-files.ts";
-import { type Context, needWritable, patchUnseen, refuse } from "../core/context.ts";
+import { type Context, requireWritable, patchInternal, refuse } from "../core/context.ts";
 import { leaseKey, recallKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 
 /** Requires a regular file. */
-export function needFile(inode: Inode): void {
+export function requireFile(inode: Inode): void {
   if (inode.kind === "directory") refuse("IsDirectory", "directories have no content");
   if (inode.kind !== "file") refuse("InvalidArgument", `a ${inode.kind} has no content`);
 }
@@ -25,14 +25,14 @@ export function needFile(inode: Inode): void {
 export function grantLease(context: Context, id: InodeId): WriteId {
   const inode = inodeOf(context.state, id)!;
   const { session } = context;
-  needFile(inode);
-  needWritable(context, inode);
+  requireFile(inode);
+  requireWritable(context, inode);
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   if (inode.lease?.session === session) return inode.lease.writeId;
-  needNoOtherLease(context, inode);
+  requireNoOtherLease(context, inode);
   if (inode.lease !== undefined) endLease(context, id);
   const writeId = context.position as number as WriteId;
-  patchUnseen(context, id, { lease: { session, writeId } });
+  patchInternal(context, id, { lease: { session, writeId } });
   context.state.put(leaseKey(session, id), presence);
   return writeId;
 }
@@ -53,7 +53,7 @@ export function noteFirstLease(
 }
 
 /** Fails with `LeaseConflict`, and recalls the lease, if another open session holds it. */
-export function needNoOtherLease(context: Context, inode: Inode): void {
+export function requireNoOtherLease(context: Context, inode: Inode): void {
   const holder = inode.lease?.session;
   if (holder === undefined || holder === context.session || !isOpen(context.state, holder)) return;
   refuse("LeaseConflict", `session ${holder} is writing the file`, (after) => {
@@ -65,7 +65,7 @@ export function needNoOtherLease(context: Context, inode: Inode): void {
 function recall(context: Context, id: InodeId): void {
   const lease = inodeOf(context.state, id)?.lease;
   if (lease === undefined || lease.recalledAtMs !== undefined) return;
-  patchUnseen(context, id, { lease: { ...lease, recalledAtMs: context.clusterTimeMs } });
+  patchInternal(context, id, { lease: { ...lease, recalledAtMs: context.clusterTimeMs } });
   context.state.put(recallKey(id), presence);
   context.notes.changes.recalled.push(id);
 }
@@ -96,7 +96,7 @@ export function endLease(
   if (lease === undefined) return;
   context.state.delete(leaseKey(lease.session, id));
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
-  patchUnseen(context, id, { lease: undefined });
+  patchInternal(context, id, { lease: undefined });
   retireBlockFile(context, id, lease.writeId);
   if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);

@@ -12,7 +12,7 @@ import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { dropBlockFile } from "./block-files.ts";
-import { type Context, patchUnseen } from "../core/context.ts";
+import { type Context, patchInternal } from "../core/context.ts";
 import { clearStepLimit, decodeExtent, ExtentRows, isClearedAtOnce } from "./extent-rows.ts";
 import { clearingKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { clearing, type Inode } from "../core/model.ts";
@@ -72,7 +72,7 @@ export function clearExtentsStep(
   const rows = new ExtentRows(context, { ...node, cleared: { ...node.cleared, generation } });
   for (const row of found) rows.delete(decodeExtent(row));
   rows.settle();
-  if (isPresent) patchUnseen(context, inode, { extentCount: rows.count });
+  if (isPresent) patchInternal(context, inode, { extentCount: rows.count });
   if (found.length === clearStepLimit) {
     const last = offsetOfExtent(found[found.length - 1]![0]);
     context.state.write(clearing, key, { from: last + 1 });
@@ -81,6 +81,6 @@ export function clearExtentsStep(
   context.state.delete(key);
   const pending = node.cleared.pending - 1;
   const tailFrom = isPresent ? undefined : node.cleared.tailFrom;
-  patchUnseen(context, inode, { cleared: { ...node.cleared, pending, tailFrom } });
+  patchInternal(context, inode, { cleared: { ...node.cleared, pending, tailFrom } });
   return { ok: true, id: 0 };
 }

@@ -229,7 +229,7 @@ export interface Context {
 }
 
 /** Allocates the next id from a counter. */
-export function takeId(context: Context, name: CounterName): number {
+export function allocateId(context: Context, name: CounterName): number {
   const id = nextId(context.state, name);
   context.state.write(storedId, counterKey(name), id + 1);
   return id;
@@ -261,7 +261,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
 }
 
 /** Updates internal inode fields without notifying the change feed. */
-export function patchUnseen(
+export function patchInternal(
   context: Context,
   id: InodeId,
   patch: Partial<
@@ -271,7 +271,7 @@ export function patchUnseen(
       | "movedIndex"
       | "gatheredAtMs"
       | "hasLostNames"
-      | "hasFurtherObjects"
+      | "hasHardLinkObjects"
       | "persistOp"
       | "source"
       | "oldObject"
@@ -335,12 +335,12 @@ export interface NewInode {
 }
 
 /** Creates an empty inode with `patch` applied. The caller adds the directory entry. */
-export function makeInode(
+export function createInode(
   context: Context,
   attributes: NewInode,
   patch: Partial<Inode> = {},
 ): Inode {
-  const id = patch.id ?? (takeId(context, "Inode") as InodeId);
+  const id = patch.id ?? (allocateId(context, "Inode") as InodeId);
   const isDirectory = attributes.kind === "directory";
   const empty: Inode = {
     id,
@@ -386,7 +386,7 @@ export function makeInode(
   context.state.add(inode, inodeKey(id), created);
   context.notes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) + 1);
-  if (created.link !== undefined) context.usage.made(created, created.link.parent);
+  if (created.link !== undefined) context.usage.created(created, created.link.parent);
   return created;
 }
 
@@ -403,30 +403,30 @@ export function deleteInode(context: Context, id: InodeId): void {
 }
 
 /** Returns the inode, or fails with `NotFound`. */
-export function needInode(context: Context, id: InodeId): Inode {
+export function requireInode(context: Context, id: InodeId): Inode {
   return inodeOf(context.state, id) ?? refuse("NotFound", `no inode ${id} exists`);
 }
 
 /** Returns the directory, or fails with `NotFound` or `NotDirectory`. */
-export function needDirectory(context: Context, id: InodeId): Inode {
-  const found = needInode(context, id);
+export function requireDirectory(context: Context, id: InodeId): Inode {
+  const found = requireInode(context, id);
   if (found.kind !== "directory") refuse("NotDirectory", `inode ${id} is a ${found.kind}`);
   return found;
 }
 
 /** Refuses changes to an immutable inode, and below a mount that is read-only or gone. */
-export function needWritable(context: Context, inode: Inode): void {
-  needWritableMount(context, inode);
-  needMutable(context, inode);
+export function requireWritable(context: Context, inode: Inode): void {
+  requireWritableMount(context, inode);
+  requireMutable(context, inode);
 }
 
 /** Refuses with EPERM, as Linux does for a file with the immutable attribute. */
-export function needMutable(context: Context, inode: Inode): void {
+export function requireMutable(context: Context, inode: Inode): void {
   if (isMarkedImmutable(context.state, inode)) refuse("NotPermitted", immutableHint);
 }
 
 /** Checks the mount alone: writes accepted before a path became immutable must still complete. */
-export function needWritableMount(context: Context, inode: Inode): void {
+export function requireWritableMount(context: Context, inode: Inode): void {
   const found = mountOf(context.state, inode.mountId);
   if (found === undefined) refuse("NotFound", "its mount is gone");
   if (found.readOnly) refuse("ReadOnly", `the mount of "${found.uri}" is read-only`);

@@ -277,19 +277,23 @@ export function writeIdOfBlockFile(key: string): WriteId {
 }
 
 /** Index from a worker to the dirty block files that it holds. */
-export function keptKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
+export function holderIndexKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
   return `kept/${id(worker)}/${id(inode)}/${id(writeId)}`;
 }
-export function keptRange(worker: WorkerId): KeyRange {
+export function holderIndexRange(worker: WorkerId): KeyRange {
   return prefixRange(`kept/${id(worker)}/`);
 }
 
 /** Index of under-replicated block files, ordered by their current number of holders. */
-export function shortKey(writeReplicas: number, inode: InodeId, writeId: WriteId): string {
+export function underReplicatedKey(
+  writeReplicas: number,
+  inode: InodeId,
+  writeId: WriteId,
+): string {
   return `short/${id(writeReplicas)}/${id(inode)}/${id(writeId)}`;
 }
 /** Under-replicated block files with fewer than `writeReplicas` holders. */
-export function shortRange(writeReplicas: number): KeyRange {
+export function underReplicatedRange(writeReplicas: number): KeyRange {
   return { from: "short/", to: `short/${id(writeReplicas)}/` };
 }
 
@@ -299,8 +303,8 @@ export function stagingKey(inode: InodeId, writeId: WriteId): string {
 }
 export const allStagingRange = prefixRange("staging/");
 
-/** The block file in a `keptKey`, a `shortKey` or a `stagingKey`. */
-export function blockFileOfKept(key: string): { inode: InodeId; writeId: WriteId } {
+/** The block file in a `holderIndexKey`, a `underReplicatedKey` or a `stagingKey`. */
+export function blockFileOfKey(key: string): { inode: InodeId; writeId: WriteId } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,
     writeId: idAt(key, key.length - idLength) as WriteId,
@@ -320,7 +324,7 @@ const sequencesPerRow = 16;
 const answersPrefix = idKeys((session) => `answers/${id(session)}/`);
 const lastAnswers = { session: 0 as SessionId, row: -1, key: "" };
 /** Key of the row that holds the cached response to request `sequence`. */
-export function answersKey(session: SessionId, sequence: number): string {
+export function responsesKey(session: SessionId, sequence: number): string {
   const row = Math.floor(sequence / sequencesPerRow);
   if (lastAnswers.session !== session || lastAnswers.row !== row) {
     lastAnswers.session = session;
@@ -329,14 +333,14 @@ export function answersKey(session: SessionId, sequence: number): string {
   }
   return lastAnswers.key;
 }
-export function answersRange(session: SessionId): KeyRange {
+export function responsesRange(session: SessionId): KeyRange {
   return prefixRange(answersPrefix(session));
 }
 export function isFirstOfRow(sequence: number): boolean {
   return sequence % sequencesPerRow === 0;
 }
 /** Returns the first sequence number of the next response row. */
-export function nextAnswersRow(sequence: number): number {
+export function nextResponsesRow(sequence: number): number {
   return (Math.floor(sequence / sequencesPerRow) + 1) * sequencesPerRow;
 }
 

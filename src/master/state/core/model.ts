@@ -225,7 +225,7 @@ export const inode = struct({
    * The version produced by a lineage that has since been deleted or detached. Jobs recorded before
    * that version existed store an earlier number but refer to this one.
    */
-  madeVersion: appended(unsigned()),
+  producedVersion: appended(unsigned()),
   /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
   readers: appended(unsigned()),
   /** The unlinked file's content was reclaimed. Reading it triggers recomputation. */
@@ -255,7 +255,7 @@ export const inode = struct({
   /** Log position of the last move of data between block files without a version change. */
   placement: appended(unsigned()),
   /** A hard link was queued for write-back, so the UFS may have an object under that name. */
-  hasFurtherObjects: appended(boolean),
+  hasHardLinkObjects: appended(boolean),
   /** Cluster time at which a directory in a union mount was last renamed or moved. */
   gatheredAtMs: appended(unsigned()),
   /**
@@ -320,7 +320,10 @@ export const blockFile = struct({
   /** Only file versions in [since, until) reference it. `until` is set once it is unreferenced. */
   since: appended(unsigned()),
   until: appended(unsigned()),
-  /** Target number of holders, default 1. With fewer (counting lost ones) it has a `shortKey`. */
+  /**
+   * Target number of holders, default 1. With fewer (counting lost ones) it has a
+   * `underReplicatedKey`.
+   */
   wanted: appended(unsigned()),
   /** The staging object that stores the data. A staged block file has no holders. */
   staged: appended(stagedObject),
@@ -366,7 +369,7 @@ export type Session = Infer<typeof session>;
 const allAnswers = list(
   struct({ sequence: unsigned(), position: unsigned(), results: list(commandResult) }),
 );
-export const storedAnswers: typeof allAnswers = {
+export const storedResponses: typeof allAnswers = {
   ...allAnswers,
   // A cheap estimate, because the size is recomputed for every added response.
   weigh: (answers) => {
@@ -566,7 +569,7 @@ export const treeOp = struct({
   /** At most 8. */
   samples: list(name),
   /** Earliest change time among the files that a copy run had to skip. */
-  leftSince: appended(timestamp),
+  skippedSince: appended(timestamp),
   movedBytes: appended(unsigned()),
 });
 export type TreeOp = Infer<typeof treeOp>;
@@ -588,7 +591,7 @@ export const dataPolicy = struct({
   /** At most 20, the oldest first. */
   runs: list(dataPolicyRun),
   /** For a copy policy: inodes from this id on are new, regardless of their timestamps. */
-  madeFrom: appended(inodeId),
+  newInodesFrom: appended(inodeId),
 });
 export type DataPolicy = Infer<typeof dataPolicy>;
 
@@ -598,7 +601,7 @@ export const dataPolicyIds = list(unsigned<DataPolicyId>());
 export const treeDirectory = struct({
   after: optional(name),
   /** For a data job: the subdirectories are queued and the files are being processed. */
-  isOfFiles: appended(boolean),
+  isFilePhase: appended(boolean),
   /** For a data job: bytes already counted as progress for unfinished files past `after`. */
   aheadBytes: appended(unsigned()),
 });

@@ -41,7 +41,7 @@ import {
   edgeKey,
   inodeCountKey,
   inodeKey,
-  keptKey,
+  holderIndexKey,
   lineageKey,
   mountIdsKey,
   mountKey,
@@ -133,7 +133,7 @@ export function linksOf(reader: PointReader, id: InodeId): Links {
 }
 
 /** Returns the inode's primary link. */
-export function firstLinkOf(reader: PointReader, id: InodeId): Link | undefined {
+export function primaryLinkOf(reader: PointReader, id: InodeId): Link | undefined {
   if (id === rootInodeId) return undefined;
   return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
 }
@@ -227,7 +227,7 @@ function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
 }
 
 /** A name in an unloaded directory, which may or may not exist in the UFS. */
-export interface Unknown {
+export interface UnloadedName {
   readonly directory: InodeId;
   readonly name: string;
 }
@@ -239,7 +239,7 @@ export type Found =
       readonly found: false;
       /** `InvalidArgument` means too many symbolic links. */
       readonly code: "NotFound" | "NotDirectory" | "PermissionDenied" | "InvalidArgument";
-      readonly unloaded: Unknown | undefined;
+      readonly unloaded: UnloadedName | undefined;
       /** A directory with pending attributes. The result may change once they are loaded. */
       readonly pending?: Inode;
     };
@@ -268,11 +268,11 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
     return deniedBy(directory);
   }
   if (name === "." || name === "..") {
-    const up = name === "." ? parent : (firstLinkOf(reader, parent)?.parent ?? parent);
+    const up = name === "." ? parent : (primaryLinkOf(reader, parent)?.parent ?? parent);
     return {
       found: true,
       inode: inodeOf(reader, up)!,
-      parent: firstLinkOf(reader, up)?.parent,
+      parent: primaryLinkOf(reader, up)?.parent,
     };
   }
   const child = edgeOf(reader, parent, name);
@@ -294,14 +294,14 @@ export function* ancestorsOf(reader: PointReader, directory: InodeId): Iterable<
   let at: InodeId | undefined = directory;
   while (at !== undefined) {
     yield at;
-    at = firstLinkOf(reader, at)?.parent;
+    at = primaryLinkOf(reader, at)?.parent;
   }
 }
 
 /** Whether `directory` can be reached from the root. */
 export function isReachable(reader: PointReader, directory: InodeId): boolean {
   let top = directory;
-  for (let up = firstLinkOf(reader, top); up !== undefined; up = firstLinkOf(reader, top)) {
+  for (let up = primaryLinkOf(reader, top); up !== undefined; up = primaryLinkOf(reader, top)) {
     top = up.parent;
   }
   return top === rootInodeId;
@@ -312,7 +312,7 @@ export function pathOf(reader: PointReader, id: InodeId): string | undefined {
   const parts: string[] = [];
   let at = id;
   while (at !== rootInodeId) {
-    const link = firstLinkOf(reader, at);
+    const link = primaryLinkOf(reader, at);
     if (link === undefined) return undefined;
     parts.push(link.name);
     at = link.parent;
@@ -322,7 +322,7 @@ export function pathOf(reader: PointReader, id: InodeId): string | undefined {
 
 /** Returns whether the caller may search every ancestor directory of a link. */
 export function mayReach(reader: PointReader, link: Link, caller: Caller): boolean {
-  for (let up: Link | undefined = link; up !== undefined; up = firstLinkOf(reader, up.parent)) {
+  for (let up: Link | undefined = link; up !== undefined; up = primaryLinkOf(reader, up.parent)) {
     const directory = inodeOf(reader, up.parent)!;
     if (!may(reader, caller, directory, permission.execute)) return false;
   }
@@ -337,7 +337,7 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
     const directory = inodeOf(reader, at);
     if (directory === undefined || at === trashInodeId) return undefined;
     if (directory.mountPoint) break;
-    const up = firstLinkOf(reader, at);
+    const up = primaryLinkOf(reader, at);
     if (up === undefined) return undefined;
     parts.push(up.name);
     at = up.parent;
@@ -349,7 +349,7 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
 /** Like `ufsPathOfLink`, for the primary link. Returns "" for the mount root. */
 export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined {
   if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
-  const link = firstLinkOf(reader, inode.id);
+  const link = primaryLinkOf(reader, inode.id);
   return link === undefined ? undefined : ufsPathOfLink(reader, link);
 }
 
@@ -432,7 +432,7 @@ export function readingsOf(reader: PointReader, id: InodeId): Readings {
 }
 
 /** Returns the prefix of the UFS object that fills the gaps between extents, if any. */
-export function shownSource({
+export function visibleSource({
   form,
   source,
 }: Inode): { readonly writeId: WriteId; readonly end: number } | undefined {
@@ -441,7 +441,7 @@ export function shownSource({
 }
 
 /** Returns the write id by which the file's extents reference its UFS object. */
-export function namedSource({ source }: Pick<Inode, "source">): WriteId | undefined {
+export function referencedSourceId({ source }: Pick<Inode, "source">): WriteId | undefined {
   return source?.named ?? source?.writeId;
 }
 
@@ -450,7 +450,7 @@ export function liveHoldersOf(reader: PointReader, usage: BlockFile): WorkerId[]
 }
 
 /** Returns whether the worker is live and not draining, and so accepts new dirty replicas. */
-export function isStaying(reader: PointReader, id: WorkerId): boolean {
+export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
   const worker = workerOf(reader, id);
   return worker?.state === "live" && worker.draining !== true;
 }
@@ -467,7 +467,7 @@ export function isKept(
   reader: PointReader,
   replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
 ): boolean {
-  return reader.get(keptKey(replica.worker, replica.inode, replica.writeId)) !== undefined;
+  return reader.get(holderIndexKey(replica.worker, replica.inode, replica.writeId)) !== undefined;
 }
 
 /**
@@ -515,25 +515,25 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
  */
 export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
   if (inode.lineageId !== undefined) return true;
-  return inode.version === input.version || inode.version === inode.madeVersion;
+  return inode.version === input.version || inode.version === inode.producedVersion;
 }
 
 /** Returns whether the UFS still has the recorded version of a job input that has changed. */
 export function hasFormer(
-  { former, persistedVersion, madeVersion }: Inode,
+  { former, persistedVersion, producedVersion }: Inode,
   input: Pick<LineageInput, "version">,
 ): boolean {
   if (former === undefined) return false;
-  return persistedVersion === input.version || persistedVersion === madeVersion;
+  return persistedVersion === input.version || persistedVersion === producedVersion;
 }
 
 /** Returns whether the file is an output of a deterministic job. */
-export function canBeMadeAgain(reader: PointReader, { lineageId }: Inode): boolean {
+export function canBeRecomputed(reader: PointReader, { lineageId }: Inode): boolean {
   return lineageId !== undefined && lineageOf(reader, lineageId)?.job.deterministic !== false;
 }
 
 /** Returns whether a job output has no content, because it was never computed or was reclaimed. */
-export function isUnmade(reader: PointReader, inode: Inode): boolean {
+export function isUncomputed(reader: PointReader, inode: Inode): boolean {
   if (inode.isHollow === true) return true;
   return inode.lineageId !== undefined && lineageOf(reader, inode.lineageId)?.committed === false;
 }
@@ -565,7 +565,7 @@ export function writebackOpOf(reader: PointReader, id: WritebackOpId): Writeback
 }
 
 /** Returns the error of the inode's failed write-back, if any. */
-export function refusalOf(reader: PointReader, inode: Inode): string | undefined {
+export function writebackErrorOf(reader: PointReader, inode: Inode): string | undefined {
   if (inode.persistOp === undefined) return undefined;
   return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp))?.failed?.error;
 }

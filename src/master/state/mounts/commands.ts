@@ -16,16 +16,16 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
   type Context,
-  makeInode,
-  needDirectory,
-  needWritable,
+  createInode,
+  requireDirectory,
+  requireWritable,
   patchInode,
   patchMount,
   Refusal,
   refuse,
-  takeId,
+  allocateId,
 } from "../core/context.ts";
-import { needSpaceToMake } from "../namespace/heights.ts";
+import { requireDepthToCreate } from "../namespace/heights.ts";
 import {
   allDraftsRange,
   allLeasesRange,
@@ -37,10 +37,10 @@ import {
 } from "../core/keys.ts";
 import {
   addLink,
-  needEdge,
-  needKnown,
-  needLoaded,
-  needValidName,
+  requireEdge,
+  requireKnown,
+  requireLoaded,
+  requireValidName,
   removeLink,
 } from "../namespace/links.ts";
 import {
@@ -53,8 +53,8 @@ import {
   storedId,
   trashInodeId,
 } from "../core/model.ts";
-import { shown } from "../namespace/commands.ts";
-import { needSuperuser } from "../access/permissions.ts";
+import { statusResult } from "../namespace/commands.ts";
+import { requireSuperuser } from "../access/permissions.ts";
 import {
   ancestorsOf,
   clusterOf,
@@ -70,15 +70,15 @@ import {
   validateLayers,
   overlapOf,
   overlapWithin,
-  reachFurther,
-  type Stores,
-  storesAfter,
-  storesOfMount,
+  widensAccess,
+  type UfsSpec,
+  ufsSpecAfter,
+  ufsSpecOfCommand,
 } from "./layers.ts";
 import { privateMode } from "./private-mounts.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
-import { chmodList } from "../access/xattrs.ts";
+import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
@@ -91,8 +91,8 @@ export function bootstrap(context: Context, command: Of<"bootstrap">): CommandRe
   context.state.write(cluster, clusterKey, { clusterId, clusterName, blockSizeBytes });
   context.usage.setTree({});
   const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
-  makeInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false });
-  makeInode(context, { ...directory, mode: 0 }, { id: trashInodeId });
+  createInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false });
+  createInode(context, { ...directory, mode: 0 }, { id: trashInodeId });
   context.state.write(storedId, counterKey("Inode"), trashInodeId + 1);
   context.state.write(storedId, counterKey("Mount"), rootMountId + 1);
   putMount(context, {
@@ -122,10 +122,10 @@ function putMount(context: Context, mount: Mount): void {
  * only. The parent's UFS is not changed. Returns the new root's status and the mount `id`.
  */
 export function mount(context: Context, command: Of<"mount">): CommandResult {
-  needSuperuser(context);
-  const parent = needDirectory(context, command.parent);
-  needValidName(command.name);
-  const spec = storesOfMount(command);
+  requireSuperuser(context);
+  const parent = requireDirectory(context, command.parent);
+  requireValidName(command.name);
+  const spec = ufsSpecOfCommand(command);
   const validationError = validateLayers(spec);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   if (context.depths.of(parent.id) === undefined) {
@@ -134,16 +134,16 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   const name: Link = { parent: parent.id, name: command.name };
   const covered = cover(context, name);
   if (covered === undefined) {
-    needKnown(context, parent, command.name);
-    needSpaceToMake(context, name);
+    requireKnown(context, parent, command.name);
+    requireDepthToCreate(context, name);
   }
-  if (covered === undefined) needWritable(context, parent);
+  if (covered === undefined) requireWritable(context, parent);
   if (command.overlap !== true) requireNoOverlap(context, spec);
-  const id = takeId(context, "Mount") as MountId;
+  const id = allocateId(context, "Mount") as MountId;
   const above = covered === undefined ? parent : inodeOf(context.state, covered)!;
   const isPrivate = command.shared === false;
   const { uid, gid } = isPrivate ? (command.owner ?? superuser) : above;
-  const root = makeInode(
+  const root = createInode(
     context,
     {
       kind: "directory",
@@ -164,14 +164,14 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
   });
-  return { ...shown(context, root.id), id } as CommandResult;
+  return { ...statusResult(context, root.id), id } as CommandResult;
 }
 
 /** Default owner of a private mount. */
 const superuser = { uid: 0, gid: 0 };
 
 /** Rejects a UFS that overlaps another mount or layer, unless both are read-only. */
-function requireNoOverlap(context: Context, wanted: Stores, itself?: MountId): void {
+function requireNoOverlap(context: Context, wanted: UfsSpec, itself?: MountId): void {
   const reason = "neither would see the other's changes; make both read-only, or use --overlap";
   const within = overlapWithin(wanted);
   if (within !== undefined) refuse("Busy", `${within} another layer: ${reason}`);
@@ -185,24 +185,24 @@ function requireNoOverlap(context: Context, wanted: Stores, itself?: MountId): v
 
 /** Changes a mount's settings and returns the status of its root. Superuser only. */
 export function updateMount(context: Context, command: Of<"updateMount">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
   if (command.layers !== undefined && mount.layers === undefined) {
     refuse("InvalidArgument", `"${mount.uri}" is not a union mount and has no layers`);
   }
-  const spec = storesAfter(mount, command);
+  const spec = ufsSpecAfter(mount, command);
   const validationError = validateLayers(spec);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
-  if (command.overlap !== true && reachFurther(spec, mount)) {
+  if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);
   }
   patchMount(context, mount.id, spec);
   noteSyncOption(context, spec);
   if (command.shared !== undefined) share(context, mount, command.shared);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
-  return shown(context, mount.root);
+  return statusResult(context, mount.root);
 }
 
 /** Maximum number of write leases that one command scans. */
@@ -237,7 +237,7 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
   if (isShared !== isPrivate) return;
   const root = inodeOf(context.state, mount.root)!;
   const mode = isShared ? mount.sharedMode! : privateMode(root.mode);
-  chmodList(context, root, mode);
+  updateAclForMode(context, root, mode);
   patchInode(context, root.id, { mode, ctime: context.wallTime });
   patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });
 }
@@ -258,20 +258,20 @@ function cover(context: Context, name: Link): InodeId | undefined {
   if (hidden.kind !== "directory") refuse("NotDirectory", `"${name.name}" is a ${hidden.kind}`);
   if (hidden.mountPoint) refuse("Busy", `"${name.name}" is a mount point already`);
   if (hidden.childCount > 0) refuse("NotEmpty", `"${name.name}" is not empty`);
-  needLoaded(hidden);
+  requireLoaded(hidden);
   removeLink(context, hidden, name);
   return hidden.id;
 }
 
 /** Maximum number of write-back operations that one forced unmount command discards. */
-export const giveUpLimit = 1000;
+export const forcedDiscardLimit = 1000;
 
 /** Unmounts, leaving the UFS intact. If forced, `id` counts the operations left to discard. */
 export function unmount(context: Context, command: Of<"unmount">): CommandResult {
-  needSuperuser(context);
-  const parent = needDirectory(context, command.parent);
+  requireSuperuser(context);
+  const parent = requireDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
-  const root = inodeOf(context.state, needEdge(context, parent, command.name).child)!;
+  const root = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
   if (!root.mountPoint) refuse("InvalidArgument", `"${command.name}" is not a mount point`);
   const mount = mountOf(context.state, root.mountId)!;
   if (command.force === undefined) requireAllPersisted(context, mount, root);
@@ -322,8 +322,11 @@ function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inod
 
 /** Discards the given write-back operations of a mount. */
 function discardOps(context: Context, mount: MountId, ops: readonly WritebackOpId[]): void {
-  if (ops.length > giveUpLimit) {
-    refuse("InvalidArgument", `${ops.length} changes at once, expected at most ${giveUpLimit}`);
+  if (ops.length > forcedDiscardLimit) {
+    refuse(
+      "InvalidArgument",
+      `${ops.length} changes at once, expected at most ${forcedDiscardLimit}`,
+    );
   }
   for (const id of new Set(ops)) {
     const op = writebackOpOf(context.state, id);

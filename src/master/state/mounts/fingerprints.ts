@@ -7,7 +7,7 @@
 const mtimePart = 2;
 const localFile = /^((?:[a-z0-9-]+:)?)(\d+)-(-?\d+)-(\d+)(?:-(-?\d+))?(?:-(-?\d+))?$/;
 
-export function isOfLocalFile(fingerprint: string | undefined): fingerprint is string {
+export function isLocalFingerprint(fingerprint: string | undefined): fingerprint is string {
   return fingerprint !== undefined && localFile.test(fingerprint);
 }
 

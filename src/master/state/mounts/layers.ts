@@ -5,10 +5,15 @@
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
-import { validateUfsAddress, validateWriteLayer, isInside, placeOfStore } from "./ufs-address.ts";
+import {
+  validateUfsAddress,
+  validateWriteLayer,
+  isInside,
+  normalizedUfsLocation,
+} from "./ufs-address.ts";
 
 /** The UFS settings of a mount. */
-export type Stores = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
+export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
 
 type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 
@@ -16,23 +21,29 @@ type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 const maxLayers = 16;
 
 /** Returns the UFS settings of a `mount` command. */
-export function storesOfMount({ uri, readOnly, options, layers, writeLayer }: Of<"mount">): Stores {
+export function ufsSpecOfCommand({
+  uri,
+  readOnly,
+  options,
+  layers,
+  writeLayer,
+}: Of<"mount">): UfsSpec {
   if (layers === undefined) return { uri, readOnly, options };
   return { uri: uriOfLayers(layers), readOnly, options, layers, writeLayer };
 }
 
 /** Extracts the UFS settings from a mount. */
-export function storesOf({ uri, readOnly, options, layers, writeLayer }: Stores): Stores {
+export function ufsSpecOf({ uri, readOnly, options, layers, writeLayer }: UfsSpec): UfsSpec {
   return { uri, readOnly, options, ...(layers === undefined ? {} : { layers, writeLayer }) };
 }
 
 /** Returns the UFS settings that result from an update. */
-export function storesAfter(mount: Stores, command: Of<"updateMount">): Stores {
+export function ufsSpecAfter(mount: UfsSpec, command: Of<"updateMount">): UfsSpec {
   const readOnly = command.readOnly ?? mount.readOnly;
   const options = optionsAfter(mount.options, command);
   const { writeLayer } = mount;
   if (mount.layers === undefined || command.layers === undefined) {
-    return { ...storesOf(mount), readOnly, options };
+    return { ...ufsSpecOf(mount), readOnly, options };
   }
   const known = new Map(mount.layers.map((layer) => [layer.name, layer]));
   const layers = command.layers.map((change): MountLayer => {
@@ -64,7 +75,7 @@ export function validateLayers({
   options,
   layers,
   writeLayer,
-}: Stores): string | undefined {
+}: UfsSpec): string | undefined {
   if (layers === undefined)
     return validateUfsAddress(uri) ?? (readOnly ? undefined : validateWriteLayer(uri));
   if (layers.length < 2 || layers.length > maxLayers) {
@@ -100,22 +111,22 @@ function uriOfLayers(layers: readonly MountLayer[]): string {
 }
 
 /** Returns the mount's single UFS, or one per layer. */
-function ufsListOf({ uri, readOnly, options, layers }: Stores): readonly SingleUfs[] {
+function ufsListOf({ uri, readOnly, options, layers }: UfsSpec): readonly SingleUfs[] {
   if (layers === undefined) return [{ uri, readOnly, options }];
   return layers.map((layer) => ({ ...layer, readOnly: readOnly || layer.readOnly }));
 }
 
 /** Returns whether the new settings add a UFS location or make one writable. */
-export function reachFurther(spec: Stores, before: Stores): boolean {
+export function widensAccess(spec: UfsSpec, before: UfsSpec): boolean {
   const known = new Set<string>();
   for (const { uri, readOnly, options } of ufsListOf(before)) {
-    const place = placeOfStore(uri, options);
+    const place = normalizedUfsLocation(uri, options);
     known.add(`r ${place}`);
     if (!readOnly) known.add(`w ${place}`);
   }
   return ufsListOf(spec).some(
     ({ uri, readOnly, options }) =>
-      !known.has(`${readOnly ? "r" : "w"} ${placeOfStore(uri, options)}`),
+      !known.has(`${readOnly ? "r" : "w"} ${normalizedUfsLocation(uri, options)}`),
   );
 }
 
@@ -123,7 +134,7 @@ export function reachFurther(spec: Stores, before: Stores): boolean {
  * Describes the first overlap between two mounts that involves a writable UFS, if any. The caller
  * completes the sentence by naming the other mount.
  */
-export function overlapOf(a: Stores, b: Stores): string | undefined {
+export function overlapOf(a: UfsSpec, b: UfsSpec): string | undefined {
   for (const one of ufsListOf(a)) {
     for (const other of ufsListOf(b)) {
       const overlap = overlapOfTwo(one, other);
@@ -134,7 +145,7 @@ export function overlapOf(a: Stores, b: Stores): string | undefined {
 }
 
 /** Like `overlapOf`, among the layers of one union. */
-export function overlapWithin(spec: Stores): string | undefined {
+export function overlapWithin(spec: UfsSpec): string | undefined {
   const all = ufsListOf(spec);
   for (const [place, one] of all.entries()) {
     for (const other of all.slice(place + 1)) {
@@ -148,7 +159,7 @@ export function overlapWithin(spec: Stores): string | undefined {
 function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
   if (one.readOnly && other.readOnly) return undefined;
   const [place, otherPlace] = [one, other].map(({ uri, options }) =>
-    placeOfStore(uri, options),
+    normalizedUfsLocation(uri, options),
   ) as [string, string];
   if (place === otherPlace) {
     return one.uri === other.uri ? `"${one.uri}" is` : `"${one.uri}" is "${other.uri}",`;

@@ -12,28 +12,28 @@ import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { adoptBase, baseOf, releaseName } from "../writeback/base-versions.ts";
 import {
   type Context,
-  makeInode,
-  needDirectory,
+  createInode,
+  requireDirectory,
   patchInode,
-  patchUnseen,
+  patchInternal,
   refuse,
 } from "../core/context.ts";
 import { mayBeSameObject } from "./fingerprints.ts";
-import { currentReplicas, hasDiverged, unwrittenName } from "../writeback/hard-links.ts";
+import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../writeback/hard-links.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import {
   addEdge,
   forgetDirectory,
   forgetFileLink,
   isValidName,
-  makeFirstLink,
+  makePrimaryLink,
   maxTargetBytes,
 } from "../namespace/links.ts";
-import { needSpaceToShow } from "../namespace/heights.ts";
+import { requireDepthToLoad } from "../namespace/heights.ts";
 import type { Inode, Link, Mount } from "../core/model.ts";
 import { placeholdersFor } from "./pending-attributes.ts";
-import { edgeOf, firstLinkOf, inodeOf, isReachable, linksOf, mountOf } from "../core/queries.ts";
-import { ufsMayHold, writeFurtherName } from "../writeback/queue.ts";
+import { edgeOf, primaryLinkOf, inodeOf, isReachable, linksOf, mountOf } from "../core/queries.ts";
+import { ufsMayHold, queueHardLink } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
@@ -42,7 +42,7 @@ export function loadPage(
   context: Context,
   command: Extract<Command, { kind: "loadPage" }>,
 ): CommandResult {
-  const directory = needDirectory(context, command.directory);
+  const directory = requireDirectory(context, command.directory);
   const mount = mountOf(context.state, directory.mountId);
   if (mount === undefined || !isReachable(context.state, directory.id)) {
     refuse("NotFound", `directory ${directory.id} was removed`);
@@ -74,7 +74,7 @@ function movedIndexOf(reader: PointReader, directory: Inode): number {
 
 /** Returns the parent of a reachable directory other than the root. */
 function parentOf(reader: PointReader, { id }: Inode): Inode {
-  return inodeOf(reader, firstLinkOf(reader, id)!.parent)!;
+  return inodeOf(reader, primaryLinkOf(reader, id)!.parent)!;
 }
 
 interface Place {
@@ -104,7 +104,7 @@ function mergeEntry(context: Context, at: Place, entry: UfsEntry): void {
   if (hasArrival(context, at, entry.name)) return;
   if (isSameKind(inode, entry) && !hasDiverged(context.state, inode, directory.id, entry)) {
     const link: Link = { parent: directory.id, name: entry.name };
-    if (isContentName(context.state, inode, link)) refresh(context, inode, entry);
+    if (isPrimaryLink(context.state, inode, link)) refresh(context, inode, entry);
     markInUfs(context, inode);
   } else if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true })) {
     addEntry(context, directory, entry);
@@ -132,8 +132,8 @@ export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
  * Returns whether this is the primary link, whose UFS object defines the content. Other hard links
  * are separate UFS objects with their own fingerprints.
  */
-export function isContentName(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
-  const first = firstLinkOf(reader, id);
+export function isPrimaryLink(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
+  const first = primaryLinkOf(reader, id);
   return first?.parent === parent && first.name === name;
 }
 
@@ -141,14 +141,14 @@ export function isContentName(reader: PointReader, { id }: Inode, { parent, name
 function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
-  if (kind === "directory") needSpaceToShow(context, { parent: directory.id, name: entry.name });
+  if (kind === "directory") requireDepthToLoad(context, { parent: directory.id, name: entry.name });
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
   // TTLs start now: `source.since` records that for files, and `movedAt` for other kinds.
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
-  const created = makeInode(
+  const created = createInode(
     context,
     { kind, mode, uid, gid, mountId: directory.mountId, target: isFile ? undefined : target },
     {
@@ -187,16 +187,15 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   // The queued attribute update will report the new fingerprint when it completes.
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
-  adoptBase(context, firstLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
+  adoptBase(context, primaryLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
   if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
     // A new ctime alone is no reason to upload every hard link again.
-    patchUnseen(context, inode.id, { source: { ...source, fingerprint } });
+    patchInternal(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
   adoptContent(context, inode, entry);
   const now = inodeOf(context.state, inode.id)!;
-  for (const link of linksOf(context.state, inode.id).slice(1))
-    writeFurtherName(context, now, link);
+  for (const link of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, link);
 }
 
 /** Makes an object the next version of a clean file. */
@@ -246,10 +245,10 @@ function removeIfClean(
   if (edgeOf(context.state, directory.id, name)?.child !== inode) return false;
   if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;
   const node = inodeOf(context.state, inode)!;
-  if (node.childCount > 0 || staysWithout(node, mount, { isReplaced })) return false;
+  if (node.childCount > 0 || survivesUfsRemoval(node, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
   const needsSuccessor =
-    node.kind === "file" && node.nlink > 1 && isContentName(context.state, node, link);
+    node.kind === "file" && node.nlink > 1 && isPrimaryLink(context.state, node, link);
   if (needsSuccessor && !promoteHardLink(context, node)) return false;
   if (node.kind === "directory") forgetDirectory(context, node, link);
   else forgetFileLink(context, node, link);
@@ -266,16 +265,16 @@ function promoteHardLink(context: Context, file: Inode): boolean {
   const others = linksOf(state, file.id).slice(1);
   const isArriving = (link: Link) =>
     state.get(arrivalKey(link.parent, link.name)) !== undefined &&
-    unwrittenName(context, file, link) === undefined;
+    failedLinkWrite(context, file, link) === undefined;
   if (others.some(isArriving)) return false;
-  const current = currentReplicas(state, file).find(
-    ({ link }) => !isContentName(state, file, link),
+  const current = currentLinkObjects(state, file).find(
+    ({ link }) => !isPrimaryLink(state, file, link),
   );
   const successor =
     current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
   if (successor === undefined) return true;
   const object = baseOf(state, successor).object!;
-  makeFirstLink(context, file, successor);
+  makePrimaryLink(context, file, successor);
   if (current === undefined) adoptContent(context, file, object);
   else
     patchInode(context, file.id, { source: { ...file.source!, fingerprint: object.fingerprint } });
@@ -287,7 +286,7 @@ function promoteHardLink(context: Context, file: Inode): boolean {
  * an object store a directory vanishes with its last object; if Weir removed that object, the
  * directory stays. `isReplaced` means that the UFS has something else under the name.
  */
-export function staysWithout(
+export function survivesUfsRemoval(
   inode: Inode,
   mount: Pick<Mount, "uri" | "layers" | "writeLayer">,
   { isReplaced }: { readonly isReplaced: boolean },
@@ -299,7 +298,11 @@ export function staysWithout(
 }
 
 /** Returns whether the mount writes to an object store, which has no real directories. */
-function isObjectStore({ uri, layers, writeLayer }: Parameters<typeof staysWithout>[1]): boolean {
+function isObjectStore({
+  uri,
+  layers,
+  writeLayer,
+}: Parameters<typeof survivesUfsRemoval>[1]): boolean {
   const written = layers?.find(({ name }) => name === writeLayer)?.uri ?? uri;
   return written.startsWith("s3:");
 }
@@ -314,6 +317,6 @@ function finishListing(
     patchInode(context, id, { loaded: true, syncedAtMs: startedAtMs });
     context.notes.events.push({ kind: "directoryLoaded", directory: id });
   } else if (startedAtMs !== undefined) {
-    patchUnseen(context, id, { syncedAtMs: startedAtMs });
+    patchInternal(context, id, { syncedAtMs: startedAtMs });
   }
 }

@@ -2,7 +2,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { edgeOf, inodeOf, type Unknown } from "../core/queries.ts";
+import { edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
 
 /** A name that a command depends on. With `itself`, it also depends on that entry's children. */
 interface Dependency {
@@ -35,7 +35,7 @@ function decisiveNames(command: Command): readonly Dependency[] {
 export function directoriesToLoad(
   reader: PointReader,
   command: Command,
-  absent: readonly Unknown[] = [],
+  absent: readonly UnloadedName[] = [],
 ): readonly InodeId[] {
   const isAbsent = (directory: InodeId, name: string) =>
     absent.some((each) => each.directory === directory && each.name === name);
@@ -63,7 +63,7 @@ export function directoriesToLoad(
 const none: readonly InodeId[] = [];
 
 /** Returns the unloaded names that `command` depends on, so they can be looked up individually. */
-export function unknownNames(reader: PointReader, command: Command): readonly Unknown[] {
+export function unknownNames(reader: PointReader, command: Command): readonly UnloadedName[] {
   return decisiveNames(command)
     .filter((entry) => isUnloaded(reader, entry.parent) && !hasName(reader, entry))
     .map(({ parent, name }) => ({ directory: parent, name }));

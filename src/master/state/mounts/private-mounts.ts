@@ -11,7 +11,7 @@ export function privateMode(mode: number): number {
 }
 
 /** Rejects a mode that would open a private mount to other users. */
-export function needPrivate(context: Context, inode: Inode, mode: number): void {
+export function requirePrivate(context: Context, inode: Inode, mode: number): void {
   if (!inode.mountPoint || (mode & groupAndOtherBits) === 0) return;
   if (mountOf(context.state, inode.mountId)?.sharedMode === undefined) return;
   refuse("NotPermitted", "it is the root of a mount that is not shared; share the mount first");

@@ -48,7 +48,10 @@ export function validateWriteLayer(uri: string): string | undefined {
  * Normalizes a UFS location so that containment is a prefix test. Does not resolve symbolic links
  * or host aliases.
  */
-export function placeOfStore(uri: string, options: Readonly<Record<string, string>>): string {
+export function normalizedUfsLocation(
+  uri: string,
+  options: Readonly<Record<string, string>>,
+): string {
   const parts = /^([a-z][a-z0-9+.-]*):\/\/([^/]*)(.*)$/s.exec(uri);
   if (parts === null) return uri;
   const [, scheme, authority, path] = parts as unknown as [string, string, string, string];

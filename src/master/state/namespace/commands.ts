@@ -9,10 +9,10 @@ import { exchange } from "./exchange.ts";
 import { firstLease, grantLease, noteFirstLease } from "../content/leases.ts";
 import {
   type Context,
-  makeInode,
-  needDirectory,
-  needInode,
-  needWritable,
+  createInode,
+  requireDirectory,
+  requireInode,
+  requireWritable,
   patchInode,
   patchKnown,
   refuse,
@@ -28,59 +28,59 @@ import {
   maxLinks,
   maxTargetBytes,
   moveLink,
-  needEdge,
-  needFree,
-  needKnown,
-  needLoaded,
-  needUnreserved,
-  needValidName,
+  requireEdge,
+  requireFree,
+  requireKnown,
+  requireLoaded,
+  requireUnreserved,
+  requireValidName,
 } from "./links.ts";
-import { needSpaceToMake, needSpaceToMove } from "./heights.ts";
+import { requireDepthToCreate, requireDepthToMove } from "./heights.ts";
 import { writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, writebackOp } from "../core/model.ts";
 import {
   modeAfter,
-  needLinkable,
-  needMayChown,
-  needMovable,
-  needOwner,
-  needRemovable,
-  needSearch,
-  needWriteOrOwn,
-  needWrite,
-  needWriteIn,
-  ownMode,
+  requireLinkable,
+  requireMayChown,
+  requireMovable,
+  requireOwner,
+  requireRemovable,
+  requireSearch,
+  requireWriteOrOwn,
+  requireWrite,
+  requireWriteIn,
+  checkedCreateMode,
 } from "../access/permissions.ts";
-import { needPrivate } from "../mounts/private-mounts.ts";
+import { requirePrivate } from "../mounts/private-mounts.ts";
 import { defaultsBelow, leasedStatusOf } from "../policies/path-policies.ts";
-import { edgeOf, ancestorsOf, firstLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
-import { needStorableName } from "../writeback/ufs-limits.ts";
+import { edgeOf, ancestorsOf, primaryLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
+import { requireStorableName } from "../writeback/ufs-limits.ts";
 import {
   persistByWriteType,
   queueAttributes,
   queueDelete,
-  queueMake,
+  queueCreate,
   queueRename,
   ufsMayHold,
-  takeOut,
-  writeFurtherName,
+  dequeueOp,
+  queueHardLink,
 } from "../writeback/queue.ts";
-import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
+import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
 import { timesOf } from "./times.ts";
-import { chmodList, putNewRights, rightsOfNew } from "../access/xattrs.ts";
+import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 
 /** Returns a successful result with the inode's current status. */
-export function shown(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
+export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
   const inode = inodeOf(context.state, id)!;
   const status = writeId === undefined ? statusOf(inode) : leasedStatusOf(context.state, inode);
   return { ok: true, status, writeId };
 }
 
 /** Returns a directory that is mutable, on a writable mount and searchable by the caller. */
-export function needWritableDirectory(context: Context, id: InodeId): Inode {
-  const directory = needDirectory(context, id);
-  needWritable(context, directory);
-  needSearch(context, directory);
+export function requireWritableDirectory(context: Context, id: InodeId): Inode {
+  const directory = requireDirectory(context, id);
+  requireWritable(context, directory);
+  requireSearch(context, directory);
   return directory;
 }
 
@@ -92,20 +92,20 @@ function requireInTree(context: Context, directory: InodeId): void {
 
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
 export function create(context: Context, command: Of<"create">): CommandResult {
-  needValidName(command.name);
+  requireValidName(command.name);
   const existing = edgeOf(context.state, command.parent, command.name);
   if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
-    needSearch(context, inodeOf(context.state, command.parent)!);
+    requireSearch(context, inodeOf(context.state, command.parent)!);
     return openExisting(context, existing.child, existing.kind, command.lease);
   }
-  const parent = needWritableDirectory(context, command.parent);
+  const parent = requireWritableDirectory(context, command.parent);
   if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
-  needUnreserved(command.name);
-  needWriteIn(context, parent);
-  needKnown(context, parent, command.name);
+  requireUnreserved(command.name);
+  requireWriteIn(context, parent);
+  requireKnown(context, parent, command.name);
   requireInTree(context, parent.id);
   const link: Link = { parent: parent.id, name: command.name };
-  if (command.fileKind === "directory") needSpaceToMake(context, link);
+  if (command.fileKind === "directory") requireDepthToCreate(context, link);
   if ((command.fileKind === "symlink") !== (command.target !== undefined)) {
     refuse("InvalidArgument", "a target is required for a symbolic link and not allowed otherwise");
   }
@@ -117,7 +117,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     const detail = `the target has ${command.target.length} bytes, expected at most ${maxTargetBytes}`;
     refuse("NameTooLong", detail);
   }
-  needStorableName(
+  requireStorableName(
     context.state,
     { mountId: parent.mountId, kind: command.fileKind, target: command.target },
     link,
@@ -140,9 +140,13 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     mode: owner === undefined ? command.mode : policyMode(command, owner),
     umask: umask & ~(owner?.mode ?? 0),
   });
-  const mode = ownMode(context, { kind, mode: rights.mode, uid: command.uid, gid }, inherits);
+  const mode = checkedCreateMode(
+    context,
+    { kind, mode: rights.mode, uid: command.uid, gid },
+    inherits,
+  );
   const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
-  let created = makeInode(
+  let created = createInode(
     context,
     {
       kind,
@@ -168,9 +172,9 @@ export function create(context: Context, command: Of<"create">): CommandResult {
       writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
     return { ok: true, status, writeId, id: undefined };
   }
-  if (created.kind === "directory" || created.kind === "symlink") queueMake(context, created);
+  if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);
   else persistByWriteType(context, created.id);
-  return shown(context, created.id);
+  return statusResult(context, created.id);
 }
 
 function writeTypeOfNew(
@@ -204,59 +208,59 @@ function openExisting(
 ): CommandResult {
   if (kind === "directory") refuse("IsDirectory", "a directory has this name");
   if (kind !== "file") refuse("AlreadyExists", `a ${kind} has this name`);
-  if (!wantsLease) return shown(context, id);
-  needWrite(context, inodeOf(context.state, id)!);
-  return shown(context, id, grantLease(context, id));
+  if (!wantsLease) return statusResult(context, id);
+  requireWrite(context, inodeOf(context.state, id)!);
+  return statusResult(context, id, grantLease(context, id));
 }
 
 /** Creates a hard link and returns the inode's status. */
 export function link(context: Context, command: Of<"link">): CommandResult {
-  const parent = needWritableDirectory(context, command.parent);
-  const child = needInode(context, command.inode);
+  const parent = requireWritableDirectory(context, command.parent);
+  const child = requireInode(context, command.inode);
   if (child.kind === "directory") refuse("NotPermitted", "directories cannot have hard links");
   if (child.nlink === 0) refuse("NotFound", `inode ${child.id} was removed`);
-  needFree(context, parent, command.name);
+  requireFree(context, parent, command.name);
   requireInTree(context, parent.id);
   if (child.mountId !== parent.mountId) refuse("CrossMount", "the directory is on another mount");
-  requireInTree(context, firstLinkOf(context.state, child.id)!.parent);
-  needLinkable(context, child);
-  needWriteIn(context, parent);
+  requireInTree(context, primaryLinkOf(context.state, child.id)!.parent);
+  requireLinkable(context, child);
+  requireWriteIn(context, parent);
   if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file already has ${maxLinks} links`);
   const name: Link = { parent: parent.id, name: command.name };
-  needStorableName(context.state, child, name);
+  requireStorableName(context.state, child, name);
   addLink(context, child, name);
   countHardLink(context, child.mountId, 1);
   const linked = patchInode(context, child.id, {
     nlink: child.nlink + 1,
     ctime: context.wallTime,
   });
-  if (ufsMayHold(linked)) writeFurtherName(context, linked, name);
-  return shown(context, child.id);
+  if (ufsMayHold(linked)) queueHardLink(context, linked, name);
+  return statusResult(context, child.id);
 }
 
 /** Removes a link and returns the new status. `nlink` is 0 if it was the last link. */
 export function unlink(context: Context, command: Of<"unlink">): CommandResult {
-  const parent = needWritableDirectory(context, command.parent);
-  const { child: id, kind } = needEdge(context, parent, command.name);
-  needRemovable(context, parent, inodeOf(context.state, id)!);
+  const parent = requireWritableDirectory(context, command.parent);
+  const { child: id, kind } = requireEdge(context, parent, command.name);
+  requireRemovable(context, parent, inodeOf(context.state, id)!);
   if (kind === "directory") refuse("IsDirectory", `"${command.name}" is a directory`);
   if (command.held && context.session !== 0) holdInode(context, id);
   dropFileLink(context, inodeOf(context.state, id)!, { parent: parent.id, name: command.name });
-  return shown(context, id);
+  return statusResult(context, id);
 }
 
 /** Refuses to remove a directory that is a mount point or not known to be empty. */
 function requireEmpty(directory: Inode, name: string): void {
   if (directory.mountPoint) refuse("Busy", `"${name}" is a mount point`);
   if (directory.childCount > 0) refuse("NotEmpty", `"${name}" is not empty`);
-  needLoaded(directory);
+  requireLoaded(directory);
 }
 
 export function rmdir(context: Context, command: Of<"rmdir">): CommandResult {
-  const parent = needWritableDirectory(context, command.parent);
-  const { child: id, kind } = needEdge(context, parent, command.name);
+  const parent = requireWritableDirectory(context, command.parent);
+  const { child: id, kind } = requireEdge(context, parent, command.name);
   const child = inodeOf(context.state, id)!;
-  needRemovable(context, parent, child);
+  requireRemovable(context, parent, child);
   if (kind !== "directory") refuse("NotDirectory", `"${command.name}" is a ${kind}`);
   requireEmpty(child, command.name);
   dropDirectory(context, child, { parent: parent.id, name: command.name });
@@ -271,22 +275,22 @@ export function dropDirectory(context: Context, child: Inode, name: Link): void 
 
 /** Implements rename(2). Returns the status of the moved inode. */
 export function rename(context: Context, command: Of<"rename">): CommandResult {
-  const sourceParent = needWritableDirectory(context, command.sourceParent);
-  const targetParent = needWritableDirectory(context, command.targetParent);
+  const sourceParent = requireWritableDirectory(context, command.sourceParent);
+  const targetParent = requireWritableDirectory(context, command.targetParent);
   const exchanges = command.exchange === true;
   if (exchanges && command.noReplace) {
     refuse("InvalidArgument", "exchange and noReplace cannot be combined");
   }
-  needValidName(command.sourceName);
-  needValidName(command.targetName);
-  needUnreserved(command.targetName);
+  requireValidName(command.sourceName);
+  requireValidName(command.targetName);
+  requireUnreserved(command.targetName);
   requireInTree(context, sourceParent.id);
   requireInTree(context, targetParent.id);
   const from: Link = { parent: sourceParent.id, name: command.sourceName };
   const to: Link = { parent: targetParent.id, name: command.targetName };
-  let source = inodeOf(context.state, needEdge(context, sourceParent, from.name).child)!;
+  let source = inodeOf(context.state, requireEdge(context, sourceParent, from.name).child)!;
   const targetEdge = edgeOf(context.state, to.parent, to.name);
-  if (targetEdge === undefined) needKnown(context, targetParent, to.name);
+  if (targetEdge === undefined) requireKnown(context, targetParent, to.name);
   if (targetEdge === undefined && exchanges) refuse("NotFound", `"${to.name}" does not exist`);
   if (source.mountPoint) refuse("Busy", "the source is a mount point");
   if (sourceParent.mountId !== targetParent.mountId) {
@@ -295,32 +299,32 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   if (targetEdge !== undefined && command.noReplace) {
     refuse("AlreadyExists", `"${to.name}" exists already`);
   }
-  if (targetEdge?.child === source.id) return shown(context, source.id);
+  if (targetEdge?.child === source.id) return statusResult(context, source.id);
   if (source.kind === "directory" && from.parent !== to.parent) {
     for (const ancestor of ancestorsOf(context.state, targetParent.id)) {
       if (ancestor === source.id) refuse("InvalidArgument", "the target is inside the source");
     }
   }
-  needSpaceToMove(context, source, from, to);
-  needStorableName(context.state, source, to);
+  requireDepthToMove(context, source, from, to);
+  requireStorableName(context.state, source, to);
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
   if (exchanges) {
     const first = { directory: sourceParent, inode: source, link: from };
     exchange(context, first, { directory: targetParent, inode: target!, link: to });
-    return shown(context, source.id);
+    return statusResult(context, source.id);
   }
-  needMovable(context, { sourceParent, source, targetParent, target });
+  requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(source, target, to.name);
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);
     moveLink(context, source, { from, to, isShown: true });
-    return shown(context, source.id);
+    return statusResult(context, source.id);
   }
   source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
   const unwritten = isPrimary(context, source, from)
     ? undefined
-    : unwrittenName(context, source, from);
+    : failedLinkWrite(context, source, from);
   const isMoved = ufsMayHold(source) && unwritten === undefined;
   const isReplaced =
     isMoved && target !== undefined && linksOf(context.state, target.id).length === 1;
@@ -334,17 +338,17 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
     queueRename(context, source, { from, to, ...replaces });
   }
   if (unwritten !== undefined) {
-    takeOut(context, unwritten);
+    dequeueOp(context, unwritten);
     // The UFS may still have an earlier version under the old name.
     queueDelete(context, source, from, "file");
   }
   moveLink(context, source, { from, to, isShown: true });
-  if (unwritten !== undefined) writeFurtherName(context, inodeOf(context.state, source.id)!, to);
-  return shown(context, source.id);
+  if (unwritten !== undefined) queueHardLink(context, inodeOf(context.state, source.id)!, to);
+  return statusResult(context, source.id);
 }
 
 function isPrimary(context: Context, inode: Inode, { parent, name }: Link): boolean {
-  const first = firstLinkOf(context.state, inode.id);
+  const first = primaryLinkOf(context.state, inode.id);
   return first?.parent === parent && first.name === name;
 }
 
@@ -382,23 +386,23 @@ function changesNothing(command: Of<"setAttributes">): boolean {
 
 /** Sets the mode, owner or timestamps and returns the status. */
 export function setAttributes(context: Context, command: Of<"setAttributes">): CommandResult {
-  const inode = needInode(context, command.inode);
-  needWritable(context, inode);
+  const inode = requireInode(context, command.inode);
+  requireWritable(context, inode);
   const { uid, gid } = command;
   requireIds(command);
-  if (changesNothing(command)) return shown(context, inode.id);
+  if (changesNothing(command)) return statusResult(context, inode.id);
   const { atime, mtime } = timesOf(context, command);
-  if (command.touch === true) needWriteOrOwn(context, inode);
-  else if (atime !== undefined || mtime !== undefined) needOwner(context, inode);
-  if (command.mode !== undefined) needOwner(context, inode);
+  if (command.touch === true) requireWriteOrOwn(context, inode);
+  else if (atime !== undefined || mtime !== undefined) requireOwner(context, inode);
+  if (command.mode !== undefined) requireOwner(context, inode);
   if (command.mode !== undefined && inode.kind === "symlink") {
     refuse("NotSupported", "a symbolic link has no mode of its own");
   }
-  needMayChown(context, inode, command);
+  requireMayChown(context, inode, command);
   const modeNow = modeAfter(context, inode, command);
   const mode = command.mode === undefined && modeNow === inode.mode ? undefined : modeNow;
-  if (mode !== undefined) needPrivate(context, inode, mode);
-  if (mode !== undefined) chmodList(context, inode, mode);
+  if (mode !== undefined) requirePrivate(context, inode, mode);
+  if (mode !== undefined) updateAclForMode(context, inode, mode);
   const changed = patchInode(context, inode.id, {
     mode: modeNow,
     uid: uid ?? inode.uid,
@@ -417,7 +421,7 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
   if (Object.values(updates).some((each) => each !== undefined)) {
     queueAttributes(context, changed, updates);
   }
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { firstLinkOf } from "../core/queries.ts";
+import { primaryLinkOf } from "../core/queries.ts";
 
 /** Depth limit for new directories and mounts: 1,024 levels, or fewer with long names. */
 export const maxDepth = 8192;
@@ -49,7 +49,7 @@ export class Depths {
     let at = directory;
     let depth = this.#known.get(at);
     while (depth === undefined) {
-      const link = firstLinkOf(this.#state, at);
+      const link = primaryLinkOf(this.#state, at);
       if (link === undefined) {
         depth = at === rootInodeId ? 0 : unreachable;
         break;
@@ -84,7 +84,7 @@ export class Depths {
   }
 
   /** Clears the cache after an atomic request is rolled back, as its inode ids will be reused. */
-  forgetPlaces(): void {
+  invalidateAncestors(): void {
     this.#known.clear();
   }
 }

@@ -1,12 +1,12 @@
 /** Implements RENAME_EXCHANGE of rename(2): atomically swaps two entries of one mount. */
 import { longestExchangeName } from "../../../lib/reserved-names.ts";
 import { type Context, refuse } from "../core/context.ts";
-import { needSpaceToMove } from "./heights.ts";
+import { requireDepthToMove } from "./heights.ts";
 import { exchangeLinks } from "./links.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { needMovable } from "../access/permissions.ts";
+import { requireMovable } from "../access/permissions.ts";
 import { ancestorsOf } from "../core/queries.ts";
-import { needStorableName } from "../writeback/ufs-limits.ts";
+import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
 
 /** A directory entry with its inode and parent. */
@@ -28,11 +28,11 @@ export function exchange(context: Context, first: Named, second: Named): void {
         refuse("InvalidArgument", "the source is inside the target");
     }
   }
-  needSpaceToMove(context, second.inode, second.link, first.link);
-  needStorableName(context.state, second.inode, first.link);
-  needStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
-  needMovable(context, moveOf(first, second));
-  needMovable(context, moveOf(second, first));
+  requireDepthToMove(context, second.inode, second.link, first.link);
+  requireStorableName(context.state, second.inode, first.link);
+  requireStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
+  requireMovable(context, moveOf(first, second));
+  requireMovable(context, moveOf(second, first));
   const [holdsFirst, holdsSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
   if (holdsFirst && holdsSecond) queueExchange(context, first, second);
   else if (holdsFirst) queueRename(context, first.inode, { from: first.link, to: second.link });
@@ -40,7 +40,7 @@ export function exchange(context: Context, first: Named, second: Named): void {
   exchangeLinks(context, first, second);
 }
 
-function moveOf(from: Named, to: Named): Parameters<typeof needMovable>[1] {
+function moveOf(from: Named, to: Named): Parameters<typeof requireMovable>[1] {
   return {
     sourceParent: from.directory,
     source: from.inode,

@@ -10,20 +10,20 @@
 import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
-import { type Context, needDirectory, patchUnseen, refuse } from "../core/context.ts";
+import { type Context, requireDirectory, patchInternal, refuse } from "../core/context.ts";
 import { depthOfName, maxDepth, maxMovedDepth } from "./depths.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { needSearch } from "../access/permissions.ts";
-import { firstLinkOf, inodeOf } from "../core/queries.ts";
+import { requireSearch } from "../access/permissions.ts";
+import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 
 /** Rejects a new directory that would exceed `maxDepth`. */
-export function needSpaceToMake(context: Context, link: Link): void {
+export function requireDepthToCreate(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
   if (depth > maxDepth) refuse("NameTooLong", tooDeepMessage(depth, maxDepth));
 }
 
 /** Rejects a directory loaded from the UFS that would exceed `maxMovedDepth`. */
-export function needSpaceToShow(context: Context, link: Link): void {
+export function requireDepthToLoad(context: Context, link: Link): void {
   const depth = depthOfLink(context, link);
   if (depth > maxMovedDepth) {
     refuse("NameTooLong", `UFS directory "${link.name}": ${tooDeepMessage(depth, maxMovedDepth)}`);
@@ -31,7 +31,7 @@ export function needSpaceToShow(context: Context, link: Link): void {
 }
 
 /** Rejects a rename that makes a subtree too deep. One that adds no depth is always allowed. */
-export function needSpaceToMove(context: Context, inode: Inode, from: Link, to: Link): void {
+export function requireDepthToMove(context: Context, inode: Inode, from: Link, to: Link): void {
   if (inode.kind !== "directory") return;
   const depth = depthOfLink(context, to);
   const deepest = depth + (inode.height ?? 0);
@@ -51,7 +51,7 @@ function tooDeepMessage(depth: number, max: number): string {
 const stepBytes = 1024;
 
 /** Raises the heights of the ancestors of a newly linked directory. */
-export function raiseAbove(context: Context, child: Inode, link: Link): void {
+export function raiseAncestorHeights(context: Context, child: Inode, link: Link): void {
   if (child.kind !== "directory") return;
   let height = child.height ?? 0;
   const reach = height + depthOfName(link.name);
@@ -63,8 +63,8 @@ export function raiseAbove(context: Context, child: Inode, link: Link): void {
     const above = inodeOf(context.state, up.parent)!;
     // By invariant 1, the remaining ancestors are high enough too.
     if ((above.height ?? 0) >= height) return;
-    patchUnseen(context, above.id, { height });
-    up = firstLinkOf(context.state, above.id);
+    patchInternal(context, above.id, { height });
+    up = primaryLinkOf(context.state, above.id);
   }
 }
 
@@ -73,8 +73,8 @@ export function lowerHeight(
   context: Context,
   { directory, below }: Extract<Command, { kind: "lowerHeight" }>,
 ): CommandResult {
-  const inode = needDirectory(context, directory);
-  needSearch(context, inode);
+  const inode = requireDirectory(context, directory);
+  requireSearch(context, inode);
   if (below.length > maxLoweredDirectories) {
     refuse(
       "InvalidArgument",
@@ -86,11 +86,11 @@ export function lowerHeight(
   let height = 0;
   for (const id of named) {
     const child = inodeOf(context.state, id);
-    const link = child?.kind === "directory" ? firstLinkOf(context.state, id) : undefined;
+    const link = child?.kind === "directory" ? primaryLinkOf(context.state, id) : undefined;
     if (link?.parent !== directory) refuse("Stale", `directory ${id} is not in it`);
     height = Math.max(height, (child!.height ?? 0) + depthOfName(link.name));
   }
   const isLower = height < (inode.height ?? 0);
-  if (isLower) patchUnseen(context, directory, { height });
+  if (isLower) patchInternal(context, directory, { height });
   return { ok: true, id: isLower ? 1 : 0 };
 }

@@ -17,15 +17,21 @@ import {
   deleteInode,
   patchInode,
   patchKnown,
-  patchUnseen,
+  patchInternal,
   refuse,
 } from "../core/context.ts";
-import { raiseAbove } from "./heights.ts";
+import { raiseAncestorHeights } from "./heights.ts";
 import { edgeKey, parentKey } from "../core/keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "../core/model.ts";
-import { edgeOf, firstLinkOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
-import { forgetFailed, queueDelete, queueRename, ufsMayHold, takeOut } from "../writeback/queue.ts";
-import { countHardLink, unwrittenName } from "../writeback/hard-links.ts";
+import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import {
+  forgetFailed,
+  queueDelete,
+  queueRename,
+  ufsMayHold,
+  dequeueOp,
+} from "../writeback/queue.ts";
+import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
 
 /** Maximum number of hard links per inode. */
 export const maxLinks = 1000;
@@ -44,7 +50,7 @@ export function isValidName(name: string): boolean {
 }
 
 /** Fails with `NameTooLong` or `InvalidArgument` for an invalid file name. */
-export function needValidName(name: string): void {
+export function requireValidName(name: string): void {
   if (isValidName(name)) return;
   if (name.length > maxNameBytes) {
     refuse("NameTooLong", `the name has ${name.length} bytes, expected at most ${maxNameBytes}`);
@@ -56,47 +62,47 @@ export function needValidName(name: string): void {
 }
 
 /** Rejects names reserved for Weir's temporary UFS objects. */
-export function needUnreserved(name: string): void {
+export function requireUnreserved(name: string): void {
   if (!name.startsWith(temporaryPrefix)) return;
   refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
 }
 
 /** Returns the entry. Fails with `NotFound`, or `Stale` if the UFS has not been checked yet. */
-export function needEdge(context: Context, parent: Inode, name: string): Edge {
+export function requireEdge(context: Context, parent: Inode, name: string): Edge {
   const found = edgeOf(context.state, parent.id, name);
   if (found !== undefined) return found;
-  needKnown(context, parent, name);
+  requireKnown(context, parent, name);
   return refuse("NotFound", `"${name}" does not exist`);
 }
 
 /** Fails with `Stale` unless the directory has been fully loaded from the UFS. */
-export function needLoaded(directory: Inode): void {
+export function requireLoaded(directory: Inode): void {
   if (!directory.loaded) {
     refuse("Stale", `the names in directory ${directory.id} are not loaded yet`);
   }
 }
 
 /** Fails with `Stale` if a name missing from the namespace may still exist in the UFS. */
-export function needKnown({ absent }: Context, directory: Inode, name: string): void {
+export function requireKnown({ absent }: Context, directory: Inode, name: string): void {
   if (directory.loaded) return;
   if (absent?.some((each) => each.directory === directory.id && each.name === name)) return;
-  needLoaded(directory);
+  requireLoaded(directory);
 }
 
 /** Requires a valid, unreserved name that exists in neither the namespace nor the UFS. */
-export function needFree(context: Context, parent: Inode, name: string): void {
-  needValidName(name);
-  needUnreserved(name);
+export function requireFree(context: Context, parent: Inode, name: string): void {
+  requireValidName(name);
+  requireUnreserved(name);
   if (edgeOf(context.state, parent.id, name) !== undefined) {
     refuse("AlreadyExists", `"${name}" exists already`);
   }
-  needKnown(context, parent, name);
+  requireKnown(context, parent, name);
 }
 
 /** Stores an inode's links. If `nlink` is given, also updates the link count and ctime. */
 function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): void {
   const now = inodeOf(context.state, id)!;
-  const from = firstLinkOf(context.state, id)?.parent;
+  const from = primaryLinkOf(context.state, id)?.parent;
   const [first, second] = all;
   if (now.kind === "directory") {
     context.depths.moved(id, now.nlink > 2);
@@ -110,11 +116,11 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
     const isMoved = from !== undefined && first !== undefined && from !== first.parent;
     const movesAll = now.kind === "directory" && isMoved;
     patchKnown(context, now, { nlink, ctime, link, movedAt: movesAll ? ctime : now.movedAt });
-  } else if (now.link !== link) patchUnseen(context, id, { link });
+  } else if (now.link !== link) patchInternal(context, id, { link });
   if (now.kind === "directory" && first !== undefined) {
-    patchUnseen(context, id, { movedIndex: context.index });
+    patchInternal(context, id, { movedIndex: context.index });
     if (mountOf(context.state, now.mountId)?.layers !== undefined) {
-      patchUnseen(context, id, { gatheredAtMs: context.clusterTimeMs });
+      patchInternal(context, id, { gatheredAtMs: context.clusterTimeMs });
     }
   }
   if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
@@ -143,7 +149,7 @@ export function addLink(context: Context, child: Inode, link: Link): void {
 export function addEdge(context: Context, child: Inode, link: Link): void {
   putEdge(context, child, link);
   countChild(context, link.parent, child, 1);
-  raiseAbove(context, child, link);
+  raiseAncestorHeights(context, child, link);
   context.notes.link(link.parent, child.id);
 }
 
@@ -161,7 +167,7 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
 }
 
 /** Makes `link` the primary link, whose UFS object holds the file's content. */
-export function makeFirstLink(context: Context, { id }: Inode, link: Link): void {
+export function makePrimaryLink(context: Context, { id }: Inode, link: Link): void {
   const rest = linksOf(context.state, id).filter((each) => !isSameLink(each, link));
   setLinks(context, id, [link, ...rest]);
 }
@@ -191,7 +197,7 @@ export function moveLink(
     countChild(context, from.parent, child, -1);
     countChild(context, to.parent, child, 1);
   }
-  raiseAbove(context, child, to);
+  raiseAncestorHeights(context, child, to);
   context.notes.link(from.parent, child.id);
   if (from.parent !== to.parent) context.notes.link(to.parent, child.id);
 }
@@ -215,8 +221,8 @@ export function exchangeLinks(
     context.notes.link(from.parent, id);
     if (from.parent !== to.parent) context.notes.link(to.parent, id);
   }
-  raiseAbove(context, first.inode, second.link);
-  raiseAbove(context, second.inode, first.link);
+  raiseAncestorHeights(context, first.inode, second.link);
+  raiseAncestorHeights(context, second.inode, first.link);
 }
 
 /**
@@ -229,8 +235,8 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
     if (successor === undefined) queueDelete(context, child, link, "file");
     else {
       // The rename supplies the object, so the link's failed upload is no longer needed.
-      const unwritten = unwrittenName(context, child, successor);
-      if (unwritten !== undefined) takeOut(context, unwritten);
+      const unwritten = failedLinkWrite(context, child, successor);
+      if (unwritten !== undefined) dequeueOp(context, unwritten);
       queueRename(context, child, { from: link, to: successor });
     }
   }
@@ -249,8 +255,8 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
     forgetFailed(context, child);
     if (child.readers !== undefined) inputRemoved(context, child);
   } else countHardLink(context, child.mountId, -1);
-  const unwritten = unwrittenName(context, child, link);
-  if (unwritten !== undefined) takeOut(context, unwritten);
+  const unwritten = failedLinkWrite(context, child, link);
+  if (unwritten !== undefined) dequeueOp(context, unwritten);
   removeLink(context, child, link, child.nlink - 1);
   retireInode(context, child.id);
 }

@@ -6,7 +6,7 @@ import { rootInodeId } from "../../../lib/ids.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { deniedBy, type Found, lookup, type Unknown } from "../core/queries.ts";
+import { deniedBy, type Found, lookup, type UnloadedName } from "../core/queries.ts";
 
 /** Maximum number of symbolic links followed in one path, as on Linux. */
 const maxLinks = 40;
@@ -32,7 +32,7 @@ export function* pathSteps(
   reader: PointReader,
   path: string,
   { caller, follow = false }: PathOptions,
-): Generator<Unknown, Found> {
+): Generator<UnloadedName, Found> {
   const followsLast = follow || path.endsWith("/");
   const rest = namesOf(path);
   let at: Found = lookup(reader, rootInodeId, ".");

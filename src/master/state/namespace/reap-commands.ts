@@ -18,9 +18,9 @@ import {
 import {
   type Context,
   deleteInode,
-  needDirectory,
+  requireDirectory,
   patchInode,
-  patchUnseen,
+  patchInternal,
   refuse,
 } from "../core/context.ts";
 import { clearStepLimit, isClearedAtOnce } from "../content/extent-rows.ts";
@@ -82,7 +82,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     // The inode stays queued until its extents have been deleted incrementally.
     if (inode.extentCount > 0) {
       const compaction = withoutRunning(inode.compaction);
-      patchUnseen(context, inode.id, {
+      patchInternal(context, inode.id, {
         cleared: clearExtents(context, inode),
         extentCount: 0,
         compaction,
@@ -94,7 +94,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
   const isGone = blockFiles.length <= clearStepLimit;
   if (!isGone) {
     clearExtents(context, inode);
-    patchUnseen(context, inode.id, {
+    patchInternal(context, inode.id, {
       extentCount: 0,
       compaction: withoutRunning(inode.compaction),
     });
@@ -139,7 +139,7 @@ export function reapTrash(
   context: Context,
   command: Extract<Command, { kind: "reapTrash" }>,
 ): CommandResult {
-  const directory = needDirectory(context, command.directory);
+  const directory = requireDirectory(context, command.directory);
   if (!isInTrash(context, directory.id)) {
     refuse("InvalidArgument", `directory ${directory.id} is not in the trash`);
   }

@@ -5,7 +5,7 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
-import { isLater, lagsBehind, minus } from "../../../rpc/posix/relatime.ts";
+import { isLater, needsAtimeUpdate, minus } from "../../../rpc/posix/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
@@ -25,11 +25,11 @@ export function timesOf(
   { atime, mtime, touch }: Of<"setAttributes">,
 ): { readonly atime: Timestamp | undefined; readonly mtime: Timestamp | undefined } {
   if (touch === true) return { atime: context.wallTime, mtime: context.wallTime };
-  return { atime: needTime(atime), mtime: needTime(mtime) };
+  return { atime: requireTime(atime), mtime: requireTime(mtime) };
 }
 
 /** @throws Refusal if the nanoseconds are out of range */
-export function needTime(time: Timestamp | undefined): Timestamp | undefined {
+export function requireTime(time: Timestamp | undefined): Timestamp | undefined {
   if (time !== undefined && time.nsec >= 1_000_000_000) {
     refuse(
       "InvalidArgument",
@@ -52,7 +52,7 @@ export function touchAtimes(context: Context, { reads }: Of<"touchAtimes">): Com
     const node = inodeOf(context.state, inode);
     if (node === undefined || !isWritable(context, node)) continue;
     const atime = minus(context.wallTime, agoMs);
-    if (!isLater(atime, node.atime) || !lagsBehind(node, atime)) continue;
+    if (!isLater(atime, node.atime) || !needsAtimeUpdate(node, atime)) continue;
     patchInode(context, inode, { atime });
     moved++;
   }

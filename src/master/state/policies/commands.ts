@@ -8,13 +8,13 @@ import {
   type PolicyKey,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
-import { type Context, countPolicy, needInode, patchPolicies, refuse } from "../core/context.ts";
+import { type Context, countPolicy, requireInode, patchPolicies, refuse } from "../core/context.ts";
 import { policyRowKey } from "../core/keys.ts";
 import { lifetimeIn } from "./lifetimes.ts";
 import type { Inode } from "../core/model.ts";
-import { shown } from "../namespace/commands.ts";
+import { statusResult } from "../namespace/commands.ts";
 import { bitsOf, ownPolicy } from "./path-policies.ts";
-import { needOwner, needSuperuser } from "../access/permissions.ts";
+import { requireOwner, requireSuperuser } from "../access/permissions.ts";
 import { noteIntervals } from "../mounts/sync-interval.ts";
 
 /** Keys that affect other users and so need the superuser, as does a TTL that deletes. */
@@ -27,10 +27,10 @@ export const maxReplicas = 8;
 export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): CommandResult {
   const inode = requireOwnedInode(context, command.inode);
   const { policy: wanted } = command;
-  if (wanted.ttl?.action === "delete") needSuperuser(context);
+  if (wanted.ttl?.action === "delete") requireSuperuser(context);
   if (wanted.ttl !== undefined) requireTtlOverridable(context, inode);
   if (policyKeys.some((key) => superuserKeys.has(key) && wanted[key] !== undefined)) {
-    needSuperuser(context);
+    requireSuperuser(context);
   }
   const validationError = validationErrorOf(inode, command.policy);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
@@ -39,36 +39,36 @@ export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): C
     if (command.policy[key] !== undefined) policy[key] = command.policy[key];
   }
   putPolicy(context, inode, policy as PathPolicy);
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Removes the given keys, or all keys if none is given. Returns the inode's status. */
 export function clearPathPolicy(context: Context, command: Of<"clearPathPolicy">): CommandResult {
   const inode = requireOwnedInode(context, command.inode);
   const before = ownPolicy(context.state, inode);
-  if (before === undefined) return shown(context, inode.id);
+  if (before === undefined) return statusResult(context, inode.id);
   const keys = command.keys.length === 0 ? policyKeys : command.keys;
   if (keys.some((key) => superuserKeys.has(key) && before[key] !== undefined)) {
-    needSuperuser(context);
+    requireSuperuser(context);
   }
   if (keys.includes("ttl") && before.ttl !== undefined) requireTtlOverridable(context, inode);
   putPolicy(context, inode, {
     ...before,
     ...Object.fromEntries(keys.map((key) => [key, undefined])),
   });
-  return shown(context, inode.id);
+  return statusResult(context, inode.id);
 }
 
 /** Stops an owner from overriding a deleting TTL that the superuser has set. */
 function requireTtlOverridable(context: Context, inode: Inode): void {
   if (context.caller === undefined) return;
-  if (lifetimeIn(context.state, inode.id)?.ttl.action === "delete") needSuperuser(context);
+  if (lifetimeIn(context.state, inode.id)?.ttl.action === "delete") requireSuperuser(context);
 }
 
 function requireOwnedInode(context: Context, id: Inode["id"]): Inode {
-  const inode = needInode(context, id);
+  const inode = requireInode(context, id);
   if (inode.nlink === 0) refuse("NotFound", `inode ${inode.id} was removed`);
-  needOwner(context, inode);
+  requireOwner(context, inode);
   return inode;
 }
 

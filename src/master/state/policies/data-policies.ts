@@ -10,11 +10,11 @@ import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { type Context, needDirectory, refuse, takeId } from "../core/context.ts";
+import { type Context, requireDirectory, refuse, allocateId } from "../core/context.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
 import { type DataPolicy, dataPolicy, dataPolicyIds } from "../core/model.ts";
 import { validateMigrationLayers } from "./migration-layers.ts";
-import { needSuperuser } from "../access/permissions.ts";
+import { requireSuperuser } from "../access/permissions.ts";
 import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
 
@@ -25,7 +25,7 @@ export const shortestEveryMs = 60_000;
 
 /** Creates or replaces a data policy and returns its `id`. */
 export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const { name, inode, migration, everyMs } = command;
   if (!/^[A-Za-z0-9._-]+$/.test(name) || name.length > longestName) {
     const wanted = `1 to ${longestName} letters, digits, dots, hyphens or underscores`;
@@ -41,7 +41,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
     );
   }
   if (migration.bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
-  const root = needDirectory(context, inode);
+  const root = requireDirectory(context, inode);
   const validationError = validateMigrationLayers(mountOf(context.state, root.mountId), migration);
   if (validationError !== undefined) refuse("InvalidArgument", validationError);
   const known = policyOfName(context, name);
@@ -49,7 +49,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
   if (known === undefined && ids.length >= maxDataPolicies) {
     refuse("Busy", `the limit of ${ids.length} data policies is reached`);
   }
-  const id = known?.id ?? (takeId(context, "DataPolicy") as DataPolicyId);
+  const id = known?.id ?? (allocateId(context, "DataPolicy") as DataPolicyId);
   if (known === undefined) {
     context.state.write(dataPolicyIds, dataPolicyIdsKey, [...ids, id]);
   }
@@ -58,7 +58,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
     nextRunAt: everyMs === undefined ? undefined : later(context.wallTime, everyMs),
     running: known?.of.running,
     // The new rule may match files that the old one skipped.
-    ...{ copiedUpTo: undefined, madeFrom: undefined },
+    ...{ copiedUpTo: undefined, newInodesFrom: undefined },
     runs: known?.of.runs ?? [],
   });
   return { ok: true, id };
@@ -89,7 +89,7 @@ function requirePolicy(context: Context, name: string) {
 }
 
 export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const { id, of } = requirePolicy(context, command.name);
   if (of.running !== undefined) stopTreeOp(context, of.running);
   context.state.delete(dataPolicyKey(id));
@@ -104,7 +104,7 @@ export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy
 
 /** Starts a run and returns its tree operation `id`. A real run restarts the schedule. */
 export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): CommandResult {
-  needSuperuser(context);
+  requireSuperuser(context);
   const { isTrial, bytesPerSecond } = command;
   if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   const { id, of } = requirePolicy(context, command.name);
@@ -121,7 +121,9 @@ export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): C
   const before = age === undefined ? undefined : later(context.wallTime, -age);
   const work = {
     ...({ kind: "migrate", policy: id, migration, isTrial } as const),
-    ...(migration.keep ? { after: of.copiedUpTo, madeFrom: of.madeFrom } : { after: undefined }),
+    ...(migration.keep
+      ? { after: of.copiedUpTo, newInodesFrom: of.newInodesFrom }
+      : { after: undefined }),
     ...{ before, nextMadeFrom: nextId(context.state, "Inode") as InodeId },
   };
   const treeOp = beginTreeOp(context, { root: of.root, isTree: true, work });

@@ -10,9 +10,9 @@ import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../../rpc/posix/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { ownPolicy, reachesTo, type Ttl } from "./path-policies.ts";
-import { firstLinkOf, inodeOf } from "../core/queries.ts";
-import { isOver } from "./ttl.ts";
+import { ownPolicy, ttlAppliesTo, type Ttl } from "./path-policies.ts";
+import { primaryLinkOf, inodeOf } from "../core/queries.ts";
+import { hasElapsed } from "./ttl.ts";
 
 /** An effective TTL and its origin. */
 export interface Lifetime {
@@ -32,9 +32,9 @@ export function lifetimeIn(reader: PointReader, directory: InodeId): Lifetime | 
     if (inode === undefined || below === undefined) return undefined;
     const ttl = ownPolicy(reader, inode)?.ttl;
     if (ttl !== undefined)
-      return reachesTo(ttl, inode, below) ? { ttl, source: at, movedAt } : undefined;
+      return ttlAppliesTo(ttl, inode, below) ? { ttl, source: at, movedAt } : undefined;
     if (inode.movedAt !== undefined) movedAt = laterOf(movedAt ?? inode.movedAt, inode.movedAt);
-    at = firstLinkOf(reader, at)?.parent;
+    at = primaryLinkOf(reader, at)?.parent;
   }
   return undefined;
 }
@@ -45,7 +45,7 @@ export function lifetimeOf({ id }: Pick<Inode, "id">, ttl: Ttl): Lifetime {
 }
 
 /** Returns whether the inode has expired at `now`. */
-export function hasEnded(
+export function hasExpired(
   inode: Pick<Inode, "mtime" | "ctime" | "movedAt" | "source">,
   { ttl, movedAt }: Lifetime,
   now: Timestamp,
@@ -55,7 +55,7 @@ export function hasEnded(
   if (foundAt !== undefined) from = laterOf(from, { sec: foundAt, nsec: 0 });
   if (inode.movedAt !== undefined) from = laterOf(from, inode.movedAt);
   if (movedAt !== undefined) from = laterOf(from, movedAt);
-  return isOver(from, ttl.seconds, now);
+  return hasElapsed(from, ttl.seconds, now);
 }
 
 /**
@@ -63,7 +63,7 @@ export function hasEnded(
  * directory stay, as do those with a different owner than their parent: a user may be unable to
  * recreate them.
  */
-export function endsWhenEmpty(
+export function expiresWhenEmpty(
   inode: Pick<Inode, "uid">,
   parent: Pick<Inode, "id" | "uid">,
   { source }: Lifetime,

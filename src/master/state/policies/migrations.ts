@@ -32,7 +32,7 @@ export function migrateFile(
   },
 ): void {
   const { treeOp, work, child, progress } = options;
-  if (isLeft(child, work)) progress.leave(changedAt(child));
+  if (isDeferred(child, work)) progress.defer(changedAt(child));
   if (!mayMigrate(child) || !fitsMigration(child, work)) return;
   progress.match(child.id, child.size);
   if (work.isTrial) return;
@@ -67,16 +67,16 @@ export function mayMigrate(inode: Inode): boolean {
 }
 
 /** Returns whether a copy run must defer a changed file because it is not yet persisted. */
-export function isLeft(inode: Inode, work: Migrate): boolean {
+export function isDeferred(inode: Inode, work: Migrate): boolean {
   if (!work.migration.keep || work.isTrial || inode.kind !== "file") return false;
   const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;
   return isInTransit && changedSinceLastRun(inode, work);
 }
 
 /** Returns whether the file is new or changed since the last complete run. */
-function changedSinceLastRun(inode: Inode, { after, madeFrom }: Migrate): boolean {
+function changedSinceLastRun(inode: Inode, { after, newInodesFrom }: Migrate): boolean {
   if (after === undefined || isLater(changedAt(inode), after)) return true;
-  return madeFrom !== undefined && inode.id >= madeFrom;
+  return newInodesFrom !== undefined && inode.id >= newInodesFrom;
 }
 
 /** Returns the later of mtime and ctime. Users cannot backdate both. */

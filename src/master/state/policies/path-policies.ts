@@ -17,7 +17,7 @@ import {
 import type { PointReader } from "../../metastore/types.ts";
 import { policyRowKey } from "../core/keys.ts";
 import type { Inode, Tree } from "../core/model.ts";
-import { firstLinkOf, inodeOf, pathOf, statusOf, treeOf } from "../core/queries.ts";
+import { primaryLinkOf, inodeOf, pathOf, statusOf, treeOf } from "../core/queries.ts";
 
 export type Ttl = NonNullable<PathPolicy["ttl"]>;
 
@@ -79,7 +79,7 @@ export function nearest<K extends PolicyKey>(
         wanted -= bitOf(key);
       }
     }
-    at = firstLinkOf(reader, at)?.parent;
+    at = primaryLinkOf(reader, at)?.parent;
   }
   return found;
 }
@@ -125,7 +125,7 @@ export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
  * Returns whether a TTL on `at` applies to `below`. A deleting TTL stops at mount boundaries, so
  * that mounting a UFS under it does not destroy that UFS's data.
  */
-export function reachesTo({ action }: Ttl, at: Inode, below: Inode): boolean {
+export function ttlAppliesTo({ action }: Ttl, at: Inode, below: Inode): boolean {
   return action !== "delete" || at.mountId === below.mountId;
 }
 
@@ -134,7 +134,8 @@ export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   const found = nearest(reader, id, policyKeys);
   const [inode, ttlSource] = [inodeOf(reader, id), found.get("ttl")];
   const ttlOwner = ttlSource && inodeOf(reader, ttlSource.inode);
-  if (inode && ttlOwner && !reachesTo(ttlSource.policy.ttl!, ttlOwner, inode)) found.delete("ttl");
+  if (inode && ttlOwner && !ttlAppliesTo(ttlSource.policy.ttl!, ttlOwner, inode))
+    found.delete("ttl");
   const policy = Object.fromEntries(
     policyKeys.map((key) => [key, found.get(key)?.policy[key]]),
   ) as PathPolicy;

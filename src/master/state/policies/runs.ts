@@ -35,7 +35,7 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
     running: policy.running === id ? undefined : policy.running,
     ...(isCopied && {
       copiedUpTo: copiedUpTo(watermark, treeOp),
-      madeFrom: work.nextMadeFrom,
+      newInodesFrom: work.nextMadeFrom,
     }),
     runs: [...policy.runs, run].slice(-rememberedRuns),
   });
@@ -53,8 +53,8 @@ function isSameRule(
 }
 
 /** Keeps the watermark before the earliest deferred file, so that the next run includes it. */
-function copiedUpTo(watermark: Timestamp, { leftSince }: TreeOp): Timestamp {
-  if (leftSince === undefined || isLater(leftSince, watermark)) return watermark;
-  const { sec, nsec } = leftSince;
+function copiedUpTo(watermark: Timestamp, { skippedSince }: TreeOp): Timestamp {
+  if (skippedSince === undefined || isLater(skippedSince, watermark)) return watermark;
+  const { sec, nsec } = skippedSince;
   return nsec > 0 ? { sec, nsec: nsec - 1 } : { sec: sec - 1, nsec: 999_999_999 };
 }

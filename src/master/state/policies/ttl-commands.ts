@@ -11,15 +11,15 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../../rpc/protocol/leader-commands.ts";
-import { type Context, needDirectory, needWritableMount, refuse } from "../core/context.ts";
+import { type Context, requireDirectory, requireWritableMount, refuse } from "../core/context.ts";
 import { isMarkedImmutable } from "./immutable.ts";
 import { ttlClockKey } from "../core/keys.ts";
 import { dropFileLink } from "../namespace/links.ts";
 import { type Inode, type Link, type StateClock, stateClock } from "../core/model.ts";
 import { dropDirectory } from "../namespace/commands.ts";
-import { endsWhenEmpty, hasEnded, lifetimeIn, lifetimeOf } from "./lifetimes.ts";
+import { expiresWhenEmpty, hasExpired, lifetimeIn, lifetimeOf } from "./lifetimes.ts";
 import { ownPolicy } from "./path-policies.ts";
-import { needSuperuser } from "../access/permissions.ts";
+import { requireSuperuser } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
 import { isClockTrusted } from "./ttl.ts";
 
@@ -29,8 +29,8 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
   if (names.length > maxExpired) {
     refuse("InvalidArgument", `${names.length} names, expected at most ${maxExpired}`);
   }
-  const directory = needDirectory(context, command.directory);
-  needWritableMount(context, directory);
+  const directory = requireDirectory(context, command.directory);
+  requireWritableMount(context, directory);
   if (!isReachable(context.state, directory.id)) {
     refuse("NotFound", `directory ${directory.id} was removed`);
   }
@@ -45,9 +45,10 @@ export function expire(context: Context, command: Of<"expire">): CommandResult {
     const child = inodeOf(context.state, found.child)!;
     const own = ownPolicy(context.state, child)?.ttl;
     const lifetime = own === undefined ? inherited : lifetimeOf(child, own);
-    if (lifetime?.ttl.action !== "delete" || !hasEnded(child, lifetime, context.wallTime)) continue;
+    if (lifetime?.ttl.action !== "delete" || !hasExpired(child, lifetime, context.wallTime))
+      continue;
     if (!isExpendable(context, child)) continue;
-    const isKept = child.kind === "directory" && !endsWhenEmpty(child, directory, lifetime);
+    const isKept = child.kind === "directory" && !expiresWhenEmpty(child, directory, lifetime);
     if (isKept) continue;
     const link: Link = { parent: directory.id, name };
     if (child.kind === "directory") dropDirectory(context, child, link);
@@ -74,7 +75,7 @@ function isExpendable(context: Context, inode: Inode): boolean {
  * not accumulate. `accept` forces it after a clock jump.
  */
 export function setTtlClock(context: Context, { accept }: Of<"setTtlClock">): CommandResult {
-  if (accept) needSuperuser(context);
+  if (accept) requireSuperuser(context);
   const before = context.state.read(stateClock, ttlClockKey);
   if (before !== undefined && !accept && !isClockTrusted(before, context)) {
     refuse("Unavailable", "the wall clock has jumped; an operator must accept the new time");

@@ -24,7 +24,7 @@ function milliseconds({ sec, nsec }: Timestamp): number {
 }
 
 /** Returns whether `seconds` have passed since `changed`. */
-export function isOver(changed: Timestamp, seconds: number, now: Timestamp): boolean {
+export function hasElapsed(changed: Timestamp, seconds: number, now: Timestamp): boolean {
   const end = changed.sec + seconds;
   return end < now.sec || (end === now.sec && changed.nsec <= now.nsec);
 }

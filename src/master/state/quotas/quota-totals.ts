@@ -9,7 +9,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { Usage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { bitOf } from "../policies/path-policies.ts";
-import { firstLinkOf, inodeOf } from "../core/queries.ts";
+import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import { accumulate, type Sum, sumOf } from "./usage.ts";
 
 interface Charge {
@@ -18,7 +18,7 @@ interface Charge {
   readonly sign: 1 | -1;
 }
 
-export interface LimitedMark {
+export interface QuotaMark {
   readonly charges: number;
   readonly carried: number;
   readonly changes: number;
@@ -28,7 +28,7 @@ const quotaBit = bitOf("quota");
 /** A walk to the root caches one ancestor in this many. */
 const stride = 16;
 
-export class LimitedTotals {
+export class QuotaTotals {
   readonly #state: PointReader;
   /** All charges in order. Those from index `#carried` are pending. */
   readonly #charges: Charge[] = [];
@@ -49,7 +49,7 @@ export class LimitedTotals {
       if (limit === undefined) return;
       this.#charges.push({ limit, usage, sign });
       accumulate(sumOf(this.#waiting, limit), usage, sign);
-      at = firstLinkOf(this.#state, limit)?.parent;
+      at = primaryLinkOf(this.#state, limit)?.parent;
     }
   }
 
@@ -66,7 +66,7 @@ export class LimitedTotals {
         found = at;
         break;
       }
-      at = firstLinkOf(this.#state, at)?.parent;
+      at = primaryLinkOf(this.#state, at)?.parent;
     }
     for (let i = 0; i < path.length; i += stride) this.#nearest.set(path[i]!, found);
     return found;
@@ -78,7 +78,7 @@ export class LimitedTotals {
   }
 
   /** Returns the usage change per quota directory since the mark. */
-  since({ charges }: LimitedMark): ReadonlyMap<InodeId, Usage> {
+  since({ charges }: QuotaMark): ReadonlyMap<InodeId, Usage> {
     const sums = new Map<InodeId, Sum>();
     for (let i = charges; i < this.#charges.length; i++) {
       const { limit, usage, sign } = this.#charges[i]!;
@@ -99,12 +99,12 @@ export class LimitedTotals {
     this.#nearest.clear();
   }
 
-  mark(): LimitedMark {
+  mark(): QuotaMark {
     return { charges: this.#charges.length, carried: this.#carried, changes: this.#changes };
   }
 
   /** Rolls back the charges made since the mark. */
-  undo({ charges, carried, changes }: LimitedMark): void {
+  undo({ charges, carried, changes }: QuotaMark): void {
     const isUnsettled = carried === this.#carried;
     if (!isUnsettled) this.#waiting.clear();
     // Subtract the new charges, or rebuild the pending sums if they were settled in between.

@@ -9,7 +9,7 @@ import { type Context, refuse } from "../core/context.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { bitOf, ownPolicy } from "../policies/path-policies.ts";
-import { firstLinkOf, inodeOf, pathOf } from "../core/queries.ts";
+import { primaryLinkOf, inodeOf, pathOf } from "../core/queries.ts";
 import { noUsage } from "./usage.ts";
 import type { LedgerMark } from "./usage-ledger.ts";
 
@@ -25,7 +25,7 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
 ]);
 
 /** Fails with `QuotaExceeded` if the changes since the mark exceed a quota. */
-export function needQuotas(context: Context, since: LedgerMark): void {
+export function requireQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
     const validationError = excess(quota, total, change);
     if (validationError === undefined) continue;
@@ -64,7 +64,7 @@ export function tightestQuotas(
   for (
     let at: InodeId | undefined = inode;
     at !== undefined;
-    at = firstLinkOf(reader, at)?.parent
+    at = primaryLinkOf(reader, at)?.parent
   ) {
     const inode = inodeOf(reader, at);
     if (inode === undefined || ((inode.policies ?? 0) & bitOf("quota")) === 0) continue;

@@ -14,14 +14,14 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { Quota, Usage } from "../../../rpc/protocol/namespace.ts";
 import type { StateWriter } from "../../metastore/types.ts";
 import { treeKey, inodeKey } from "../core/keys.ts";
-import { type LimitedMark, LimitedTotals } from "./quota-totals.ts";
+import { type QuotaMark, QuotaTotals } from "./quota-totals.ts";
 import { type Inode, inode, type Tree, tree } from "../core/model.ts";
 import { countsOf, ownPolicy } from "../policies/path-policies.ts";
-import { firstLinkOf, inodeOf } from "../core/queries.ts";
+import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import {
   accumulate,
   changedUsage,
-  isNothing,
+  isZeroUsage,
   noUsage,
   type Sum,
   sumOf,
@@ -46,7 +46,7 @@ export interface LedgerMark {
   readonly charges: number;
   readonly settled: number;
   readonly carried: number;
-  readonly limited: LimitedMark;
+  readonly limited: QuotaMark;
 }
 
 /** A directory with a quota whose total a command changed. */
@@ -67,11 +67,11 @@ export class UsageLedger {
   /** Propagated changes in order, for `undo`. `#totals` holds their sums. */
   readonly #carried: Carried[] = [];
   readonly #totals = new Map<InodeId, Sum>();
-  readonly #limited: LimitedTotals;
+  readonly #limited: QuotaTotals;
 
   constructor(state: StateWriter) {
     this.#state = state;
-    this.#limited = new LimitedTotals(state);
+    this.#limited = new QuotaTotals(state);
     this.#tree = state.read(tree, treeKey) ?? noPolicies;
   }
 
@@ -111,7 +111,7 @@ export class UsageLedger {
   }
 
   /** Clears caches after an atomic request is rolled back, as its inode ids will be reused. */
-  forgetPlaces(): void {
+  invalidateAncestors(): void {
     this.#limited.changed();
   }
 
@@ -130,13 +130,13 @@ export class UsageLedger {
   }
 
   /** Charges a new inode to its parent. */
-  made(inode: Inode, directory: InodeId): void {
+  created(inode: Inode, directory: InodeId): void {
     this.#charge(directory, weightOf(inode), 1);
   }
 
   /** Charges the difference between two states of an inode with the same primary link. */
   changed(before: Inode, after: Inode): void {
-    const directory = firstLinkOf(this.#state, after.id)?.parent;
+    const directory = primaryLinkOf(this.#state, after.id)?.parent;
     if (directory === undefined) return;
     this.#charge(directory, weightOf(before), -1);
     this.#charge(directory, weightOf(after), 1);
@@ -147,7 +147,7 @@ export class UsageLedger {
     const whole: Sum = { ...noUsage };
     accumulate(whole, this.#settledBelow(inode), 1);
     accumulate(whole, weightOf(inode), 1);
-    if (isNothing(whole)) return;
+    if (isZeroUsage(whole)) return;
     if (from !== undefined) this.#charge(from, whole, -1);
     if (to !== undefined) this.#charge(to, whole, 1);
   }
@@ -178,7 +178,7 @@ export class UsageLedger {
       accumulate(sumOf(sums, directory), usage, sign);
     }
     for (const [directory, sum] of sums) {
-      if (!isNothing(sum)) this.#propagate(directory, sum);
+      if (!isZeroUsage(sum)) this.#propagate(directory, sum);
     }
     this.#limited.carriedUp();
   }
@@ -189,7 +189,7 @@ export class UsageLedger {
     for (let at: InodeId | undefined = directory; at !== undefined; ) {
       accumulate(sumOf(this.#totals, at), usage, 1);
       this.#carried.push({ directory: at, usage });
-      at = firstLinkOf(this.#state, at)?.parent;
+      at = primaryLinkOf(this.#state, at)?.parent;
     }
   }
 
@@ -213,11 +213,11 @@ export class UsageLedger {
     if (this.#charges.length === 0) return;
     this.#settle();
     for (const [id, change] of this.#totals) {
-      if (isNothing(change)) continue;
+      if (isZeroUsage(change)) continue;
       const node = inodeOf(this.#state, id);
       if (node === undefined) continue;
       const total = changedUsage(node.usage ?? noUsage, change);
-      const usage = isNothing(total) ? undefined : total;
+      const usage = isZeroUsage(total) ? undefined : total;
       this.#state.write(inode, inodeKey(id), inode.with(node, { usage }));
     }
   }

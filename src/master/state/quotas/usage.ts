@@ -74,7 +74,7 @@ function accumulateBytes(
   sum[above] += sign * ((usage[above] ?? 0) + whole) + carry;
 }
 
-export function isNothing(sum: Usage): boolean {
+export function isZeroUsage(sum: Usage): boolean {
   return (
     sum.bytes === 0 &&
     (sum.bytesAbove ?? 0) === 0 &&

@@ -9,7 +9,7 @@ import { releaseHold } from "../content/commands.ts";
 import type { Context } from "../core/context.ts";
 import { abandonDraft } from "../writeback/drafts.ts";
 import {
-  answersRange,
+  responsesRange,
   draftRange,
   inodeAtEnd,
   leaseRange,
@@ -89,7 +89,7 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
   take(retainedRange(id), (key) => {
     releaseHold(context, id, inodeAtEnd(key));
   });
-  take(answersRange(id), (key) => {
+  take(responsesRange(id), (key) => {
     context.state.delete(key);
   });
   take(resultRange(id), (key) => {

@@ -15,18 +15,18 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
   type FileLock,
-  isInWay,
+  conflictsWithLock,
   isSameOwner,
   isWhole,
-  obstacleTo,
+  firstConflictingLock,
   partsWithin,
   withLock,
   withoutRange,
 } from "../../../rpc/posix/locks.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, needInode, refuse } from "../core/context.ts";
+import { type Context, requireInode, refuse } from "../core/context.ts";
 import { lockerKey, lockKey, sessionKey } from "../core/keys.ts";
-import { needFile } from "../content/leases.ts";
+import { requireFile } from "../content/leases.ts";
 import {
   type Inode,
   type Locks,
@@ -53,12 +53,12 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
 export function lock(context: Context, command: Of<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
-  const node = needInode(context, inode);
+  const node = requireInode(context, inode);
   requireLockable(context, node, own);
   const { held: before, waiting } = locksOf(context.state, inode);
   // flock(2) releases the existing lock before converting it, even if the conversion fails.
   const held = family === "flock" ? withoutRange(own, before) : before;
-  const obstacle = obstacleTo(own, held);
+  const obstacle = firstConflictingLock(own, held);
   const status = statusOf(node);
   if (obstacle === undefined) {
     const after = withLock(own, held);
@@ -95,7 +95,7 @@ function requireLockable(
   inode: Inode,
   { owner, from, to }: Pick<FileLock, "owner" | "from" | "to">,
 ): void {
-  needFile(inode);
+  requireFile(inode);
   if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
   if (owner.length > longestOwner) {
     refuse(
@@ -127,7 +127,7 @@ function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly File
     const name = nameOfOwner(each);
     if (!owners.has(name)) owners.set(name, each);
   };
-  for (const each of held) if (isInWay(each, wanted)) visit(each);
+  for (const each of held) if (conflictsWithLock(each, wanted)) visit(each);
   let asked = 0;
   // The loop also visits owners that are added during iteration.
   for (const [name, { session, owner }] of owners) {
@@ -139,7 +139,7 @@ function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly File
       files.set(inode, there);
       const awaited = there.byOwner.get(name) ?? [];
       for (const each of there.held) {
-        if (visited.has(each) || !awaited.some((own) => isInWay(each, own))) continue;
+        if (visited.has(each) || !awaited.some((own) => conflictsWithLock(each, own))) continue;
         if (isSameOwner(each, wanted)) return true;
         visit(each);
       }
@@ -263,7 +263,7 @@ function isNearlyFull(held: number): boolean {
 
 /** Returns whether any freed lock from index `from` conflicted with `own`. */
 function conflictsWithFreed(own: FileLock, freed: readonly FileLock[], from: number): boolean {
-  for (let i = from; i < freed.length; i++) if (isInWay(freed[i]!, own)) return true;
+  for (let i = from; i < freed.length; i++) if (conflictsWithLock(freed[i]!, own)) return true;
   return false;
 }
 
@@ -290,7 +290,7 @@ class HeldLocks {
   /** Returns whether any held lock conflicts with `lock`. */
   isHeldUp(lock: FileLock): boolean {
     for (const each of lock.isExclusive ? this.#all : this.#exclusive) {
-      if (isInWay(each, lock)) return true;
+      if (conflictsWithLock(each, lock)) return true;
     }
     return false;
   }

@@ -11,8 +11,14 @@ import type { Position, SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Request } from "../../../rpc/protocol/commands.ts";
 import type { PointReader, StateWriter } from "../../metastore/types.ts";
-import { answersKey, isFirstOfRow, nextAnswersRow, resultKey, sessionKey } from "../core/keys.ts";
-import { type Session, session, storedAnswers, storedResults } from "../core/model.ts";
+import {
+  responsesKey,
+  isFirstOfRow,
+  nextResponsesRow,
+  resultKey,
+  sessionKey,
+} from "../core/keys.ts";
+import { type Session, session, storedResponses, storedResults } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 
 /** Maximum distance of a sequence number from the oldest unacknowledged one. */
@@ -110,7 +116,7 @@ interface CachedResponse {
 }
 
 function responseOf(state: PointReader, request: Request): CachedResponse | undefined {
-  const responses = state.read(storedAnswers, answersKey(request.session, request.sequence));
+  const responses = state.read(storedResponses, responsesKey(request.session, request.sequence));
   const response = responses?.find(({ sequence }) => sequence === request.sequence);
   if (response === undefined) return undefined;
   if (response.results.length > 0) return response;
@@ -119,19 +125,19 @@ function responseOf(state: PointReader, request: Request): CachedResponse | unde
 
 /** Deletes the response rows that lie entirely below `prunedBelow`. */
 function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow: number): void {
-  const end = Math.min(prunedBelow, nextAnswersRow(session.prunedBelow + sequenceWindow - 1));
-  for (let first = session.prunedBelow; nextAnswersRow(first) <= end; ) {
-    const key = answersKey(id, first);
-    for (const { sequence, results } of state.read(storedAnswers, key) ?? []) {
+  const end = Math.min(prunedBelow, nextResponsesRow(session.prunedBelow + sequenceWindow - 1));
+  for (let first = session.prunedBelow; nextResponsesRow(first) <= end; ) {
+    const key = responsesKey(id, first);
+    for (const { sequence, results } of state.read(storedResponses, key) ?? []) {
       if (results.length === 0) state.delete(resultKey(id, sequence));
     }
     state.delete(key);
-    first = nextAnswersRow(first);
+    first = nextResponsesRow(first);
   }
 }
 
 /** Caches the response to an executed request. */
-export function remember(
+export function cacheResponse(
   state: StateWriter,
   request: Request,
   {
@@ -150,8 +156,8 @@ export function remember(
     if (isHighest) state.add(storedResults, key, response);
     else state.write(storedResults, key, response);
   }
-  const key = answersKey(id, sequence);
+  const key = responsesKey(id, sequence);
   const own = { sequence, position, results: isShared ? results : [] };
-  if (isHighest && isFirstOfRow(sequence)) state.add(storedAnswers, key, [own]);
-  else state.write(storedAnswers, key, [...(state.read(storedAnswers, key) ?? []), own]);
+  if (isHighest && isFirstOfRow(sequence)) state.add(storedResponses, key, [own]);
+  else state.write(storedResponses, key, [...(state.read(storedResponses, key) ?? []), own]);
 }

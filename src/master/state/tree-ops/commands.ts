@@ -18,13 +18,13 @@ import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
-import { type Context, needInode, Refusal, refuse } from "../core/context.ts";
+import { type Context, requireInode, Refusal, refuse } from "../core/context.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
 import { migrateFile } from "../policies/migrations.ts";
 import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
-import { setAttributes, shown } from "../namespace/commands.ts";
+import { setAttributes, statusResult } from "../namespace/commands.ts";
 import { maxReplicas } from "../policies/commands.ts";
-import { edgeOf, inodeOf, isStaying, may, treeOpOf, workersOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, acceptsNewReplicas, may, treeOpOf, workersOf } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp, TreeProgress } from "./progress.ts";
 import { stepRemoval } from "./removal.ts";
 import { maxWritebackOps } from "../writeback/queue.ts";
@@ -32,7 +32,7 @@ import { maxWritebackOps } from "../writeback/queue.ts";
 /** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
 export function startTreeOp(context: Context, command: Of<"startTreeOp">): CommandResult {
   const { change } = command;
-  const root = needInode(context, command.inode);
+  const root = requireInode(context, command.inode);
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
     refuse("InvalidArgument", "no mode, owner or group was given");
   }
@@ -45,13 +45,13 @@ export function startTreeOp(context: Context, command: Of<"startTreeOp">): Comma
   const progress = new TreeProgress(context, id, treeOpOf(context.state, id)!);
   progress.done++;
   progress.put();
-  return { ...shown(context, root.id), id } as CommandResult;
+  return { ...statusResult(context, root.id), id } as CommandResult;
 }
 
 /** Starts a data job on a file or tree and returns the operation `id`. */
 export function startDataJob(context: Context, command: Of<"startDataJob">): CommandResult {
   const { job } = command;
-  const root = needInode(context, command.inode);
+  const root = requireInode(context, command.inode);
   if (root.kind !== "directory" && root.kind !== "file") {
     refuse("InvalidArgument", `it is a ${root.kind}, expected a file or a directory`);
   }
@@ -69,7 +69,7 @@ function requireWorkersFor({ state }: Context, replicas: number): void {
   if (replicas === 0 || replicas > maxReplicas) {
     refuse("InvalidArgument", `${replicas} replicas requested, expected 1 to ${maxReplicas}`);
   }
-  const available = workersOf(state).filter(({ id }) => isStaying(state, id)).length;
+  const available = workersOf(state).filter(({ id }) => acceptsNewReplicas(state, id)).length;
   if (replicas <= available) return;
   refuse(
     "Unavailable",
@@ -105,8 +105,9 @@ export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): Command
   const key = treeDirectoryKey(id, directory);
   const cursor = context.state.read(treeDirectory, key);
   const isOfData = work.kind === "data" && command.error === undefined;
-  const isOfFiles = isOfData && command.files !== undefined;
-  const isOver = treeOp.state === "running" && cursor?.isOfFiles === true && isOfData && !isOfFiles;
+  const isFilePhase = isOfData && command.files !== undefined;
+  const isOver =
+    treeOp.state === "running" && cursor?.isFilePhase === true && isOfData && !isFilePhase;
   const { ahead } = command.files ?? {};
   const isAhead = ahead !== undefined && ahead.was !== (cursor?.aheadBytes ?? 0);
   if (cursor === undefined || cursor.after !== after || isOver || isAhead) {
@@ -120,15 +121,15 @@ export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): Command
     treeOp.state === "running"
       ? applyStep(context, command, { ...treeOp, work }, progress)
       : "isGone";
-  if (outcome === "all" && last && isOfData && !isOfFiles) {
-    context.state.write(treeDirectory, key, { after: undefined, isOfFiles: true });
+  if (outcome === "all" && last && isOfData && !isFilePhase) {
+    context.state.write(treeDirectory, key, { after: undefined, isFilePhase: true });
   } else if (outcome === "isGone" || (outcome === "all" && last)) {
     context.state.delete(key);
     progress.openDirectories--;
   } else {
     const reached = outcome === "all" ? upTo : outcome.upTo;
     if (reached !== undefined || ahead !== undefined) {
-      const phase = isOfFiles ? { isOfFiles, aheadBytes: ahead?.is || undefined } : undefined;
+      const phase = isFilePhase ? { isFilePhase, aheadBytes: ahead?.is || undefined } : undefined;
       context.state.write(treeDirectory, key, { after: reached ?? after, ...phase });
     }
   }
@@ -178,7 +179,7 @@ function applyStep(
     const isDone = attempt(progress, child.id, () => changeOne(asCaller, child, work.change));
     if (isDone) progress.done++;
   }
-  if (files !== undefined) progress.tell(files);
+  if (files !== undefined) progress.addResults(files);
   progress.scanned += scanned;
   return "all";
 }

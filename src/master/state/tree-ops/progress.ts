@@ -11,7 +11,7 @@ import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/posix/relatime.ts";
-import { type Context, refuse, takeId } from "../core/context.ts";
+import { type Context, refuse, allocateId } from "../core/context.ts";
 import { treeDirectoryKey, treeOpIdsKey, treeOpKey } from "../core/keys.ts";
 import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts";
 import { noteRunEnd } from "../policies/runs.ts";
@@ -30,7 +30,7 @@ export function beginTreeOp(
   options: { readonly root: InodeId; readonly isTree: boolean; readonly work: TreeWork },
 ): TreeOpId {
   reserveSlot(context);
-  const id = takeId(context, "TreeOp") as TreeOpId;
+  const id = allocateId(context, "TreeOp") as TreeOpId;
   context.state.write(treeOpIds, treeOpIdsKey, [...idsOf(context), id]);
   putTreeOp(context, id, {
     root: options.root,
@@ -95,7 +95,7 @@ export function stopTreeOp(context: Context, id: TreeOpId): void {
 }
 
 /** Records the outcome of a file migration. `superseded` means that the file changed first. */
-export function fileArrived(
+export function migrationEnded(
   context: Context,
   id: TreeOpId,
   file: {
@@ -144,7 +144,7 @@ export class TreeProgress {
     this.#failed = before.failed;
     this.#matched = before.matched;
     this.#matchedBytes = before.matchedBytes;
-    this.#leftSince = before.leftSince;
+    this.#leftSince = before.skippedSince;
     this.#movedBytes = before.movedBytes;
     this.done = before.done;
     this.scanned = before.scanned;
@@ -175,7 +175,7 @@ export class TreeProgress {
   }
 
   /** Adds the results of a batch of files in a data job. */
-  tell(files: FilesDone): void {
+  addResults(files: FilesDone): void {
     const { matched, matchedBytes, done, movedBytes, failed, failures } = files;
     this.#matched += matched;
     this.#matchedBytes = saturatingAdd(this.#matchedBytes, matchedBytes);
@@ -187,7 +187,7 @@ export class TreeProgress {
   }
 
   /** Records the change time of a file deferred to the next run. */
-  leave(changed: Timestamp): void {
+  defer(changed: Timestamp): void {
     const first = this.#leftSince;
     if (first === undefined || isLater(first, changed)) this.#leftSince = changed;
   }
@@ -225,7 +225,7 @@ export class TreeProgress {
       matched: this.#matched,
       matchedBytes: this.#matchedBytes,
       samples: this.#samples,
-      leftSince: this.#leftSince,
+      skippedSince: this.#leftSince,
       movedBytes: this.#movedBytes,
     };
     putTreeOp(this.#context, this.#id, now);

@@ -9,17 +9,17 @@
  * 2. A step removes nothing from a directory that has been moved out of the tree.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { isKeptBySticky, permission } from "../../../rpc/posix/access.ts";
+import { isDeniedBySticky, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
-import { type Context, needWritable, Refusal, refuse } from "../core/context.ts";
+import { type Context, requireWritable, Refusal, refuse } from "../core/context.ts";
 import { hasImmutablePaths } from "../policies/immutable.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
-import { dropFileLink, moveLink, needEdge } from "../namespace/links.ts";
+import { dropFileLink, moveLink, requireEdge } from "../namespace/links.ts";
 import { type Inode, type Link, type TreeOp, trashInodeId } from "../core/model.ts";
-import { dropDirectory, needWritableDirectory } from "../namespace/commands.ts";
-import { needRemovable, needSearch } from "../access/permissions.ts";
+import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
+import { requireRemovable, requireSearch } from "../access/permissions.ts";
 import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "../core/queries.ts";
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
@@ -28,10 +28,10 @@ type Removal = Extract<TreeWork, { kind: "remove" }>;
 
 /** Removes a tree. Returns the `id` of a tree operation if the removal continues in steps. */
 export function deleteTree(context: Context, command: Of<"deleteTree">): CommandResult {
-  const parent = needWritableDirectory(context, command.parent);
+  const parent = requireWritableDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
-  const child = inodeOf(context.state, needEdge(context, parent, command.name).child)!;
-  needRemovable(context, parent, child);
+  const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
+  requireRemovable(context, parent, child);
   if (child.kind !== "directory") {
     dropFileLink(context, child, name);
     return { ok: true };
@@ -76,7 +76,7 @@ function mayRemoveAll(context: Context, directory: Inode): boolean {
   const { state, caller } = context;
   if (!directory.loaded || directory.nlink > 2) return false;
   const anyOwner = { uid: Number.NaN };
-  if (isKeptBySticky(caller, directory, anyOwner)) return false;
+  if (isDeniedBySticky(caller, directory, anyOwner)) return false;
   return may(state, caller, directory, permission.read | permission.write | permission.execute);
 }
 
@@ -109,8 +109,8 @@ export function stepRemoval(
     for (const name of names) {
       const child = edgeOf(context.state, directory, name)?.child;
       if (child === undefined || (isOfRoot && child !== treeOp.root)) continue;
-      const isTold = last && (isOfRoot || mayEmpty(asCaller, found));
-      removeEntry(asCaller, { directory: found, name, child, last, isTold }, progress);
+      const reportsFailure = last && (isOfRoot || mayEmpty(asCaller, found));
+      removeEntry(asCaller, { directory: found, name, child, last, reportsFailure }, progress);
     }
   }
   const isGone = edgeOf(context.state, work.parent, work.name)?.child !== treeOp.root;
@@ -138,12 +138,12 @@ interface Named {
   /** This is the final attempt. */
   readonly last: boolean;
   /** Whether to report a failure for this entry. Otherwise only its parent is reported. */
-  readonly isTold: boolean;
+  readonly reportsFailure: boolean;
 }
 
 /** Removes an entry if possible. Skips directories that must be emptied first. */
 function removeEntry(context: Context, entry: Named, progress: TreeProgress): void {
-  const { directory, name, last, isTold } = entry;
+  const { directory, name, last, reportsFailure } = entry;
   const child = inodeOf(context.state, entry.child)!;
   const isFull = child.kind === "directory" && (child.childCount > 0 || !child.loaded);
   const link: Link = { parent: directory.id, name };
@@ -153,13 +153,13 @@ function removeEntry(context: Context, entry: Named, progress: TreeProgress): vo
       if (last) requireMayEmpty(context, child);
       return;
     }
-    needWritable(context, directory);
-    needSearch(context, directory);
-    needRemovable(context, directory, child);
+    requireWritable(context, directory);
+    requireSearch(context, directory);
+    requireRemovable(context, directory, child);
     if (isFull && child.nlink > 2) requireNoMountBelow(context, child);
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
-    if (isTold) progress.fail(child.id, thrown.code, thrown.detail);
+    if (reportsFailure) progress.fail(child.id, thrown.code, thrown.detail);
     return;
   }
   if (isFull) moveToTrash(context, child, link);

@@ -15,8 +15,8 @@ import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
-import { type Context, patchInode, patchUnseen, refuse } from "../core/context.ts";
-import { isOfLocalFile, mayBeSameObject } from "../mounts/fingerprints.ts";
+import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
+import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
 import { keepRenameTargets, noteOldFingerprint, restoreFromUfs } from "./old-objects.ts";
@@ -28,19 +28,19 @@ import {
   ufsPathOf,
   ufsPathOfLink,
 } from "../core/queries.ts";
-import { fileArrived } from "../tree-ops/progress.ts";
+import { migrationEnded } from "../tree-ops/progress.ts";
 import {
   attributesEnded,
-  leftBy,
+  directoryLosingEntry,
   persistByWriteType,
   persistFile,
   queueAttributes,
   queueForgetAside,
-  queueMake,
-  takeOut,
-  writeFurtherName,
+  queueCreate,
+  dequeueOp,
+  queueHardLink,
 } from "./queue.ts";
-import { isOfFurtherName, needOtherName } from "./hard-links.ts";
+import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -57,7 +57,7 @@ export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
 function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "kind" | "op">): void {
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
-  takeOut(context, op);
+  dequeueOp(context, op);
   // A failed overwrite may have released the name in the meantime.
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
@@ -83,12 +83,12 @@ export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): C
 function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
   const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
   context.notes.events.push({ kind: "ufsChanged", names });
-  const left = new Set(ended.map(leftBy));
+  const left = new Set(ended.map(directoryLosingEntry));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
     const inode = inodeOf(context.state, directory);
     if (inode === undefined) continue;
     const hasLostNames = left.has(directory) ? true : inode.hasLostNames;
-    patchUnseen(context, directory, { removedIndex: context.index, hasLostNames });
+    patchInternal(context, directory, { removedIndex: context.index, hasLostNames });
   }
 }
 
@@ -136,7 +136,7 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
   }
   const isLatest = persistedBy(context, op) !== undefined;
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
-  takeOut(context, op);
+  dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error });
   const inode = inodeOf(context.state, action.inode);
   if (inode === undefined) return { ok: true };
@@ -150,8 +150,8 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
       break;
     case "mkdir":
     case "symlink":
-      if (isLatest) queueMake(context, inode);
-      else if (isOfFurtherName(op)) writeAgain(context, inode, isAt(action.path));
+      if (isLatest) queueCreate(context, inode);
+      else if (isHardLinkWrite(op)) writeAgain(context, inode, isAt(action.path));
       break;
     case "migrate":
       // Migrations are not retried here. Their policy run counts them as failed.
@@ -174,7 +174,7 @@ function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolea
   const fitting = links.filter(fits);
   // The link may have become primary. That gives a file its object, but not a symbolic link.
   const all = inode.kind === "symlink" ? links : links.slice(1);
-  for (const link of fitting.length > 0 ? fitting : all) writeFurtherName(context, inode, link);
+  for (const link of fitting.length > 0 ? fitting : all) queueHardLink(context, inode, link);
 }
 
 /**
@@ -185,7 +185,7 @@ function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolea
 export function discardWriteback(context: Context, command: Of<"discardWriteback">): CommandResult {
   const op = requireFailed(context, command);
   const { action, failed } = op;
-  needOtherName(context, op);
+  requireDiscardable(context, op);
   if (action.kind !== "rename") forgetOp(context, op);
   else if (refusedNameCodes.some((code) => code === failed?.code)) {
     putFailed(context, { ...op, action: { ...action, maySubstitute: true } }, undefined);
@@ -200,7 +200,7 @@ export function discardWriteback(context: Context, command: Of<"discardWriteback
 
 /** Removes an operation without executing it. */
 export function forgetOp(context: Context, op: WritebackOp): void {
-  takeOut(context, op);
+  dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was discarded" });
 }
 
@@ -256,7 +256,7 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       // A rename or a timestamp change can give the same object a new fingerprint.
       if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
       if (isWritten && inode.source !== undefined) {
-        patchUnseen(context, inode.id, { source: { ...inode.source, fingerprint } });
+        patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
       }
       return;
   }
@@ -293,7 +293,7 @@ function isSameObject(
   // A local file with hard links in the UFS gets a new mtime by being copied.
   if (
     hasNewTime &&
-    isOfLocalFile(actedOn) &&
+    isLocalFingerprint(actedOn) &&
     mayBeSameObject(before, actedOn, { hasNewTime: false })
   )
     return true;
@@ -309,10 +309,10 @@ function fileMigrated(
   const inode = inodeOf(context.state, action.inode);
   const isItsObject = inode?.source !== undefined && inode.persistedVersion === action.version;
   if (isItsObject && fingerprint !== undefined) {
-    patchUnseen(context, inode.id, { source: { ...inode.source, fingerprint } });
+    patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
   }
   const end = error !== undefined ? "failed" : fingerprint === undefined ? "superseded" : "done";
-  fileArrived(context, action.treeOp, { inode: action.inode, end, error });
+  migrationEnded(context, action.treeOp, { inode: action.inode, end, error });
 }
 
 /** Records that an unlinked inode's object was deleted, or set aside until the inode is reaped. */
@@ -325,5 +325,5 @@ function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: 
     return;
   }
   const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
-  patchUnseen(context, inode, { removeOp, aside: aside ?? node.aside });
+  patchInternal(context, inode, { removeOp, aside: aside ?? node.aside });
 }

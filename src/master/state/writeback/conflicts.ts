@@ -26,14 +26,14 @@ import {
 import { enterName, leaveName } from "./pending-names.ts";
 import {
   edgeOf,
-  firstLinkOf,
+  primaryLinkOf,
   inodeOf,
   linksOf,
   mountOf,
   nextId,
   writebackOpOf,
 } from "../core/queries.ts";
-import { queueMake, queuePersist, takeOut, writeFurtherName } from "./queue.ts";
+import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
 
 /** Beyond this a path may be near the limit of its UFS, so a conflict name must not lengthen it. */
 const longPathBytes = 700;
@@ -123,7 +123,7 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
   }
   if (file.form === "source") {
     // No byte of it was written through Weir. The next listing shows what the UFS has instead.
-    takeOut(context, op);
+    dequeueOp(context, op);
     if (file.persistOp === op.id) {
       patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
     }
@@ -132,10 +132,10 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
   }
   putOp(context, { ...op, action: { ...action, salvage: true } });
   const known = conflictOf(context.state, targetNameOf(op));
-  const isCopy = known?.kind === "copy" || known?.kind === "partialCopy";
-  if (!isCopy) divertName(context, op, { ...command, path: action.path });
-  const link = firstLinkOf(context.state, file.id);
-  const path = isCopy ? known.path : action.path;
+  const hasReplica = known?.kind === "copy" || known?.kind === "partialCopy";
+  if (!hasReplica) divertName(context, op, { ...command, path: action.path });
+  const link = primaryLinkOf(context.state, file.id);
+  const path = hasReplica ? known.path : action.path;
   if (link !== undefined) recordConflict(context, link, { kind: "partialCopy", mountId, path });
 }
 
@@ -222,9 +222,9 @@ export function afterSkipped(context: Context, op: WritebackOp): void {
   // Weir's version still belongs under the new name. A dirty file gets there by its own upload.
   const moved = inodeOf(context.state, action.inode);
   if (moved?.kind === "symlink") {
-    queueMake(context, moved);
+    queueCreate(context, moved);
     for (const link of linksOf(context.state, moved.id).slice(1))
-      writeFurtherName(context, moved, link);
+      queueHardLink(context, moved, link);
   } else if (moved?.kind === "file" && moved.persistedVersion === moved.version) {
     queuePersist(context, moved);
   }

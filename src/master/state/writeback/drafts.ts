@@ -13,7 +13,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
-import { type Context, needInode, patchInode } from "../core/context.ts";
+import { type Context, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
@@ -49,7 +49,7 @@ export function noteCommit(context: Context, id: InodeId, release: boolean): voi
 
 /** Ends a draft and returns the status. Ignores a newer draft or one of another session. */
 export function endDraft(context: Context, { inode, version, outcome }: EndDraft): CommandResult {
-  const { draft } = needInode(context, inode);
+  const { draft } = requireInode(context, inode);
   if (draft?.session === context.session && draft.version <= version) {
     settleDraft(context, inode, outcome);
   }

@@ -27,11 +27,11 @@ export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1)
 }
 
 /** Returns the names of a file whose objects are copies of its last persisted version. */
-export function currentReplicas(
+export function currentLinkObjects(
   reader: PointReader,
   file: Inode,
 ): { link: Link; object: ObjectVersion }[] {
-  if (file.hasFurtherObjects !== true) return [];
+  if (file.hasHardLinkObjects !== true) return [];
   return linksOf(reader, file.id).flatMap((link) => {
     const { object, copyOf } = baseOf(reader, link);
     return object !== undefined && copyOf === file.persistedVersion ? [{ link, object }] : [];
@@ -58,12 +58,12 @@ export function hasDiverged(
 }
 
 /** Returns whether the operation writes the UFS object of a non-primary hard link. */
-export function isOfFurtherName({ action, arrival }: WritebackOp): boolean {
+export function isHardLinkWrite({ action, arrival }: WritebackOp): boolean {
   return (action.kind === "persist" || action.kind === "symlink") && arrival !== undefined;
 }
 
 /** Returns the failed write of a hard link, if it is the latest operation on that name. */
-export function unwrittenName(
+export function failedLinkWrite(
   { state }: Context,
   inode: Inode,
   link: Link,
@@ -74,18 +74,18 @@ export function unwrittenName(
     id === undefined
       ? undefined
       : state.read(writebackOp, writebackOpKey(inode.mountId, id as WritebackOpId));
-  if (op?.failed === undefined || !isOfFurtherName(op)) return undefined;
+  if (op?.failed === undefined || !isHardLinkWrite(op)) return undefined;
   return op.action.inode === inode.id ? op : undefined;
 }
 
 /** Refuses to discard the write of a name that still exists: the next sync would remove it. */
-export function needOtherName(context: Context, { id, action, arrival }: WritebackOp): void {
+export function requireDiscardable(context: Context, { id, action, arrival }: WritebackOp): void {
   if (action.kind !== "persist" || arrival === undefined) return;
   const { directory: parent, name } = arrival;
   const inode = inodeOf(context.state, action.inode);
   if (inode === undefined || inode.nlink === 0 || inode.persistedVersion !== inode.version) return;
   if (edgeOf(context.state, parent, name)?.child !== inode.id) return;
-  if (unwrittenName(context, inode, { parent, name })?.id !== id) return;
+  if (failedLinkWrite(context, inode, { parent, name })?.id !== id) return;
   const detail = `the UFS has the file under another name only; rename or remove "${name}" first`;
   refuse("InvalidArgument", detail);
 }

@@ -4,12 +4,12 @@ import { baseOf, targetNameOf } from "./base-versions.ts";
 import { startClearing } from "../content/truncation.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import { conflictName, putOp, recordConflict } from "./conflicts.ts";
-import { type Context, makeInode, patchInode, patchUnseen } from "../core/context.ts";
+import { type Context, createInode, patchInode, patchInternal } from "../core/context.ts";
 import { tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, moveLink, removeLink } from "../namespace/links.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf, ufsPathOf } from "../core/queries.ts";
-import { writeFurtherName } from "./queue.ts";
+import { queueHardLink } from "./queue.ts";
 import { putNewRights } from "../access/xattrs.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
@@ -20,7 +20,7 @@ export function oldObjectOf({ source, mtime, oldObject }: Inode): Inode["oldObje
 /** Records the fingerprint that a rename or a change of attributes gave to the old object. */
 export function noteOldFingerprint(context: Context, file: Inode, fingerprint: string): void {
   if (file.oldObject === undefined) return;
-  patchUnseen(context, file.id, { oldObject: { ...file.oldObject, fingerprint } });
+  patchInternal(context, file.id, { oldObject: { ...file.oldObject, fingerprint } });
 }
 
 /**
@@ -50,7 +50,7 @@ export function keepRenameTargets(context: Context, upload: WritebackOp, file: I
     const rename = writebackOpOf(context.state, id);
     if (rename === undefined) continue;
     putOp(context, { ...rename, isOutdated: true });
-    patchUnseen(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
+    patchInternal(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
   }
 }
 
@@ -116,7 +116,7 @@ function restoreBesidePartial(context: Context, file: Inode): void {
     oldObject: undefined,
   });
 
-  const restored = makeInode(
+  const restored = createInode(
     context,
     { kind, mode, uid, gid, mountId },
     { ...oldContent(context, file, 1), writeType, link, nlink },
@@ -155,6 +155,6 @@ function partialName({ state, index }: Context, parent: Link["parent"], path: st
 function writeMissingLinks(context: Context, id: Inode["id"]): void {
   for (const link of linksOf(context.state, id).slice(1)) {
     if (baseOf(context.state, link).object !== undefined) continue;
-    writeFurtherName(context, inodeOf(context.state, id)!, link);
+    queueHardLink(context, inodeOf(context.state, id)!, link);
   }
 }

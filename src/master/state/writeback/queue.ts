@@ -21,9 +21,9 @@ import {
   type Context,
   patchInode,
   patchMount,
-  patchUnseen,
+  patchInternal,
   refuse,
-  takeId,
+  allocateId,
 } from "../core/context.ts";
 import { writebackOpKey } from "../core/keys.ts";
 import {
@@ -37,7 +37,7 @@ import { isUnfinished } from "./superseded.ts";
 import { addToMoveIndex, removeFromMoveIndex } from "./move-index.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
-  firstLinkOf,
+  primaryLinkOf,
   inodeOf,
   linksOf,
   mountOf,
@@ -49,7 +49,7 @@ import {
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
   if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
-  if (inode.hasFurtherObjects === true) return true;
+  if (inode.hasHardLinkObjects === true) return true;
   return (
     inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined
   );
@@ -71,7 +71,7 @@ interface Queued {
 }
 
 export function queue(context: Context, wanted: Queued): WritebackOpId {
-  const id = takeId(context, "WritebackOp") as WritebackOpId;
+  const id = allocateId(context, "WritebackOp") as WritebackOpId;
   const { mountId, action, directories } = wanted;
   const tombstone =
     wanted.tombstone === undefined
@@ -89,14 +89,14 @@ export function queue(context: Context, wanted: Queued): WritebackOpId {
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
   // Set this now: a concurrent bucket listing may miss the emptied directory before `ufsDone`.
-  const left = leftBy(op);
-  if (left !== undefined) patchUnseen(context, left, { hasLostNames: true });
+  const left = directoryLosingEntry(op);
+  if (left !== undefined) patchInternal(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id });
   return id;
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */
-export function leftBy({
+export function directoryLosingEntry({
   action: { kind },
   tombstone,
   directories,
@@ -126,7 +126,7 @@ export function queueDelete(
     tombstone: link,
     moves: child.kind === "directory",
   });
-  if (inode !== undefined) patchUnseen(context, inode, { removeOp: op });
+  if (inode !== undefined) patchInternal(context, inode, { removeOp: op });
 }
 
 function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boolean {
@@ -171,7 +171,7 @@ export function queueRename(
     moves: inode.kind === "directory",
   });
   if (replaced !== undefined) {
-    patchUnseen(context, replaced, { removeOp: op });
+    patchInternal(context, replaced, { removeOp: op });
   }
   const upload =
     inode.persistOp &&
@@ -227,12 +227,12 @@ export function queueExchange(context: Context, first: Named, second: Named): vo
 function ensureParents(context: Context, directory: InodeId): void {
   const inode = inodeOf(context.state, directory)!;
   if (inode.mountPoint || ufsMayHold(inode)) return;
-  queueMake(context, inode);
+  queueCreate(context, inode);
 }
 
 /** Queues the creation of a directory or symbolic link in the UFS. */
-export function queueMake(context: Context, node: Inode): void {
-  const link = firstLinkOf(context.state, node.id);
+export function queueCreate(context: Context, node: Inode): void {
+  const link = primaryLinkOf(context.state, node.id);
   if (link === undefined || !isWritable(context, node.mountId)) return;
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
@@ -289,11 +289,11 @@ function persistLink(context: Context, node: Inode, link: Link, primary: boolean
     ...(primary ? {} : { arrival: link }),
   });
   if (primary) patchInode(context, node.id, { persistence: "pending", persistOp: op });
-  else patchUnseen(context, node.id, { hasFurtherObjects: true });
+  else patchInternal(context, node.id, { hasHardLinkObjects: true });
 }
 
 /** Queues the UFS write for a non-primary hard link. */
-export function writeFurtherName(context: Context, inode: Inode, link: Link): void {
+export function queueHardLink(context: Context, inode: Inode, link: Link): void {
   if (inode.kind === "file") {
     persistLink(context, inode, link, false);
     return;
@@ -309,11 +309,11 @@ export function writeFurtherName(context: Context, inode: Inode, link: Link): vo
 export function forgetFailed(context: Context, { mountId, persistOp }: Inode): void {
   if (persistOp === undefined) return;
   const op = context.state.read(writebackOp, writebackOpKey(mountId, persistOp));
-  if (op?.failed !== undefined) takeOut(context, op);
+  if (op?.failed !== undefined) dequeueOp(context, op);
 }
 
 /** Removes an operation from the queue, along with its tombstone and arrival. */
-export function takeOut(context: Context, op: WritebackOp): void {
+export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
   removeFromMoveIndex(context, op);
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
@@ -369,7 +369,7 @@ export function queueAttributes(
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && inode.source !== undefined;
-    if (isItsObject) patchUnseen(context, inode.id, { attributesOp: op });
+    if (isItsObject) patchInternal(context, inode.id, { attributesOp: op });
   }
 }
 
@@ -389,7 +389,7 @@ function ownerFor({ kind, uid, gid }: Inode, mode = 0): { uid?: number; gid?: nu
 export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
   if (action.kind !== "setAttributes") return;
   if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
-  patchUnseen(context, action.inode, { attributesOp: undefined });
+  patchInternal(context, action.inode, { attributesOp: undefined });
 }
 
 /** Queues a migration to another layer. Returns false if the file is unlinked or read-only. */
@@ -401,7 +401,7 @@ export function queueMigration(
     "from" | "to" | "keep" | "treeOp"
   >,
 ): boolean {
-  const link = firstLinkOf(context.state, node.id);
+  const link = primaryLinkOf(context.state, node.id);
   const path = ufsPathOf(context.state, node);
   if (link === undefined || path === undefined || !isWritable(context, node.mountId)) return false;
   const { from, to, keep, treeOp } = migration;

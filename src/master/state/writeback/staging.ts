@@ -14,7 +14,7 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { markStaged } from "../content/block-files.ts";
-import { type Context, needInode, needWritableMount, refuse } from "../core/context.ts";
+import { type Context, requireInode, requireWritableMount, refuse } from "../core/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
 import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queries.ts";
@@ -41,8 +41,8 @@ export function startStaging(context: Context, command: Of<"startStaging">): Com
   const { state } = context;
   const { inode, writeId, path } = command;
   if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
-  const file = needInode(context, inode);
-  needWritableMount(context, file);
+  const file = requireInode(context, inode);
+  requireWritableMount(context, file);
   if (blockFileUse(state, command) === "unknown") refuse("NotFound", "no such block file");
   if (file.lease?.writeId === writeId) refuse("Busy", "the block file is still being written");
   if ((stagingOf(state, command)?.path ?? path) !== path)

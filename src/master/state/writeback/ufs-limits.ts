@@ -53,7 +53,7 @@ export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): n
 }
 
 /** Refuses to give an inode a name under which its UFS cannot store it. */
-export function needStorableName(
+export function requireStorableName(
   reader: PointReader,
   { mountId, kind, target }: Pick<Inode, "mountId" | "kind" | "target">,
   link: Link,
@@ -77,7 +77,7 @@ export function needStorableName(
 }
 
 /** Refuses to grow a file beyond the largest object of its UFS. */
-export function needStorableSize(reader: PointReader, file: Inode, size: number): void {
+export function requireStorableSize(reader: PointReader, file: Inode, size: number): void {
   if (size <= Math.max(file.size, maxObjectBytes)) return;
   if (prefixBytesOf(reader, file.mountId) === undefined) return;
   refuse("FileTooLarge", `it would have ${size} bytes, expected at most 5 TiB in a bucket`);

@@ -7,7 +7,10 @@ import { crc32c } from "../../../../src/lib/codec/crc32.ts";
 import { hasCode } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
-import { damageOf, findDamage } from "../../../../src/master/metastore/leveldb/check.ts";
+import {
+  findTableCorruption,
+  findCorruption,
+} from "../../../../src/master/metastore/leveldb/check.ts";
 import { readLog } from "../../../../src/master/metastore/leveldb/log.ts";
 import type { Metastore } from "../../../../src/master/metastore/types.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
@@ -154,7 +157,7 @@ async function withLogs(
 }
 
 describe("LevelDB files", () => {
-  it("are refused for a flipped bit anywhere in a table or in the manifest", () =>
+  it("are refused for a flipped bit anywhere in a table or in the manifest [slow]", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "table");
       const refuses = async (directory: string, place: number) => {
@@ -181,7 +184,7 @@ describe("LevelDB files", () => {
       );
       const lost = async (directory: string) => {
         await rm(join(directory, "state-1", "CURRENT"));
-        assert.match((await findDamage(join(directory, "state-1")))!, /"CURRENT" is missing/);
+        assert.match((await findCorruption(join(directory, "state-1")))!, /"CURRENT" is missing/);
       };
       await withChanged(
         root,
@@ -192,7 +195,7 @@ describe("LevelDB files", () => {
       );
     }));
 
-  it("are rejected for a bit flip in the log, except that a corrupt last batch is dropped", () =>
+  it("are rejected for a bit flip in the log, except that a corrupt last batch is dropped [slow]", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const found = new Set<number | "refused">();
@@ -202,7 +205,7 @@ describe("LevelDB files", () => {
       assert.deepEqual(found, new Set(["refused", entries - 1]));
     }));
 
-  it("are opened with a log that a crash cut anywhere, at the index of the last whole batch", () =>
+  it("are opened with a log that a crash cut anywhere, at the index of the last whole batch [slow]", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const cut = (bytes: Buffer, place: number) => bytes.subarray(0, place);
@@ -218,7 +221,7 @@ describe("LevelDB files", () => {
       }
     }));
 
-  it("open with consecutive logs, or empty logs after a torn one", () =>
+  it("open with consecutive logs, or empty logs after a torn one [slow]", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const none = Buffer.alloc(0);
@@ -233,7 +236,7 @@ describe("LevelDB files", () => {
       }
     }));
 
-  it("are rejected for any corruption or loss of a log that has a successor", () =>
+  it("are rejected for any corruption or loss of a log that has a successor [slow]", () =>
     withTempDir(async (root) => {
       await write(join(root, "sound"), "log");
       const older = async (change: (log: Buffer) => Buffer): Promise<string> =>
@@ -249,7 +252,7 @@ describe("LevelDB files", () => {
       for (const place of between) {
         const text = `byte ${String(place)}`;
         const flipped = await older((log) => flip(log, place));
-        const found = await findDamage(join(flipped, "state-1"));
+        const found = await findCorruption(join(flipped, "state-1"));
         assert.match(found!, /^"(?!00090).* is damaged at byte/, `flipped ${text}`);
         assert.equal(await verdict(flipped), "refused", `flipped ${text}`);
         const cut = await older((log) => log.subarray(0, place));
@@ -259,7 +262,7 @@ describe("LevelDB files", () => {
       const files = join(lost, "state-1");
       const names = (await readdir(files)).filter((name) => name.endsWith(".log"));
       await rm(join(files, names.sort()[0]!));
-      assert.match((await findDamage(files))!, /^"\d+\.log" is missing$/);
+      assert.match((await findCorruption(files))!, /^"\d+\.log" is missing$/);
       assert.equal(await verdict(lost), "refused");
     }));
 
@@ -285,7 +288,7 @@ describe("LevelDB files", () => {
       assert.equal(await verdict(join(root, "a")), entries);
     }));
 
-  it("show every flipped bit of a table with compressed indexes", () =>
+  it("show every flipped bit of a table with compressed indexes [slow]", () =>
     withTempDir(async (root) => {
       const metastore = await open(root);
       const random = seededRandom(7);
@@ -300,9 +303,9 @@ describe("LevelDB files", () => {
       const table = await readFile(
         join(root, "state-1", names.find((name) => name.endsWith("ldb"))!),
       );
-      assert.equal(await damageOf(table), undefined);
+      assert.equal(await findTableCorruption(table), undefined);
       const isDamaged = async (place: number) =>
-        (await damageOf(flip(Buffer.from(table), place))) !== undefined;
+        (await findTableCorruption(flip(Buffer.from(table), place))) !== undefined;
       for (let place = 0; place < table.length; place += 9973) assert(await isDamaged(place));
       for (let place = table.length - 3000; place < table.length; place += 13) {
         assert(await isDamaged(place), `byte ${String(place)} of ${String(table.length)}`);

@@ -114,7 +114,7 @@ describe("tables that were verified", () => {
       await assert.rejects(openMetastore({ ...common, clock: systemClock, directory }), isDamage);
     }));
 
-  it("are recorded at run time for the next start", () =>
+  it("are recorded at run time for the next start [slow]", () =>
     withTempDir(async (directory) => {
       const table = await makeTable(directory);
       const clock = new ManualClock();

@@ -68,7 +68,7 @@ describe("the entries of a checkpoint", function () {
     return [...latestIn(runs, range)].flatMap(({ key, value }) => (value ? [[key, value]] : []));
   }
 
-  it("match LevelDB at checkpoint time despite compactions", () =>
+  it("match LevelDB at checkpoint time despite compactions [slow]", () =>
     fc.assert(
       fc.asyncProperty(
         fc.array(batch, { minLength: 5, maxLength: 40, size: "max" }),
@@ -185,7 +185,7 @@ describe("a state that is shipped as files", function () {
     assert.deepEqual(await readdir(join(directory, "receiver")), ["CURRENT", "state-1"]);
   }
 
-  it("is unaffected by later writes and survives a restart", () =>
+  it("is unaffected by later writes and survives a restart [slow]", () =>
     withPair(async ({ sender, snapshot, receiver, directory }) => {
       const chunks = await all(snapshot.files!());
       sender.put("inode/3", Buffer.from("later"));
@@ -203,7 +203,7 @@ describe("a state that is shipped as files", function () {
       assert.deepEqual([again.flushedIndex, again.flushedTerm, rows.length], [7, 2, 2999]);
     }));
 
-  it("R17: keeps the old state after a kill at any chunk, and installs on retry", () =>
+  it("R17: keeps the old state after a kill at any chunk, and installs on retry [slow]", () =>
     withPair(async ({ snapshot, receiver, directory }) => {
       await receiver.flush();
       const images: string[] = [];
@@ -224,7 +224,7 @@ describe("a state that is shipped as files", function () {
       }
     }));
 
-  it("is rejected cleanly for a bit flip or a missing file or chunk", () =>
+  it("is rejected cleanly for a bit flip or a missing file or chunk [slow]", () =>
     withPair(async (pair) => {
       const chunks = await all(pair.snapshot.files!());
       const random = seededRandom(1);
@@ -238,7 +238,7 @@ describe("a state that is shipped as files", function () {
       await assertRefused(pair, []);
     }));
 
-  it("is refused where the sender's LevelDB has lost a row", () =>
+  it("is refused where the sender's LevelDB has lost a row [slow]", () =>
     withTempDir(async (directory) => {
       await (await filled(join(directory, "sender"))).close();
       const level = new Level(join(directory, "sender/state-1"));
@@ -277,7 +277,7 @@ describe("a state that is shipped as files", function () {
       await assert.rejects(sender.flush(), (thrown) => hasCode(thrown, "Corrupt"));
     }));
 
-  it("is refused, with nothing changed, where it cannot be checked", () =>
+  it("is refused, with nothing changed, where it cannot be checked [slow]", () =>
     withPair(async ({ snapshot, receiver, directory }) => {
       async function* spoiled() {
         yield* snapshot.files!();
@@ -290,7 +290,7 @@ describe("a state that is shipped as files", function () {
       await receiver.install(7, 2, snapshot.rows(), snapshot.hash);
     }));
 
-  it("matches its checksum despite concurrent log rotation", () =>
+  it("matches its checksum despite concurrent log rotation [slow]", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       const writing = (async () => {

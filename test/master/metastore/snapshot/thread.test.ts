@@ -49,7 +49,7 @@ async function runWithStore(directory: string, program: string) {
 describe("a snapshot that a thread reads", function () {
   this.timeout(30_000);
 
-  it("stays at one index during writes and concurrent range reads", () =>
+  it("stays at one index during writes and concurrent range reads [slow]", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 5, "old");
@@ -82,7 +82,7 @@ describe("a snapshot that a thread reads", function () {
       await closing;
     }));
 
-  it("is sent in few chunks", () =>
+  it("is sent in few chunks [slow]", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 5, "x".repeat(500));
@@ -95,7 +95,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("fails the metastore on corruption, with recovery hints", () =>
+  it("fails the metastore on corruption, with recovery hints [slow]", () =>
     withTempDir(async (directory) => {
       let metastore = await openMetastore({ ...common, directory });
       write(metastore, 1, "sound");
@@ -116,7 +116,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("unblocks readers on close", () =>
+  it("unblocks readers on close [slow]", () =>
     withTempDir(async (directory) => {
       const metastore = await openMetastore({ ...common, directory });
       write(metastore, 1, "row");
@@ -129,7 +129,7 @@ describe("a snapshot that a thread reads", function () {
       await metastore.close();
     }));
 
-  it("gives a hint at the open file limit and succeeds later", () =>
+  it("gives a hint at the open file limit and succeeds later [slow]", () =>
     withTempDir(async (directory) => {
       const program = `
         const { closeSync, openSync } = await import("node:fs");
@@ -146,7 +146,7 @@ describe("a snapshot that a thread reads", function () {
       assert.match(stdout, /^Cannot take a snapshot of .* raise the limit of open files/);
     }));
 
-  it("uses at most half the open file limit, not counting closed files", () =>
+  it("uses at most half the open file limit, not counting closed files [slow]", () =>
     withTempDir(async (directory) => {
       const program = `
         const { closeSync, openSync } = await import("node:fs");
@@ -162,7 +162,7 @@ describe("a snapshot that a thread reads", function () {
       assert.match(stdout, /raise the limit of open files/);
     }));
 
-  it("does not block process exit", () =>
+  it("does not block process exit [slow]", () =>
     withTempDir(async (directory) => {
       const program =
         "for await (const chunk of (await store.snapshot()).chunks()) process.exit(7);";

@@ -360,7 +360,7 @@ function commandOf(tree: Tree, step: Step, size: number): Command {
 }
 
 describe("permissions", () => {
-  it("match a reference model on all masters", async function () {
+  it("match a reference model on all masters [slow]", async function () {
     this.timeout(60_000);
     const steps = fc.array(step, { minLength: 1, maxLength: 60 });
     await fc.assert(

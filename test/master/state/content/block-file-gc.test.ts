@@ -63,7 +63,7 @@ describe("block file garbage collection", () => {
       },
     };
     for (const [name, lose] of Object.entries(ways)) {
-      it(name, () => {
+      it(`${name} [slow]`, () => {
         lose();
         assert.ok(file.isWanted);
       });

@@ -7,7 +7,7 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../../src/lib/ids.ts";
-import { fewExtents } from "../../../../src/master/state/content/compaction.ts";
+import { compactionThreshold } from "../../../../src/master/state/content/compaction.ts";
 import { replaceLimit } from "../../../../src/master/state/content/extent-rows.ts";
 import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys.ts";
 import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
@@ -15,7 +15,7 @@ import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { blockSizeBytes, commitCommand, createCommand, Machine } from "../machine-fixture.ts";
 
-const count = fewExtents + 200;
+const count = compactionThreshold + 200;
 
 class Scattered {
   readonly machine: Machine;
@@ -82,7 +82,7 @@ describe("compaction of extents", function () {
   this.timeout(60_000);
 
   it("is requested for many small extents and keeps the version", () => {
-    assert.ok(!new Scattered(fewExtents).isWanted());
+    assert.ok(!new Scattered(compactionThreshold).isWanted());
     const world = new Scattered();
     assert.ok(world.isWanted());
     const { version, size, mtime } = world.of;
@@ -123,7 +123,7 @@ describe("compaction of extents", function () {
     assert.ok(machine.state.get(blockFileKey(inode, world.of.compaction!.done!)));
   });
 
-  it("aborts and orphans its block file if its range changes", () => {
+  it("aborts and orphans its block file if its range changes [slow]", () => {
     const changes: ((world: Scattered) => void)[] = [
       (world) => world.write([1599]),
       (world) => world.write([0]),
@@ -222,7 +222,7 @@ describe("compaction of extents", function () {
         blockSizeBytes - 1,
       );
     }
-    assert.ok(world.of.extentCount > fewExtents);
+    assert.ok(world.of.extentCount > compactionThreshold);
     assert.ok(!world.isWanted());
   });
 
@@ -248,7 +248,7 @@ describe("compaction of extents", function () {
 describe("a commit over very many extents", function () {
   this.timeout(60_000);
 
-  it("applies in bounded parts that only the same command can continue", () => {
+  it("applies in bounded parts that only the same command can continue [slow]", () => {
     const world = new Scattered(3 * replaceLimit);
     const { machine, inode, session, worker } = world;
     machine.isChecked = false;

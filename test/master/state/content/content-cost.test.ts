@@ -83,7 +83,7 @@ class Costs {
 describe("content command cost:", function () {
   this.timeout(60_000);
 
-  it("an append is as cheap as the first one, and a stream of them is one extent per block", () => {
+  it("an append is as cheap as the first one, and a stream of them is one extent per block [slow]", () => {
     const costs = new Costs();
     const inode = costs.file();
     for (let i = 0; i < 1000; i++) costs.write(inode, i, { length: 1, at: i, release: false });
@@ -91,7 +91,7 @@ describe("content command cost:", function () {
     assert.ok(costs.max <= few, `${String(costs.max)} rows`);
   });
 
-  it("an append under another lease is as cheap, and so is a write in the middle", () => {
+  it("an append under another lease is as cheap, and so is a write in the middle [slow]", () => {
     const costs = new Costs();
     const inode = costs.scattered(1000);
     assert.equal(costs.machine.inode(inode).extentCount, 1000);
@@ -121,7 +121,7 @@ describe("content command cost:", function () {
     assert.ok(costs.max <= 5 * few, `${String(costs.max)} rows`);
   });
 
-  it("a long tail is truncated immediately and cleared in steps by any leader", () => {
+  it("a long tail is truncated immediately and cleared in steps by any leader [slow]", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(1200);
@@ -139,7 +139,7 @@ describe("content command cost:", function () {
     assert.equal(machine.inode(inode).extentCount, 101);
   });
 
-  it("a persist of many extents, and what is written after it, wait for nothing", () => {
+  it("a persist of many extents, and what is written after it, wait for nothing [slow]", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const inode = costs.scattered(1200);
@@ -186,7 +186,7 @@ describe("content command cost:", function () {
     assert.equal(machine.inode(inode).extentCount, 1);
   });
 
-  it("a file of many extents and block files is reclaimed in steps, and leaves nothing", () => {
+  it("a file of many extents and block files is reclaimed in steps, and leaves nothing [slow]", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     costs.scattered(1200);
@@ -206,7 +206,7 @@ describe("content command cost:", function () {
     }
   });
 
-  it("many files are reclaimed in bounded steps", () => {
+  it("many files are reclaimed in bounded steps [slow]", () => {
     const costs = new Costs();
     const { machine, session } = costs;
     const names = Array.from({ length: 15 }, (_, i) => `f${String(i)}`);

@@ -56,7 +56,7 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("reap") }),
   fc.record({ kind: fc.constant("clear") }),
   fc.record({ kind: fc.constant("retain") }),
-  fc.record({ kind: fc.constant("letGo"), version: fc.boolean() }),
+  fc.record({ kind: fc.constant("release"), version: fc.boolean() }),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 
@@ -167,7 +167,7 @@ class World {
     else if (step.kind === "persist") machine.done({ kind: "persist", inode });
     else if (step.kind === "clear") this.clear();
     else if (step.kind === "retain") this.retain();
-    else if (step.kind === "letGo") this.letGo("version" in step && step.version);
+    else if (step.kind === "release") this.release("version" in step && step.version);
     else this.reap();
   }
 
@@ -188,7 +188,7 @@ class World {
     this.held = { version, extents };
   }
 
-  letGo(isVersion: boolean): void {
+  release(isVersion: boolean): void {
     const { machine, inode, held } = this;
     if (held === undefined) return;
     const { version } = held;
@@ -532,7 +532,7 @@ class World {
 }
 
 describe("content", () => {
-  it("reads as it was written, whatever is persisted, overwritten and reclaimed between", async function () {
+  it("reads as it was written, whatever is persisted, overwritten and reclaimed between [slow]", async function () {
     this.timeout(120_000);
     const work = fc.array(step, { maxLength: 25 });
     await fc.assert(
@@ -567,7 +567,7 @@ describe("content", () => {
     );
   });
 
-  it("is eventually persisted in full", () => {
+  it("is eventually persisted in full [slow]", () => {
     fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {
         const world = new World(size);
@@ -587,7 +587,7 @@ describe("content", () => {
     );
   });
 
-  it("leaves nothing behind once the file is gone", function () {
+  it("leaves nothing behind once the file is gone [slow]", function () {
     this.timeout(120_000);
     fc.assert(
       fc.property(fc.nat(350), fc.array(step, { maxLength: 15 }), (size, steps) => {

@@ -8,7 +8,7 @@ import {
 } from "../../../../src/lib/ids.ts";
 import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
 import {
-  shownSource,
+  visibleSource,
   isKept,
   isBlockFileLost,
   blockFileOf,
@@ -19,7 +19,7 @@ import {
   extentsOf,
   garbageBefore,
   isLost,
-  keptPage,
+  heldBlockFilesPage,
   lostFilesOf,
 } from "../../../../src/master/reads/listings.ts";
 import {
@@ -58,7 +58,7 @@ const everything = { from: 0, to: 10_000 };
 async function shownExtents(machine: Machine, inode: InodeId): Promise<string[]> {
   const stored = await extentsOf(machine.state, inode, everything);
   const range = { ...everything, blockSizeBytes };
-  const extents = withSource(stored, shownSource(machine.inode(inode)), range);
+  const extents = withSource(stored, visibleSource(machine.inode(inode)), range);
   return extents.map(
     (each) =>
       `${String(each.fileOffset)}+${String(each.length)}@${String(each.writeId)}.${String(each.blockIndex)}.${String(each.offset)}`,
@@ -175,9 +175,10 @@ describe("commit", () => {
       wanted: 2,
     });
     assert.ok(isKept(machine.state, { worker, inode, writeId }));
-    assert.deepEqual(await keptPage(machine.state, worker, { after: undefined, limit: 9 }), [
-      { inode, writeId },
-    ]);
+    assert.deepEqual(
+      await heldBlockFilesPage(machine.state, worker, { after: undefined, limit: 9 }),
+      [{ inode, writeId }],
+    );
   });
 
   it("is fenced by lease and version", () => {

@@ -53,7 +53,7 @@ interface File {
 }
 
 describe("holders", () => {
-  it("match a reference model as workers join, fail, leave and lose replicas", async () => {
+  it("match a reference model as workers join, fail, leave and lose replicas [slow]", async () => {
     await followsModel(step, () => {
       const driver = new Driver();
       const { machine } = driver;
@@ -65,7 +65,7 @@ describe("holders", () => {
       const forgotten = new Set<WorkerId>();
       const files: File[] = [];
       const idOf = (place: number) => ids.get(place) ?? (99 as WorkerId);
-      const isStaying = (id: WorkerId) => live.has(id) && !drained.has(id);
+      const acceptsNewReplicas = (id: WorkerId) => live.has(id) && !drained.has(id);
 
       const apply = (step: Step): void => {
         switch (step.kind) {
@@ -90,7 +90,7 @@ describe("holders", () => {
           case "drain":
           case "stay": {
             const [id, end] = [idOf(step.worker), step.kind === "stay"];
-            const isLast = ![...live].some((each) => each !== id && isStaying(each));
+            const isLast = ![...live].some((each) => each !== id && acceptsNewReplicas(each));
             const code = !end && !drained.has(id) && isLast ? "Unavailable" : "done";
             const answer = driver.answer({ kind: "drainWorker", worker: id, end });
             assert.equal(answer, ids.has(step.worker) ? code : "NotFound");
@@ -166,7 +166,7 @@ describe("holders", () => {
             const result = driver.run({
               ...{ kind: "addHolder", worker: id, blockFiles },
             });
-            if (!isStaying(id)) {
+            if (!acceptsNewReplicas(id)) {
               assert.equal(result.ok || result.code, ids.has(step.worker) ? "Stale" : "NotFound");
               return;
             }

@@ -6,7 +6,7 @@ import { firstIdOf } from "../../../../src/master/state/core/keys.ts";
 import {
   blockFileOf,
   isBlockFileLost,
-  isStaying,
+  acceptsNewReplicas,
   liveHoldersOf,
   workerOf,
 } from "../../../../src/master/state/core/queries.ts";
@@ -93,11 +93,14 @@ describe("new holders", () => {
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "workerLost", worker: a });
     machine.worker("a");
-    assert.deepEqual([isStaying(machine.state, a), isStaying(machine.state, b)], [false, true]);
+    assert.deepEqual(
+      [acceptsNewReplicas(machine.state, a), acceptsNewReplicas(machine.state, b)],
+      [false, true],
+    );
     assert.equal(add(c), 1);
     assert.deepEqual(holders(), [b, c]);
     machine.done({ kind: "drainWorker", worker: a, end: true });
-    assert.equal(isStaying(machine.state, a), true);
+    assert.equal(acceptsNewReplicas(machine.state, a), true);
     machine.refused("NotFound", { kind: "drainWorker", worker: 99 as WorkerId, end: false });
   });
 
@@ -141,7 +144,7 @@ describe("new holders", () => {
     );
   });
 
-  it("never cause the last replica to be dropped", () => {
+  it("never cause the last replica to be dropped [slow]", () => {
     const worker = fc.nat(3);
     const step = fc.oneof(
       fc.record({ kind: fc.constantFrom("lose", "return", "wipe"), worker }),
@@ -210,8 +213,8 @@ class World {
   /** Copies the data to the worker from another replica. */
   copy(of: number): void {
     const worker = this.workers[of]!;
-    const isThere = [...this.holders].some((holder) => this.#isLive(holder));
-    if (!this.#isLive(worker) || !isThere) return;
+    const fitsBelowWatermark = [...this.holders].some((holder) => this.#isLive(holder));
+    if (!this.#isLive(worker) || !fitsBelowWatermark) return;
     this.holders.add(worker);
     this.copied.add(worker);
   }

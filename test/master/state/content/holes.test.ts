@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { replaceLimit } from "../../../../src/master/state/content/extent-rows.ts";
-import { shownSource } from "../../../../src/master/state/core/queries.ts";
+import { visibleSource } from "../../../../src/master/state/core/queries.ts";
 import {
   blockSizeBytes,
   commitCommand,
@@ -80,10 +80,10 @@ describe("Holes in files", () => {
     const holders = [machine.worker("one")];
     const of = { inode, writeId: writeId!, size: 250, extents, holders, release: true };
     machine.done(commitCommand(of), session);
-    assert.equal(shownSource(machine.inode(inode))?.end, 250);
+    assert.equal(visibleSource(machine.inode(inode))?.end, 250);
     const { holes, persistence } = punch(inode, 120, 180);
     assert.deepEqual([holes, persistence], [60, "pending"]);
-    assert.equal(shownSource(machine.inode(inode)), undefined);
+    assert.equal(visibleSource(machine.inode(inode)), undefined);
     const large = machine.at("/m/large").id;
     machine.refused("NotSupported", { kind: "punch", inode: large, from: 0, to: 5 }, session);
   });
@@ -97,7 +97,7 @@ describe("Holes in files", () => {
     machine.done(commitCommand(of), session);
     assert.equal(punch(inode, 250, 290).holes, 40);
     assert.equal(machine.inode(inode).extentCount, 0);
-    assert.equal(shownSource(machine.inode(inode))?.end, 250);
+    assert.equal(visibleSource(machine.inode(inode))?.end, 250);
     assert.equal(punch(inode, 0, 290).holes, 290);
     assert.equal(machine.inode(inode).source, undefined);
   });

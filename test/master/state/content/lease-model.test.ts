@@ -150,7 +150,7 @@ class Clients {
 }
 
 describe("leases and holds", () => {
-  it("match a reference model as clients retry, return and leave", async () => {
+  it("match a reference model as clients retry, return and leave [slow]", async () => {
     await followsModel(step, () => {
       const clients = new Clients();
       const model = new Model(clients.inodes);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
-import { RowsAhead } from "../../../../src/master/state/prefetch.ts";
+import { PrefetchPlan } from "../../../../src/master/state/prefetch.ts";
 import type { Metastore } from "../../../../src/master/metastore/types.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { asSent, type Machine } from "../machine-fixture.ts";
@@ -32,7 +32,7 @@ export async function follow<Store extends Metastore>(
   while (store.appliedIndex < machine.index) {
     const index = store.appliedIndex + 1;
     const entry = machine.entries[index - 1]!;
-    const ahead = new RowsAhead(entry);
+    const ahead = new PrefetchPlan(entry);
     await store.readAhead(ahead.named());
     const ranges = rangesOf(entry, store);
     await store.load(ranges);

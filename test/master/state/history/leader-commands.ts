@@ -4,7 +4,7 @@ import { decode } from "../../../../src/lib/codec/schema.ts";
 import { decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
 import {
   clearingOfKey,
-  blockFileOfKept,
+  blockFileOfKey,
   extentRange,
   firstIdOf,
   inodeAtEnd,
@@ -83,11 +83,11 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   holderGone: (present) => {
     const worker = present.id(present.workers());
     const kept = present.keys("kept/").filter((key) => firstIdOf(key) === worker);
-    return { kind: "holderGone", worker, blockFiles: present.some(kept, 5).map(blockFileOfKept) };
+    return { kind: "holderGone", worker, blockFiles: present.some(kept, 5).map(blockFileOfKey) };
   },
   addHolder: (present) => {
     const blockFiles = present.some(present.keys("kept/"), 5).map((key) => {
-      const { inode, writeId } = blockFileOfKept(key);
+      const { inode, writeId } = blockFileOfKey(key);
       const { size } = blockFileOf(present.machine.state, inode, writeId)!;
       return { inode, writeId, size: present.once(5) ? 1 : size };
     });
@@ -288,7 +288,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
 function stagingAmong(present: Present, table: "kept/" | "staging/") {
   const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
     .some(present.keys(table), 5)
-    .map(blockFileOfKept);
+    .map(blockFileOfKey);
   const fresh = stagingPath(String(present.machine.index).padStart(36, "0"));
   return { ...id, path: stagingOf(present.machine.state, id)?.path ?? fresh };
 }

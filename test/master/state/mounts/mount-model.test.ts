@@ -162,7 +162,7 @@ function isInBucket({ uri }: Mounted): boolean {
 }
 
 describe("changes of mounts", () => {
-  it("match a reference model and are rejected on overlap or pending write-back", async () => {
+  it("match a reference model and are rejected on overlap or pending write-back [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -461,7 +461,7 @@ describe("the mount table", () => {
     });
   });
 
-  it("agrees with a plain table through any mounts, updates and unmounts", () => {
+  it("agrees with a plain table through any mounts, updates and unmounts [slow]", () => {
     const stores = ["file:///a", "file:///a/b", "file:///c", "s3://b", "s3://b/p"];
     const name = fc.constantFrom("m1", "m2", "m3");
     const flag = fc.option(fc.boolean(), { nil: undefined });

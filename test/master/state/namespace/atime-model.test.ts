@@ -122,7 +122,7 @@ class Model {
 }
 
 describe("access times", () => {
-  it("match a reference model whenever reads are reported", async () => {
+  it("match a reference model whenever reads are reported [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -54,7 +54,7 @@ function move(from: readonly [InodeId, string], to: readonly [InodeId, string]):
 describe("the depth of a tree", function () {
   this.timeout(60_000);
 
-  it("is limited to 1,024 levels or 8 KiB for new directories, but not files", () => {
+  it("is limited to 1,024 levels or 8 KiB for new directories, but not files [slow]", () => {
     for (const [name, levels] of [
       ["d", 1024],
       [long, longLevels],
@@ -135,7 +135,7 @@ describe("the depth of a tree", function () {
     machine.refused("NameTooLong", { kind: "mount", parent: lowest, name: "m", ...mount });
   });
 
-  it("limits loading, which reports deeper UFS entries and leaves them intact", () => {
+  it("limits loading, which reports deeper UFS entries and leaves them intact [slow]", () => {
     const machine = Machine.make();
     let at: InodeId = rootInodeId;
     for (let i = 0; i < maxMovedDepth / depthOfName(long); i++) {
@@ -176,7 +176,7 @@ describe("the depth of a tree", function () {
     );
   });
 
-  it("stays within the limit and is tracked by ancestors under random operations", async () => {
+  it("stays within the limit and is tracked by ancestors under random operations [slow]", async () => {
     const step = fc.record({
       kind: fc.constantFrom(
         "mkdir",
@@ -251,7 +251,7 @@ describe("the cost of depth", function () {
   const numbers = Array.from({ length: count }, (_, i) => i);
 
   for (const hasQuota of [false, true]) {
-    it(`is paid once for the commands of an entry${hasQuota ? ", under a quota too" : ""}`, () => {
+    it(`is paid once for the commands of an entry${hasQuota ? ", under a quota too" : ""} [slow]`, () => {
       const costs = [8, 1000].map((levels) => {
         const machine = Machine.make();
         machine.isChecked = false;

@@ -188,7 +188,7 @@ describe("write-back of an exchange", () => {
     return { machine, store, root: "/m" };
   }
 
-  it("puts each object under its new name despite retries and interruptions", () => {
+  it("puts each object under its new name despite retries and interruptions [slow]", () => {
     fc.assert(
       fc.property(
         fc.array(pair, { minLength: 1, maxLength: 4 }),

@@ -271,7 +271,7 @@ function compare(machine: Machine, node: Node): void {
 }
 
 describe("metadata of inodes", () => {
-  it("matches a reference model on all masters, with idempotent retries and no leaks", async () => {
+  it("matches a reference model on all masters, with idempotent retries and no leaks [slow]", async () => {
     const steps = fc.array(fc.record({ step, retries: fc.nat(1), reaps: fc.nat(4) }), {
       minLength: 1,
       maxLength: 40,

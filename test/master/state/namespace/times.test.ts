@@ -7,7 +7,7 @@ import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/posix/a
 import { maxAtimes } from "../../../../src/rpc/protocol/client-commands.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller, Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
-import { isLater, lagsBehind, minus } from "../../../../src/rpc/posix/relatime.ts";
+import { isLater, needsAtimeUpdate, minus } from "../../../../src/rpc/posix/relatime.ts";
 import {
   commitCommand,
   createCommand,
@@ -315,7 +315,7 @@ describe("access times", () => {
           nanos(atime) <= nanos(mtime) ||
           nanos(atime) <= nanos(ctime) ||
           nanos(now) - nanos(atime) >= 86_400_000_000_000n;
-        assert.equal(lagsBehind({ atime, mtime, ctime }, now), wanted);
+        assert.equal(needsAtimeUpdate({ atime, mtime, ctime }, now), wanted);
         assert.equal(isLater(atime, mtime), nanos(atime) > nanos(mtime));
         const ms = now.nsec % 100_000;
         assert.equal(nanos(minus(now, ms)), nanos(now) - BigInt(ms) * 1_000_000n);

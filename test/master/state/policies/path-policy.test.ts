@@ -172,7 +172,7 @@ describe("policies on paths", () => {
 });
 
 describe("effective policies", () => {
-  it("match a naive ancestor walk under random changes", function () {
+  it("match a naive ancestor walk under random changes [slow]", function () {
     this.timeout(180_000);
     const place = fc.constantFrom("/a", "/b", "/a/c", "/b/d");
     const key = fc.constantFrom("writeReplicas", "ttl");

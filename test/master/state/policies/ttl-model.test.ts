@@ -142,7 +142,7 @@ class Model {
 }
 
 describe("TTLs", () => {
-  it("match a reference model and expire nothing while the clock is untrusted", async () => {
+  it("match a reference model and expire nothing while the clock is untrusted [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -225,7 +225,7 @@ describe("a TTL", () => {
     machine.refused("NotDirectory", { ...late, directory: machine.at("/b").id } as Command);
   });
 
-  it("matches a full scan under random changes", function () {
+  it("matches a full scan under random changes [slow]", function () {
     this.timeout(60_000);
     const directory = fc.constantFrom("/a", "/b", "/a/c");
     const file = fc.constantFrom("x", "y");

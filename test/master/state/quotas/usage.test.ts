@@ -211,7 +211,7 @@ function totalsOf(machine: Machine): unknown[] {
 }
 
 describe("commands of one entry", () => {
-  it("add up, and meet quotas, as they would in entries of their own", async function () {
+  it("add up, and meet quotas, as they would in entries of their own [slow]", async function () {
     this.timeout(120_000);
     const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 8 }), { maxLength: 12 });
     await fc.assert(

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
-import { storedAnswers } from "../../../../src/master/state/core/model.ts";
+import { storedResponses } from "../../../../src/master/state/core/model.ts";
 import { sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { sequenceWindow } from "../../../../src/master/state/sessions/session-table.ts";
 import { hasCode } from "../../../../src/lib/errors.ts";
@@ -79,7 +79,7 @@ describe("exactly once", () => {
     assert.deepEqual(first, { ok: false, code: "OfALaterVersion", detail: "why" });
     machine.apply(requestOf([create("a")], { session, sequence: 2 }));
     const [row] = machine.state.entries("answers/");
-    const [stored] = decode(storedAnswers, row![1], "row");
+    const [stored] = decode(storedResponses, row![1], "row");
     assert.deepEqual(stored!.results, [first]);
     assert.throws(
       () => unwrap(first, "Cannot mount"),

@@ -119,7 +119,7 @@ function rangeOf({ from, length }: { readonly from: number; readonly length: num
 }
 
 describe("locks on a file", () => {
-  it("are granted, queued and rejected as in a reference model", async () => {
+  it("are granted, queued and rejected as in a reference model [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

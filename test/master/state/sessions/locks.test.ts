@@ -94,7 +94,7 @@ describe("Locks on files", () => {
     assert.ok(reads < 10, `${reads} reads`);
   });
 
-  it("that split a range wait until the lock limit allows it", () => {
+  it("that split a range wait until the lock limit allows it [slow]", () => {
     machine.isChecked = false;
     for (let i = 0; i < 1022; i++) machine.done(lock({ owner: `o${i}`, from: i, to: i + 1 }), ann);
     const shared = { isExclusive: false } as const;
@@ -146,7 +146,7 @@ describe("Locks on files", () => {
     assert.equal(machine.state.read(session, sessionKey(ann))?.waits, undefined);
   });
 
-  it("are limited per file, including waits and splits", () => {
+  it("are limited per file, including waits and splits [slow]", () => {
     machine.isChecked = false;
     const all = Array.from({ length: maxHeld - 1 }, (_, i) => {
       return lock({ owner: "p", from: 2 * i, to: 2 * i + 1 });

@@ -43,9 +43,9 @@ class Model {
     const parent = this.#directory;
     if (step.kind === "unlink") {
       const unlink = { kind: "unlink", parent, name: step.name, held: false } as const;
-      const isThere = this.#named.delete(step.name);
-      assert.equal(driver.answer(unlink, this.#session), isThere ? "done" : "NotFound");
-      if (isThere) this.#queue("removal");
+      const fitsBelowWatermark = this.#named.delete(step.name);
+      assert.equal(driver.answer(unlink, this.#session), fitsBelowWatermark ? "done" : "NotFound");
+      if (fitsBelowWatermark) this.#queue("removal");
     } else if (step.kind === "mkdir") {
       const mkdir = createCommand(parent, `dir${this.#ever.length}`, { fileKind: "directory" });
       assert.equal(driver.answer(mkdir, this.#session), "done");
@@ -79,7 +79,7 @@ class Model {
 }
 
 describe("UFS deletes", () => {
-  it("match a reference set despite batched and duplicate completions", async () => {
+  it("match a reference set despite batched and duplicate completions [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -195,7 +195,7 @@ async function compare(machine: Machine, node: Node): Promise<void> {
 }
 
 describe("the namespace", () => {
-  it("behaves like a plain tree, answers retries as before, and is equal on all masters", async function () {
+  it("behaves like a plain tree, answers retries as before, and is equal on all masters [slow]", async function () {
     this.timeout(60_000);
     const steps = fc.array(fc.record({ step, retries: fc.nat(1), settles: fc.nat(5) }), {
       minLength: 1,

@@ -192,7 +192,7 @@ describe("an operation on a tree", () => {
     assert.deepEqual(codes, ["InvalidArgument", "InvalidArgument", "NotFound"]);
   });
 
-  it("visits every inode of a static tree with any step size", () => {
+  it("visits every inode of a static tree with any step size [slow]", () => {
     fc.assert(
       fc.property(
         fc.array(fc.tuple(fc.nat(30), fc.boolean()), { minLength: 1, maxLength: 40 }),

@@ -315,7 +315,7 @@ function end({ open, onTheWay, policy: of }: Work): void {
 }
 
 describe("work on trees", () => {
-  it("matches a reference model under concurrency, cancellation, failures and duplicates", async () => {
+  it("matches a reference model under concurrency, cancellation, failures and duplicates [slow]", async () => {
     await followsModel(step, () => new Model());
   });
 });

@@ -16,10 +16,10 @@ import {
   mountsOf,
   pathInUfs,
   pathOf,
-  shownSource,
+  visibleSource,
   touchesPath,
   ufsPathOf,
-  refusalOf,
+  writebackErrorOf,
 } from "../../../../src/master/state/core/queries.ts";
 import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
 import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
@@ -170,7 +170,7 @@ describe("written data", () => {
     assert.equal(file.source!.fingerprint, "second");
     const stored = await extentsOf(machine.state, inode, { from: 0, to: 300 });
     const range = { from: 0, to: 300, blockSizeBytes };
-    const extents = withSource(stored, shownSource(file), range);
+    const extents = withSource(stored, visibleSource(file), range);
     const names = extents.map((each) => each.writeId);
     const source = file.source!.writeId;
     assert.notEqual(source, original, "blocks of the new object are other blocks");
@@ -350,7 +350,7 @@ describe("write-back operations", () => {
     assert.equal(machine.inode(inode).source!.fingerprint, "one");
   });
 
-  it("are queued only for changes, for a bounded number of links per entry", () => {
+  it("are queued only for changes, for a bounded number of links per entry [slow]", () => {
     const machine = Machine.make();
     machine.isChecked = false;
     const directory = machine.mkdir("/d").inode;
@@ -460,7 +460,7 @@ describe("write-back operations", () => {
     const session = machine.openSession();
     const holders = [machine.worker("w")];
     const { inode } = machine.write("/f", 10, { holders, session });
-    const refusal = () => refusalOf(machine.state, machine.inode(inode));
+    const refusal = () => writebackErrorOf(machine.state, machine.inode(inode));
     assert.equal(refusal(), undefined);
     const [{ id }] = machine.pending() as [WritebackOp];
     machine.done({ kind: "ufsFailed", op: id, error: "too many holes", attempts: 5 });

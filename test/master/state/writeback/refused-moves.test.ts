@@ -191,7 +191,7 @@ class World {
 }
 
 describe("a rename rejected by the UFS", () => {
-  it("can be discarded, and nothing is lost by it, whatever was queued behind it", function () {
+  it("can be discarded, and nothing is lost by it, whatever was queued behind it [slow]", function () {
     this.timeout(120_000);
     fc.assert(
       fc.property(

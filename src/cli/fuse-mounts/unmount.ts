@@ -3,12 +3,12 @@ import { execFile } from "node:child_process";
 import { sleep } from "../../lib/clock.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { isOfWeir, mountAt, mountTable } from "../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt, mountTable } from "../../lib/os/mount-table.ts";
 import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.ts";
 import { shellWord } from "../shell-word.ts";
 import { abortConnection } from "../start/mounts.ts";
 import { usersOfMount } from "./mount-users.ts";
-import type { SeenMount } from "./seen-mount.ts";
+import type { FuseMountStatus } from "./list.ts";
 
 const toolTimeoutMs = 5000;
 const exitTimeoutMs = 15_000;
@@ -19,7 +19,10 @@ const maxNamed = 5;
  * detached lazily. Bind mounts of the same file system keep working.
  * @throws WeirError `Busy` naming its users; `DeadlineExceeded` if the process does not exit
  */
-export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): Promise<void> {
+export async function unmountAndWait(
+  mount: FuseMountStatus,
+  { lazy }: { lazy: boolean },
+): Promise<void> {
   const { directory, state, pid } = mount;
   const served = pid === undefined ? undefined : identify(pid);
   // Pending requests would hang forever if another process inherited the FUSE descriptor.
@@ -39,9 +42,9 @@ export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): P
   if (countAt(directory) >= before) throw await inUse(directory);
   // Dead mounts stack up when one is mounted over.
   if (state === "dead" && countAt(directory) > 0 && (await isDeadMount(directory))) {
-    await takeAway(mount, { lazy });
+    await unmountAndWait(mount, { lazy });
   }
-  if (mountTable().some((each) => isOfWeir(each) && each.device === device)) return;
+  if (mountTable().some((each) => isWeirMount(each) && each.device === device)) return;
   // Open files would otherwise keep the mount process alive.
   if (lazy && served !== undefined) signalProcess(served, "SIGTERM");
   const endMs = performance.now() + exitTimeoutMs;
@@ -58,7 +61,7 @@ export async function takeAway(mount: SeenMount, { lazy }: { lazy: boolean }): P
 
 /** Counts the Weir mounts stacked on a directory. */
 function countAt(directory: string): number {
-  return mountTable().filter((each) => isOfWeir(each) && each.mountPoint === directory).length;
+  return mountTable().filter((each) => isWeirMount(each) && each.mountPoint === directory).length;
 }
 
 async function inUse(directory: string): Promise<WeirError> {

@@ -3,12 +3,12 @@ import { realpath } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
-import { isOfWeir, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
+import { isWeirMount, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
 import { shellWord } from "../shell-word.ts";
 
 const attemptTimeoutMs = 1000;
 
-export interface SeenMount {
+export interface FuseMountStatus {
   readonly directory: string;
   /** The source field of the kernel's mount table. */
   readonly source: string;
@@ -25,8 +25,8 @@ export interface SeenMount {
 }
 
 /** Returns all Weir mounts, oldest first. */
-export async function seenMounts(): Promise<SeenMount[]> {
-  const mounts = mountTable().filter(isOfWeir);
+export async function listFuseMounts(): Promise<FuseMountStatus[]> {
+  const mounts = mountTable().filter(isWeirMount);
   const served = await servedMounts(mounts);
   // A dead mount that was mounted over is removed with the one above it.
   const visible = mounts.filter(
@@ -37,7 +37,7 @@ export async function seenMounts(): Promise<SeenMount[]> {
   return Promise.all(visible.map((each) => inspect(each, served.get(each.device))));
 }
 
-async function inspect(mounted: Mounted, pid: number | undefined): Promise<SeenMount> {
+async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseMountStatus> {
   const { mountPoint: directory, source, device } = mounted;
   const cleaning = `weir fuse umount ${shellWord(directory)}`;
   if (pid === undefined) {

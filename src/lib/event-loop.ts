@@ -4,7 +4,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 let last: Promise<unknown> = Promise.resolve();
 
 /** Resolves for one caller per event loop iteration, so that heartbeats can run in between. */
-export async function ownTurn(): Promise<void> {
+export async function ownLoopIteration(): Promise<void> {
   last = last.then(() => nextTurn());
   await last;
 }

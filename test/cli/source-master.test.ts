@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { MasterView } from "../../src/client/admin/cluster-view.ts";
-import { bestSource } from "../../src/cli/whole-state-source.ts";
+import { bestSource } from "../../src/cli/source-master.ts";
 
 function master(
   name: string,

@@ -75,6 +75,7 @@ export function checkBytes(history: readonly BytesOperation[]): BytesViolation[]
     for (; byReturn[returned]!.returnedNs < reading.calledNs; returned++) {
       seen.get(byReturn[returned]!)?.();
     }
+    if (isPartialFile(reading, history)) continue;
     const found = versionsOf(nameAt(reading.input.path), reading);
     if (found.length === 0) report(reading, explain(nameAt(reading.input.path), reading));
     // What might be of several files says nothing of any.
@@ -107,6 +108,19 @@ function change(nameAt: (path: string) => Name, operation: BytesOperation, input
     made.add(others, when);
     name.files.add([made], when);
   }
+}
+
+/** Whether a read found `NAME.partial-N` with the first pieces of a failed overwrite of `NAME`. */
+function isPartialFile(reading: BytesReading, history: readonly BytesOperation[]): boolean {
+  const path = /^(.*)\.partial-\d+$/.exec(reading.input.path)?.[1];
+  if (path === undefined) return false;
+  return history.some(
+    ({ input, result }) =>
+      input.kind === "write" &&
+      input.path === path &&
+      result.kind !== "ok" &&
+      contentsAfter([], input).some((content) => difference(content, reading) === undefined),
+  );
 }
 
 function contentsAfter(

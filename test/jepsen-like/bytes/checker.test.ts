@@ -256,3 +256,16 @@ function changeIn(files: Map<string, Content>, input: BytesInput): void {
   else files.delete(input.path);
   if (input.kind === "rename") files.set(input.to, content);
 }
+
+describe("a partial file", () => {
+  it("is accepted only with the bytes of a failed overwrite", () => {
+    const violations = (result: BytesResult, content: Content) =>
+      checkBytes([
+        operation(write([one, two]), result, [0, 1]),
+        operation({ ...whole, path: `${path}.partial-7` }, bytes(content), [2, 3], lastReader),
+      ]).length;
+    assert.equal(violations(unknown, [one]), 0);
+    assert.equal(violations(unknown, [two]), 1);
+    assert.equal(violations(done, [one]), 1);
+  });
+});

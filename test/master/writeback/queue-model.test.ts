@@ -402,7 +402,7 @@ async function check(
     needNoStrayBases(world);
     checkInvariants(world.machine.state);
   } catch (thrown) {
-    throw new Error(`with EFFECT_SEED=${String(seed)} EFFECT_SEEDS=1: ${String(thrown)}`, {
+    throw new Error(`with WRITEBACK_SEED=${String(seed)} WRITEBACK_SEEDS=1: ${String(thrown)}`, {
       cause: thrown,
     });
   } finally {
@@ -454,7 +454,7 @@ async function checkWithOutsider(seed: number): Promise<number> {
     checkInvariants(machine.state);
     return machine.state.entries("conflict/").length;
   } catch (cause) {
-    throw new Error(`with EFFECT_SEED=${seed} EFFECT_SEEDS=1: ${String(cause)}`, { cause });
+    throw new Error(`with WRITEBACK_SEED=${seed} WRITEBACK_SEEDS=1: ${String(cause)}`, { cause });
   } finally {
     world.end();
   }
@@ -481,8 +481,8 @@ interface Conditions {
 }
 
 describe("write-back operations under faults", () => {
-  const seeds = Number(process.env["EFFECT_SEEDS"] ?? 12);
-  const first = Number(process.env["EFFECT_SEED"] ?? 1);
+  const seeds = Number(process.env["WRITEBACK_SEEDS"] ?? 12);
+  const first = Number(process.env["WRITEBACK_SEED"] ?? 1);
 
   it("A7: make the UFS converge to the namespace [slow]", async function () {
     this.timeout(300_000);

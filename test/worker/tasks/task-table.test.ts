@@ -91,7 +91,7 @@ describe("a worker's task table", () => {
     take(1, [deletion(1)]);
     await turn();
     let landed: () => void = () => undefined;
-    attemptAt(0).outlives(new Promise<void>((resolve) => (landed = resolve)));
+    attemptAt(0).onStillRunning(new Promise<void>((resolve) => (landed = resolve)));
     attempts[0]!.end({ kind: "failed", taskId: 1, code: "DeadlineExceeded", message: "late" });
     await turn();
     assert.equal((tasks.results(9)[0] as { isStillRunning?: boolean }).isStillRunning, true);

@@ -98,7 +98,7 @@ describe("a persist that completed but was never reported", () => {
       const op = 1 as WritebackOpId;
       const result = await executor.execute(
         { kind: "writebackOp", taskId: 1, op, mount, action },
-        { signal: never, permit: () => undefined, outlives: () => undefined },
+        { signal: never, permit: () => undefined, onStillRunning: () => undefined },
       );
       assert.equal(result.kind, "ufsDone", JSON.stringify(result));
     };

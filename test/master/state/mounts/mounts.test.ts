@@ -138,7 +138,7 @@ describe("the mount table", () => {
       it(`${overlaps ? "refuses" : "takes"} ${second} beside ${first}`, () => {
         mount("one", first);
         const other = mountCommand("two", second);
-        if (overlaps) assert.match(machine.refused("Busy", other), /mounted at "\/one": .*wanted/);
+        if (overlaps) assert.match(machine.refused("Busy", other), /mounted at "\/one": .*make both read-only/);
         else machine.done(other);
       });
     }
@@ -262,7 +262,7 @@ describe("the mount table", () => {
       const inside = layer("cold", "file:///hot/below");
       assert.match(
         machine.refused("Busy", unionOf([hot, inside])),
-        /^"file:\/\/\/hot" contains "file:\/\/\/hot\/below", another layer: .* or --overlap$/,
+        /^"file:\/\/\/hot" contains "file:\/\/\/hot\/below", another layer: .* or use --overlap$/,
       );
       assert.match(
         machine.refused("Busy", mountCommand("n", "s3://b/p")),

@@ -1,13 +1,13 @@
 /**
- * Bugs that fault runs must find: each breaks a promise of the whole system in a way that needs a cluster, and most of them a fault,
- * to be seen. Some are planted for suites as well (test/mutation/), where they have their names and places from.
+ * Bugs that the fault tests must detect. Each violates a cluster-wide guarantee, usually only
+ * under a fault. Some are shared with the mutation tests in test/mutation/.
  */
 import { allMutants } from "../../test/mutation/all.ts";
 import type { Bug } from "../../test/mutation/mutant.ts";
 
 export interface PlantedBug {
   readonly bug: Bug;
-  /** What sees it, under which faults. */
+  /** The workload that detects the bug under the faults in `nemesis`. */
   readonly workload: string;
   readonly nemesis: string;
 }
@@ -15,75 +15,86 @@ export interface PlantedBug {
 export const plantedBugs: readonly PlantedBug[] = [
   // Masters
   {
-    bug: mutant("answers reads without asking a quorum"),
-    ...{ workload: "creates", nemesis: "cut-leader,pause-leader" },
+    bug: mutant("serves reads without confirming leadership"),
+    workload: "creates",
+    nemesis: "cut-leader,pause-leader",
   },
   {
     bug: {
-      name: "acknowledges what no other master has",
+      name: "commits entries without replicating them",
       file: "src/raft/replication.ts",
       find: "id === state.id ? state.durableIndex : (state.progress.get(id)?.match ?? 0),",
       replace: "state.durableIndex,",
     },
-    ...{ workload: "creates", nemesis: "cut-leader,kill-leader" },
+    workload: "creates",
+    nemesis: "cut-leader,kill-leader",
   },
   {
-    bug: mutant("takes a write of the thread for durable that is in the page cache"),
-    ...{ workload: "creates", nemesis: "cut-power" },
+    bug: mutant("treats an unsynced write by the journal thread as durable"),
+    workload: "creates",
+    nemesis: "cut-power",
   },
   {
-    bug: mutant("keeps a conflicting suffix"),
-    ...{ workload: "creates", nemesis: "cut-leader,pause-leader" },
+    bug: mutant("keeps a conflicting log suffix"),
+    workload: "creates",
+    nemesis: "cut-leader,pause-leader",
   },
   {
     bug: {
-      name: "sends heartbeats that are blind to what a follower has missed in a partition",
+      name: "sends a commit index beyond the follower's match index",
       file: "src/raft/replication.ts",
       find: '{ kind: "heartbeat", commit, readToken',
       replace: '{ kind: "heartbeat", commit: state.commitIndex, readToken',
     },
-    ...{ workload: "creates", nemesis: "cut-leader" },
+    workload: "creates",
+    nemesis: "cut-leader",
   },
   {
     bug: {
-      name: "replaces a file that it was told not to",
+      name: "ignores the no-replace flag of a rename",
       file: "src/master/state/namespace/commands.ts",
       find: "if (targetEdge !== undefined && command.noReplace) {",
       replace: "if (targetEdge !== undefined && command.noReplace && exchanges) {",
     },
-    ...{ workload: "names", nemesis: "none" },
+    workload: "names",
+    nemesis: "none",
   },
   {
     bug: {
-      name: "mounts a store in two places",
+      name: "mounts a UFS at two paths",
       file: "src/master/state/mounts/commands.ts",
-      find: "if (how === undefined) continue;",
-      replace: "if (how === undefined || itself === undefined) continue;",
+      find: "if (overlap === undefined) continue;",
+      replace: "if (overlap === undefined || itself === undefined) continue;",
     },
-    ...{ workload: "mounts", nemesis: "none" },
+    workload: "mounts",
+    nemesis: "none",
   },
   // Clients
   {
-    bug: mutant("executes a request a second time"),
-    ...{ workload: "sessions", nemesis: "kill-leader" },
+    bug: mutant("executes a retried request twice"),
+    workload: "sessions",
+    nemesis: "kill-leader",
   },
   {
     bug: {
-      name: "forgets the sessions when another master leads",
+      name: "expires all sessions after a leader change",
       file: "src/master/runtime/housekeeping.ts",
-      find: "(of.closing || of.expiresAtMs <= now)",
+      find: "(session.closing || session.expiresAtMs <= now)",
       replace:
-        "(of.closing || this.#options.clock.monotonicMs() - this.#options.leaderTerm.sinceMs < 1000)",
+        "(session.closing || this.#options.clock.monotonicMs() - this.#options.leaderTerm.sinceMs < 1000)",
     },
-    ...{ workload: "sessions", nemesis: "kill-leader" },
+    workload: "sessions",
+    nemesis: "kill-leader",
   },
   {
-    bug: mutant("keeps the first commands of an atomic request of which a later one is refused"),
-    ...{ workload: "register", nemesis: "none" },
+    bug: mutant("applies part of a rejected atomic request"),
+    workload: "register",
+    nemesis: "none",
   },
   {
-    bug: mutant("lets others read what somebody has locked to write"),
-    ...{ workload: "locks", nemesis: "none" },
+    bug: mutant("grants a read lock that conflicts with a write lock"),
+    workload: "locks",
+    nemesis: "none",
   },
   // FUSE
   {
@@ -93,7 +104,8 @@ export const plantedBugs: readonly PlantedBug[] = [
       find: "else this.#replace(server, this.#device, reason);",
       replace: "else this.stop();",
     },
-    ...{ workload: "descriptors", nemesis: "kill-fuse" },
+    workload: "descriptors",
+    nemesis: "kill-fuse",
   },
   {
     bug: {
@@ -102,17 +114,19 @@ export const plantedBugs: readonly PlantedBug[] = [
       find: "isDirty: state.isDirty || failed.includes(handle)",
       replace: "isDirty: false",
     },
-    ...{ workload: "descriptors", nemesis: "kill-fuse" },
+    workload: "descriptors",
+    nemesis: "kill-fuse",
   },
   // Jobs
   {
     bug: {
-      name: "commits what a job has made a second time as if it were the first",
+      name: "gives a recomputed output a new version",
       file: "src/master/state/lineage-commands.ts",
-      find: "const version = of.committed ? file.version : file.version + 1;",
+      find: "const version = lineage.committed ? file.version : file.version + 1;",
       replace: "const version = file.version + 1;",
     },
-    ...{ workload: "lineage", nemesis: "kill-worker" },
+    workload: "lineage",
+    nemesis: "kill-worker",
   },
   // Workers
   {
@@ -122,40 +136,43 @@ export const plantedBugs: readonly PlantedBug[] = [
       find: "(await starting).prepareStop(skipWriteback.signal),",
       replace: "undefined,",
     },
-    ...{ workload: "bytes", nemesis: "reboot" },
+    workload: "bytes",
+    nemesis: "reboot",
   },
   {
     bug: {
-      name: "evicts the only copy",
+      name: "evicts the only replica",
       file: "src/worker/tiers/eviction.ts",
       find: "return !candidate.kept && isMovable(candidate);",
       replace: "return isMovable(candidate);",
     },
-    ...{ workload: "bytes", nemesis: "none" },
+    workload: "bytes",
+    nemesis: "none",
   },
   {
     bug: {
-      name: "lets a file be written to its store after it was deleted",
+      name: "writes a deleted file back to the UFS",
       file: "src/master/state/writeback/queue.ts",
-      find: 'return of.persistence !== "none" || of.persistedVersion > 0 || of.persistOp !== undefined;',
-      replace: 'return of.persistence === "persisted" || of.persistedVersion > 0;',
+      find: 'inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined',
+      replace: 'inode.persistence === "persisted" || inode.persistedVersion > 0',
     },
-    ...{ workload: "bytes", nemesis: "slow-store" },
+    workload: "bytes",
+    nemesis: "slow-store",
   },
   {
     bug: {
       name: "overwrites whatever the UFS has, without comparing it with the base version",
       file: "src/worker/writeback/executor.ts",
-      find: "const seen = await this.#checks.lookAtTarget(path);",
-      replace:
-        "const seen = await this.#checks.lookAtTarget(path); if (seen) return seen.fingerprint;",
+      find: "((await this.#checks.isOurs(seen, base)) || (await isIdentical(seen))) && seen.fingerprint",
+      replace: "seen.fingerprint",
     },
-    ...{ workload: "outside", nemesis: "slow-store" },
+    workload: "outside",
+    nemesis: "slow-store",
   },
 ];
 
 function mutant(name: string): Bug {
   const found = allMutants.find((each) => each.name === name);
-  if (found === undefined) throw new Error(`Cannot plant "${name}": no bug is called so`);
+  if (found === undefined) throw new Error(`Cannot plant "${name}": no mutant has this name`);
   return found;
 }

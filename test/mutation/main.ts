@@ -1,11 +1,9 @@
 /**
- * Proves that the suites notice what they are there for: plants known bugs, one at a time, in a throw-away copy of the
- * tree, and runs the tests that should catch each. A bug that nothing catches is a test that is missing.
+ * Mutation testing: plants known bugs, one at a time, in a temporary copy of the tree and runs
+ * the suites that should catch them. A surviving mutant indicates a missing test.
  *
- * Usage: npm run mutants -- [--only TEXT …] [--in TEXT …] [--list]
- *
- * First the suites run on the unchanged copy: a suite that fails by itself catches nothing. The exit status is 0 only
- * when every planted bug was caught.
+ * The suites must first pass on the unchanged copy. Exits with status 0 only if every mutant
+ * is caught.
  */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -20,9 +18,9 @@ const workers = 2;
 const root = resolve(import.meta.dirname, "../..");
 
 const usage = `Usage: npm run mutants -- [--only TEXT …] [--in TEXT …] [--list]
-  --only TEXT   the planted bugs whose name contains it; may be given again, for more
-  --in TEXT     of these, those in files whose path contains it; may be given again, for more
-  --list        names them, with the file that each goes to, and ends
+  --only TEXT   Select mutants whose name contains TEXT (repeatable)
+  --in TEXT     Limit the selection to source paths that contain TEXT (repeatable)
+  --list        List the selected mutants with their source files and exit
 `;
 const { values } = readCommandLine("plant bugs", usage, {
   options: {
@@ -47,7 +45,7 @@ if (wrong.length > 0) {
 }
 if (chosen.length === 0) {
   const asked = [...values.only, ...values.in].filter((text) => text !== "").join(", ");
-  refuse(`Cannot plant "${asked}": no bug is called so, or is there`, usage);
+  refuse(`Cannot plant "${asked}": no mutant matches; see --list`, usage);
 }
 
 const startedMs = performance.now();
@@ -61,10 +59,10 @@ const suites = [...new Set(chosen.flatMap((mutant) => mutant.suites))];
 const broken: string[] = [];
 await inParallel(suites, async (suite, tree) => {
   const verdict = await runSuite(tree, suite);
-  if (verdict.kind !== "passed") broken.push(`${suite}: ${wordsOf(verdict)}`);
+  if (verdict.kind !== "passed") broken.push(`${suite}: ${describeVerdict(verdict)}`);
 });
 if (broken.length > 0) {
-  process.stderr.write(`Cannot judge by suites that fail by themselves:\n${broken.join("\n")}\n`);
+  process.stderr.write(`Cannot plant bugs: these suites already fail:\n${broken.join("\n")}\n`);
   process.exit(1);
 }
 
@@ -83,27 +81,27 @@ await inParallel(chosen, async (mutant, tree) => {
   const seconds = ((performance.now() - mutantStartedMs) / 1000).toFixed(1).padStart(5);
   const sign = isCaught ? "caught  " : "SURVIVED";
   process.stdout.write(`${sign} ${seconds} s  ${mutant.name}\n`);
-  process.stdout.write(`                   ${wordsOf(verdict)}\n`);
+  process.stdout.write(`                   ${describeVerdict(verdict)}\n`);
 });
 
 const minutes = ((performance.now() - startedMs) / 60_000).toFixed(1);
 process.stdout.write(`\n${caught}/${chosen.length} planted bugs caught, in ${minutes} min\n`);
 process.exitCode = caught === chosen.length ? 0 : 1;
 
-function wordsOf(verdict: Verdict): string {
+function describeVerdict(verdict: Verdict): string {
   switch (verdict.kind) {
     case "passed":
       return "every test passed";
     case "failed":
       return `by: ${verdict.test}`;
     case "hung":
-      return "by a run that did not end in time";
+      return "by: timeout";
     case "unusable":
       return `no test ran: ${verdict.reason}`;
   }
 }
 
-/** Takes the items in order, as many at a time as there are trees, each worker in its own. */
+/** Processes the items in order, with one concurrent worker per tree. */
 async function inParallel<T>(
   items: readonly T[],
   work: (item: T, tree: string) => Promise<void>,

@@ -1,6 +1,6 @@
 /**
- * Runs one suite in a tree until its first failure. A suite is one or more test files, or `sim SEEDS STEPS`. A run in which no test
- * failed and none passed says nothing about the bug: it does not even load.
+ * Runs a suite until its first failure. A suite is a space-separated list of test files, or
+ * `sim SEEDS STEPS`. A run that executes no tests is unusable and does not catch the mutant.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
@@ -11,9 +11,9 @@ export type Verdict =
   | { readonly kind: "hung" }
   | { readonly kind: "unusable"; readonly reason: string };
 
-/** A suite here takes seconds; planted bugs may make it wait for what never comes. */
+/** Timeout per suite, because a mutant can make a test hang. */
 const budgetMs = 120_000;
-/** For a process to end by itself once a test has failed: the verdict is known. */
+/** Time allowed for the process to exit after a test has failed. */
 const lingerMs = 3000;
 
 export async function runSuite(tree: string, suite: string): Promise<Verdict> {
@@ -43,7 +43,7 @@ async function runMocha(tree: string, files: readonly string[]): Promise<Verdict
     if (kind === "pass") passed++;
     if (kind === "fail") {
       failure ??= title;
-      // What the test has left may keep its process for ever.
+      // Handles leaked by the failed test could keep the process alive.
       setTimeout(() => endGroup(child), lingerMs).unref();
     }
   });
@@ -75,7 +75,7 @@ function start(tree: string, argv: readonly string[]): ChildProcess {
   return spawn(process.execPath, argv, {
     cwd: tree,
     stdio: ["ignore", "pipe", "pipe"],
-    // A group of its own: what the tests started goes with it.
+    // A separate process group lets us kill every process that the tests started.
     detached: true,
   });
 }
@@ -101,7 +101,7 @@ async function textOf(child: ChildProcess): Promise<string> {
   return text;
 }
 
-/** Exit status of the child, or `budget` when it had to be ended; its whole group is gone afterwards. */
+/** Returns the exit status, or `budget` on timeout. Kills the child's process group either way. */
 async function waitWithin(child: ChildProcess): Promise<number | string> {
   return await new Promise((resolve) => {
     let isLate = false;
@@ -123,6 +123,6 @@ function endGroup(child: ChildProcess): void {
   try {
     process.kill(-child.pid, "SIGKILL");
   } catch {
-    // None of it is left.
+    // The group has already exited.
   }
 }

@@ -1,4 +1,4 @@
-/** Throw-away copies of the tree. Nothing installs in them, so they share the dependencies. */
+/** Temporary copies of the source tree. They share the original's node_modules. */
 import { cpSync, mkdirSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 

@@ -1,0 +1,95 @@
+/** Mutants of the block protocol, block storage and the holders of unpersisted data. */
+import type { Mutant } from "./mutant.ts";
+
+export const blockMutants: readonly Mutant[] = [
+  {
+    name: "grants read credit only when none is left",
+    file: "src/blocks/read-stream.ts",
+    find: "grantedTo - nextOffset < smallestChunkBytes",
+    replace: "grantedTo === nextOffset",
+    suites: ["test/blocks/protocol.test.ts"],
+  },
+  {
+    name: "keeps reading for a stalled client",
+    file: "src/blocks/serve-read.ts",
+    find: "await window.has(Math.min(endOffset - offset, smallestChunkBytes));",
+    replace: "",
+    suites: ["test/blocks/protocol.test.ts"],
+  },
+  {
+    name: "leaves a sender waiting for credit after its stream ends",
+    file: "src/blocks/credit.ts",
+    find: "    this.#error ??= error;\n    this.#wake?.();",
+    replace: "    this.#error ??= error;",
+    suites: ["test/blocks/credit.test.ts"],
+  },
+  {
+    name: "times out later within a write chain than at the writer",
+    file: "src/blocks/serve-write.ts",
+    find: "const options = { resumeAt, signal, degrade: true, silenceMs };",
+    replace: "const options = { resumeAt, signal, degrade: true };",
+    suites: ["test/blocks/silent-worker.test.ts"],
+  },
+  {
+    name: "reclaims block files of a version that is being read",
+    file: "src/master/state/content/block-files.ts",
+    find: "owner !== undefined && isRead(context.state, owner, record)",
+    replace: "false",
+    suites: [
+      [
+        "test/master/state/content/content.test.ts",
+        "test/master/state/content/content-cost.test.ts",
+        "test/master/state/content/content-model.test.ts",
+      ].join(" "),
+    ],
+  },
+  {
+    name: "overwrites synced block metadata with unsynced metadata",
+    file: "src/worker/storage/data-files.ts",
+    find: "blockFile.syncedRevision > 0 && !synced ? beside : main",
+    replace: "main",
+    suites: ["test/worker/storage/power-cut.test.ts"],
+  },
+  {
+    name: "trusts unsynced data after a reboot",
+    file: "src/worker/storage/recovered-block-file.ts",
+    find: "run === undefined || run === machineRun",
+    replace: "run !== machineRun + 0.5",
+    suites: ["test/worker/storage/power-cut.test.ts"],
+  },
+  {
+    name: "releases a replica that no other holder is known to have",
+    file: "src/master/handlers/workers.ts",
+    find: "return usage.references === 0 || others.some((other) => usage.holders.includes(other));",
+    replace: "return true;",
+    suites: ["test/master/handlers/workers.test.ts"],
+  },
+  {
+    name: "releases a draining holder before its replacements report their replicas",
+    file: "src/master/replication/replicator.ts",
+    find: "if (holders.filter((each) => whole.includes(each)).length < min) continue;",
+    replace: "if (holders.length < min) continue;",
+    suites: ["test/master/replication/replicator.test.ts"],
+  },
+  {
+    name: "forgets the requested replica count when a holder is lost",
+    file: "src/master/state/content/block-files.ts",
+    find: "wanted: wanted ?? before?.wanted,",
+    replace: "wanted: wanted,",
+    suites: ["test/master/state/content/holders.test.ts"],
+  },
+  {
+    name: "completes a strict write with too few holders",
+    file: "src/client/write/block-file-upload.ts",
+    find: "      if (!isStrict) return;",
+    replace: "      return;",
+    suites: ["test/client/write/inode-writer.test.ts"],
+  },
+  {
+    name: "discards a damaged replica in favour of an unresponsive holder",
+    file: "src/master/replication/holder-check.ts",
+    find: "registry.silentMs(holder) <= silentMs &&",
+    replace: "",
+    suites: ["test/master/replication/holder-check.test.ts"],
+  },
+];

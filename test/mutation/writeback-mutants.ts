@@ -1,0 +1,59 @@
+/** Mutants of write-back ordering and fencing. */
+import type { Mutant } from "./mutant.ts";
+
+export const writebackMutants: readonly Mutant[] = [
+  {
+    name: "forgets a name that another pending operation still uses",
+    file: "src/master/state/writeback/pending-names.ts",
+    find: "if (before !== undefined) relink(context, op.mountId, before, role, { after });",
+    replace: "",
+    suites: [
+      [
+        "test/master/state/writeback/queue.test.ts",
+        "test/master/state/writeback/refused-moves.test.ts",
+      ].join(" "),
+    ],
+  },
+  {
+    name: "unloads a name that is waiting for write-back",
+    file: "src/master/state/mounts/load-commands.ts",
+    find: "if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;",
+    replace: "if (hasTombstone(context, at, name)) return false;",
+    suites: ["test/master/state/mounts/load.test.ts"],
+  },
+  {
+    name: "treats an operation as finished while a worker may still run it",
+    file: "src/master/workers/task-dispatcher.ts",
+    find: "if (queued.mayBeRunning === true) return;",
+    replace: "",
+    suites: ["test/worker/writeback/concurrent-change.test.ts"],
+  },
+  {
+    name: "assigns tasks to a worker that follows a newer leader",
+    file: "src/master/handlers/workers.ts",
+    find: "beat.term !== undefined && beat.term !== leaderTerm.term;",
+    replace: "beat.term !== undefined && beat.term < leaderTerm.term;",
+    suites: ["test/master/handlers/workers.test.ts"],
+  },
+  {
+    name: "lets an operation overtake those that a new leader is still loading",
+    file: "src/master/writeback/queue.ts",
+    find: "if (queue.late === undefined) this.#append(queue, op);",
+    replace: "if (op !== undefined) this.#add(queue, op);",
+    suites: ["test/master/writeback/queue.test.ts"],
+  },
+  {
+    name: "obeys a deposed leader after a worker restart",
+    file: "src/worker/tasks/task-table.ts",
+    find: "if (term > this.#term) this.#supersede(term);",
+    replace: "if (term > this.#term && this.#term > 0) this.#supersede(term);",
+    suites: ["test/worker/tasks/task-table.test.ts"],
+  },
+  {
+    name: "overwrites an S3 object without a precondition",
+    file: "src/ufs/s3/fence.ts",
+    find: 'seen === undefined ? { IfNoneMatch: "*" } : { IfMatch: written(seen) }',
+    replace: "{}",
+    suites: ["test/ufs/s3/faults.test.ts"],
+  },
+];

@@ -1,4 +1,7 @@
-/** Who may import whom (docs/ARCHITECTURE.md). Prints each import that may not be; the exit status is 0 only when there is none. */
+/**
+ * Checks the imports in src/, type imports included (docs/ARCHITECTURE.md). Prints each forbidden
+ * import and each cycle, and exits with status 1 if there are any.
+ */
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 
@@ -22,9 +25,15 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
 /** As the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
 
+/** File → the files that it imports. Paths are relative to src/. */
+const graph = new Map<string, Set<string>>();
+
 for (const file of readdirSync("src", { recursive: true, encoding: "utf8" })) {
-  if (!file.endsWith(".ts") || basename(file) === "main.ts") continue;
+  if (!file.endsWith(".ts")) continue;
+  const targets = new Set<string>();
+  graph.set(file, targets);
   for (const [, imported] of readFileSync(join("src", file), "utf8").matchAll(imports)) {
+    if (imported !== "nats") targets.add(join(dirname(file), imported!));
     const why = whyNot(file, imported!);
     if (why === undefined) continue;
     process.stdout.write(`src/${file} imports "${imported!}": ${why}\n`);
@@ -32,7 +41,23 @@ for (const file of readdirSync("src", { recursive: true, encoding: "utf8" })) {
   }
 }
 
+const visited = new Set<string>();
+for (const file of graph.keys()) reportCycles(file, []);
+
+/** Searches depth first, and prints a cycle for each import that leads back into `path`. */
+function reportCycles(file: string, path: readonly string[]): void {
+  if (path.includes(file)) {
+    const cycle = [...path.slice(path.indexOf(file)), file].map((each) => `src/${each}`);
+    process.stdout.write(`Import cycle: ${cycle.join(" → ")}\n`);
+    process.exitCode = 1;
+  }
+  if (visited.has(file)) return;
+  visited.add(file);
+  for (const target of graph.get(file) ?? []) reportCycles(target, [...path, file]);
+}
+
 function whyNot(file: string, imported: string): string | undefined {
+  if (basename(file) === "main.ts") return undefined;
   const folder = file.split("/")[0]!;
   if (imported === "nats") return folder === "blocks" ? undefined : "only src/blocks speaks NATS";
   const allowed = [folder, ...(mayImport[folder] ?? [])];

@@ -16,8 +16,7 @@ import type { ClientCommand } from "../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../rpc/protocol/command-result.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
-import type { PostOpAttributes } from "../rpc/protocol/namespace.ts";
-import type { ResponseFreshness } from "./metadata/cache.ts";
+import type { ResponseFreshness, PostOpAttributesListener } from "./metadata/cache.ts";
 
 /** Maximum span of outstanding sequence numbers. The masters keep 4,096 results. */
 const maxOutstanding = 2048;
@@ -50,15 +49,6 @@ export interface Mutated extends ResponseFreshness {
   readonly position: Position;
   readonly results: readonly CommandResult[];
 }
-
-export type PostOpAttributesListener = (
-  postOpAttributes: PostOpAttributes,
-  params: {
-    readonly commands: readonly ClientCommand[];
-    readonly results: readonly CommandResult[];
-    readonly requestedAtMs: number;
-  },
-) => void;
 
 interface SessionOptions {
   readonly masters: MasterConnection;

@@ -3,8 +3,19 @@ import { join } from "node:path";
 import type { ReadableFiles } from "./files.ts";
 import { journalCorruptError, recoverSegments } from "./recovery.ts";
 import { Replay } from "./replay.ts";
-import type { Segment } from "./segments.ts";
 import type { JournalState } from "./types.ts";
+import type { SegmentHeader } from "./format.ts";
+
+export interface Segment {
+  readonly name: string;
+  readonly header: SegmentHeader;
+  /** File offset of the next frame. */
+  end: number;
+  /** Highest entry index in the segment, including superseded entries. 0 if there are none. */
+  maxIndex: number;
+  /** Whether the segment contains a `next` record. */
+  isNextAnnounced: boolean;
+}
 
 /** The end of a segment, including the remains of any torn write. */
 export interface Tail {

@@ -19,10 +19,9 @@ import {
   frameBytes,
   type JournalRecord,
   recordBytes,
-  type SegmentHeader,
   sectorBytes,
 } from "./format.ts";
-import type { Opening } from "./opening.ts";
+import type { Opening, Segment } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
 
@@ -30,17 +29,6 @@ import { formatVersion } from "../lib/codec/format-version.ts";
 const firstSegmentBytes = 1024 * 1024;
 const scratchBytes = 256 * 1024;
 const temporaryName = "next.tmp";
-
-export interface Segment {
-  readonly name: string;
-  readonly header: SegmentHeader;
-  /** File offset of the next frame. */
-  end: number;
-  /** Highest entry index in the segment, including superseded entries. 0 if there are none. */
-  maxIndex: number;
-  /** Whether the segment contains a `next` record. */
-  isNextAnnounced: boolean;
-}
 
 interface OpenSegment {
   readonly segment: Segment;

@@ -13,7 +13,7 @@ import { join } from "node:path";
 import { toWeirError } from "../lib/errors.ts";
 import { isDiskError } from "./integrity/disk-errors.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
-import type { Tier } from "./tiers/tiers.ts";
+import type { Tier } from "./storage/block-file.ts";
 
 /** Contents of the backup file `uuid-copy`. */
 interface Copy {

@@ -1,10 +1,12 @@
 /** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
+import { runInNewContext } from "node:vm";
+import { setFlagsFromString } from "node:v8";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../blocks/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
-import { systemClock } from "../lib/clock.ts";
+import { systemClock, type Clock, sleepOn } from "../lib/clock.ts";
 import { readClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
@@ -39,7 +41,6 @@ import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/save
 import { ScratchSweeper } from "./jobs/scratch-sweeper.ts";
 import { scrub } from "./integrity/scrubber.ts";
 import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
-import { collectSpentBuffers } from "./spent-buffers.ts";
 import { TaskExecutor } from "./tasks/executor.ts";
 import { openTiers } from "./tiers/tiers.ts";
 import { Pins } from "./tiers/pins.ts";
@@ -328,4 +329,27 @@ export async function startWorker(
       await removeTrees(scratchDir);
     },
   };
+}
+
+/**
+ * Forces garbage collection of sent buffers. V8 schedules collections by heap size, and a worker's
+ * heap is small, so hundreds of MiB of dead buffers would otherwise accumulate.
+ */
+async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Promise<void> {
+  const checkIntervalMs = 250;
+  const maxBytes = 64 * 1024 * 1024;
+  /** Above this heap size, forced collections cost too much and V8 collects on its own. */
+  const smallHeapBytes = 128 * 1024 * 1024;
+  /** Maximum fraction of time spent in forced collections. */
+  const maxPart = 1 / 20;
+  setFlagsFromString("--expose-gc");
+  const collect = runInNewContext("gc") as () => void;
+  setFlagsFromString("--no-expose-gc");
+  while (!signal.aborted) {
+    const { arrayBuffers, heapUsed } = process.memoryUsage();
+    const beganMs = clock.monotonicMs();
+    if (arrayBuffers > maxBytes && heapUsed < smallHeapBytes) collect();
+    const tookMs = clock.monotonicMs() - beganMs;
+    await sleepOn(clock, Math.max(checkIntervalMs, tookMs / maxPart), signal);
+  }
 }

@@ -15,9 +15,9 @@ import {
 } from "../../src/cli/output.ts";
 import { parsePath, showMessage, showPath } from "../../src/cli/paths.ts";
 import { failedRecord, stepText, summaryText } from "../../src/cli/tour/line.ts";
-import { StepFailure } from "../../src/cli/tour/step.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { LineageInfo, LineageNode } from "../../src/rpc/protocol/namespace.ts";
+import { StepFailure } from "../../src/cli/tour/run.ts";
 
 const plain: Output = { json: false, colour: false, write: () => undefined };
 

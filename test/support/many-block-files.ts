@@ -4,9 +4,8 @@ import { join } from "node:path";
 import { crc32 } from "../../src/lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../src/lib/ids.ts";
 import { BlockTable } from "../../src/worker/storage/block-table.ts";
-import { BlockFile, encodeSidecar } from "../../src/worker/storage/block-file.ts";
+import { BlockFile, encodeSidecar, type Tier } from "../../src/worker/storage/block-file.ts";
 import type { TierDirectory } from "../../src/worker/tiers/directory.ts";
-import type { Tier } from "../../src/worker/tiers/tiers.ts";
 
 /** Later than any that the masters know: they take none of them for an orphan. */
 export const writeIdOfMany = 2 ** 50;

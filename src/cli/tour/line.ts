@@ -1,6 +1,6 @@
 /** Formats the tour's output: one line per step, failure details and a summary. */
 import { durationText, type Output, paint } from "../output.ts";
-import { StepFailure } from "./step.ts";
+import { StepFailure } from "./run.ts";
 
 export interface StepRecord {
   readonly number: number;

@@ -1,7 +1,6 @@
 /** Runs and times the tour's external programs, each with a timeout. */
 import { spawn } from "node:child_process";
 import { argumentsOf } from "../start/programs.ts";
-import { StepFailure } from "./step.ts";
 
 export interface TimedOutput {
   readonly stdout: string;
@@ -16,6 +15,21 @@ export interface RunOptions {
 
 const defaultLimitMs = 120_000;
 const keptOutputBytes = 16 * 1024 * 1024;
+
+/** A failed assertion in a tour step. */
+export class StepFailure extends Error {
+  readonly expected: string;
+  readonly got: string;
+  /** The path of a log that may explain the failure. */
+  readonly log: string | undefined;
+
+  constructor(expected: string, got: string, log?: string) {
+    super(`expected ${expected}, got ${got}`);
+    this.expected = expected;
+    this.got = got;
+    this.log = log;
+  }
+}
 
 export class Runner {
   /** The command that is running, for progress messages. */

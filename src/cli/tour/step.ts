@@ -1,7 +1,7 @@
-/** The interface, context and error type of tour steps. */
+/** The interface and context of tour steps. */
 import type { WeirClient } from "../../client/client.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
-import type { Runner } from "./run.ts";
+import { type Runner, StepFailure } from "./run.ts";
 
 export interface Step {
   readonly title: string;
@@ -20,21 +20,6 @@ export interface TourContext {
   readonly scratch: string;
   readonly runner: Runner;
   readonly signal: AbortSignal;
-}
-
-/** A failed assertion in a tour step. */
-export class StepFailure extends Error {
-  readonly expected: string;
-  readonly got: string;
-  /** The path of a log that may explain the failure. */
-  readonly log: string | undefined;
-
-  constructor(expected: string, got: string, log?: string) {
-    super(`expected ${expected}, got ${got}`);
-    this.expected = expected;
-    this.got = got;
-    this.log = log;
-  }
 }
 
 /** @throws StepFailure when `got` is not `expected` */

@@ -17,7 +17,8 @@ import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
-import type { PostOpAttributesListener } from "../session.ts";
+import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 
 /** A safety limit in case a change is ever missed. */
 const feedLifetimeMs = 10_000;
@@ -30,6 +31,15 @@ export interface ResponseFreshness {
   /** Monotonic time of the request. The response reflects everything acknowledged before it. */
   readonly requestedAtMs: number;
 }
+
+export type PostOpAttributesListener = (
+  postOpAttributes: PostOpAttributes,
+  params: {
+    readonly commands: readonly ClientCommand[];
+    readonly results: readonly CommandResult[];
+    readonly requestedAtMs: number;
+  },
+) => void;
 
 interface CacheEntry<T> {
   readonly value: T;

@@ -12,9 +12,8 @@ import { endless, type LockRange, type LockWanted } from "../../rpc/posix/locks.
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
-import { emptyReply, lockReply } from "./protocol/replies.ts";
+import { emptyReply, lockReply, type KernelResponse } from "./protocol/replies.ts";
 import type { LockBody } from "./protocol/requests.ts";
-import type { KernelResponse } from "./service.ts";
 
 export class KernelLocks {
   readonly #operations: PosixOperations;

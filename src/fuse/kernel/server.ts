@@ -15,7 +15,7 @@ import { isDying } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { negotiate } from "./protocol/negotiation.ts";
-import { emptyReply, headerFor, initReply, seal } from "./protocol/replies.ts";
+import { emptyReply, headerFor, initReply, seal, type KernelResponse } from "./protocol/replies.ts";
 import {
   type Body,
   decodeBody,
@@ -23,7 +23,7 @@ import {
   type Header,
   type ReadBody,
 } from "./protocol/requests.ts";
-import type { KernelResponse, Served, Service } from "./service.ts";
+import type { Served, Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
 import { PendingRequests } from "./in-flight.ts";
 

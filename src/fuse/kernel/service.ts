@@ -34,6 +34,7 @@ import {
   openReply,
   sizeReply,
   statfsReply,
+  type KernelResponse,
 } from "./protocol/replies.ts";
 import type {
   Body,
@@ -58,17 +59,6 @@ const accessLists = "system.posix_acl_";
 /** ERANGE, ENXIO. */
 const notEnoughSpace = -34;
 const notInFile = -6;
-
-/** A reply whose header is not yet filled in. */
-export interface KernelResponse {
-  readonly reply: Buffer;
-  /** A negative errno, for failures that are not thrown as a `WeirError`. */
-  readonly errno?: number;
-  /** Called if the reply could not be delivered. */
-  readonly onLost?: () => void;
-  /** Called once the reply buffer can be reused, whether or not it was delivered. */
-  readonly onDone?: () => void;
-}
 
 /** Requests that operate on the file system. */
 export type Served = Exclude<

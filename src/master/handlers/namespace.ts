@@ -1,12 +1,17 @@
 /** RPC handlers for namespace reads. */
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import { isHeld, firstConflictingLock } from "../../rpc/posix/locks.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type Caller, type FileKind, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import {
+  type Caller,
+  type FileKind,
+  maxNameBytes,
+  type WriteType,
+} from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
 import { locksOf } from "../state/sessions/locks.ts";
@@ -24,6 +29,8 @@ import {
   statusOf,
   type UnloadedName,
   xattrOf,
+  mountOf,
+  workersOf,
 } from "../state/core/queries.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
@@ -57,7 +64,7 @@ import {
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { noInode } from "./paths.ts";
-import { spaceAt } from "./free-space.ts";
+import { nearestValue } from "../state/policies/path-policies.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -496,4 +503,34 @@ function missing(code: Missing, operation: string, caller: Caller | undefined): 
     InvalidArgument: "it leads through too many symbolic links",
   };
   return new WeirError(code, `${operation}: ${reasons[code]}`);
+}
+
+/**
+ * Returns the capacity and usage of the tiers or, given an inode, of the storage available there.
+ * Only unevictable data counts as used. Files that can spill are limited by their UFS instead.
+ */
+async function spaceAt(
+  parts: MasterParts,
+  {
+    inode,
+    writeType,
+  }: { readonly inode: InodeId | undefined; readonly writeType: WriteType | undefined },
+  signal: AbortSignal,
+): Promise<{ capacityBytes: number; usedBytes: number }> {
+  const { metastore, registry } = parts;
+  const tiers = { capacityBytes: 0, usedBytes: 0 };
+  for (const worker of workersOf(metastore).filter(({ state }) => state === "live")) {
+    for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
+    tiers.usedBytes += registry.dirtyBytes(worker.id);
+  }
+  // Workers also keep superseded versions, which are reclaimed on demand.
+  const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
+  if (dirtyBytes === 0) tiers.usedBytes = 0;
+  const at = inode === undefined ? undefined : inodeOf(metastore, inode);
+  const mount = at && mountOf(metastore, at.mountId);
+  if (at === undefined || mount === undefined) return tiers;
+  if ((nearestValue(metastore, at.id, "writeType") ?? writeType) === "MUST_CACHE") return tiers;
+  const usedBytes = Math.min(tiers.usedBytes, dirtyBytes);
+  const { ufsFreeSpace } = await parts.leader(signal);
+  return { capacityBytes: Math.max(usedBytes, await ufsFreeSpace.bytesOf(mount)), usedBytes };
 }

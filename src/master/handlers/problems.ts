@@ -9,13 +9,14 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { Mount } from "../state/core/model.ts";
 import { canBeRecomputed, inodeOf, mountsOf, pathOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { findConflicts, serveConflicts } from "../writeback/conflicts.ts";
+import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { pathsOf } from "../writeback/mount-queue.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
+import { WeirError } from "../../lib/errors.ts";
 
 /** Counting stops here, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -158,4 +159,14 @@ function findFailingSpills({ reader, staging }: ProblemSources): Problem[] {
 
 function mountLabel(reader: StateReader, mount: Mount): string {
   return `mount "${Buffer.from(pathOf(reader, mount.root) ?? "/", "latin1").toString()}"`;
+}
+
+function serveConflicts(server: RpcServer, parts: MasterParts): void {
+  server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
+    if (caller !== undefined) {
+      throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
+    }
+    await readBarrier(parts, "linearizable", { signal });
+    return conflictsPage(parts.metastore, after);
+  });
 }

@@ -20,9 +20,9 @@ import { clusterOf, blockFileOf, workerOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, blocksInRange } from "./under-replicated-ranges.ts";
+import { type BlockRange, blocksInRange, type Part } from "./under-replicated-ranges.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
-import { type Part, wholeReplicas } from "./target-replicas.ts";
+import { wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 
 const maxConcurrent = 8;

@@ -9,8 +9,8 @@ import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BlockFileCopier } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, underReplicatedRanges } from "./under-replicated-ranges.ts";
-import { type Part, partsOf } from "./target-replicas.ts";
+import { type BlockRange, underReplicatedRanges, type Part } from "./under-replicated-ranges.ts";
+import { partsOf } from "./target-replicas.ts";
 
 /** Maximum consecutive attempts without progress. */
 const attempts = 4;

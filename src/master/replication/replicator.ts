@@ -35,7 +35,6 @@ import { RateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import {
   minOf,
-  type Part,
   partsOf,
   replicaPolicyOf,
   type TargetReplicas,
@@ -43,6 +42,7 @@ import {
   wholeReplicas,
 } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
+import type { Part } from "./under-replicated-ranges.ts";
 
 /** Bounds for the pause between rounds, which otherwise equals the last round's duration. */
 const shortestRestMs = 2000;

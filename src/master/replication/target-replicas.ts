@@ -23,7 +23,7 @@ import type { PointReader, StateReader } from "../metastore/types.ts";
 import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
 import { blockFilesOf } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { underReplicatedRanges } from "./under-replicated-ranges.ts";
+import { underReplicatedRanges, type Part } from "./under-replicated-ranges.ts";
 
 export interface TargetReplicas {
   /** Minimum replica counts for persisted and for unpersisted data. */
@@ -85,19 +85,6 @@ export function pinOf(reader: PointReader, locations: Locations, inode: InodeId)
   if (min === 0) return undefined;
   const holders = new Set(locations.blockFilesOf(inode).map(({ worker }) => worker));
   return holders.size <= min ? { medium: undefined } : undefined;
-}
-
-/** A unit of replication: one unpersisted block file, or the file's UFS object. */
-export interface Part {
-  readonly writeId: WriteId;
-  readonly size: number;
-  readonly isStored: boolean;
-  /** Live holders or, if persisted, complete replicas. Excludes the workers that are leaving. */
-  readonly holders: readonly WorkerId[];
-  /** Live holders that are draining or have the replica on a failing disk. */
-  readonly leaving: readonly WorkerId[];
-  /** Target holder count: the writer's request or, if higher, the count before a drain. */
-  readonly wanted: number;
 }
 
 /** Returns the minimum replica count for a part. */

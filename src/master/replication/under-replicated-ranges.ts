@@ -3,17 +3,29 @@
  * enough replicas are omitted, so an interrupted job resumes where it stopped.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { clusterOf, acceptsNewReplicas } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
-import type { Part } from "./target-replicas.ts";
 
 /** Limits for one range. A range always has at least one block. */
 const maxBlocks = 16;
 const maxBytes = 64 * 1024 * 1024;
 /** Blocks examined per event loop iteration. */
 const blocksPerTurn = 10_000;
+
+/** A unit of replication: one unpersisted block file, or the file's UFS object. */
+export interface Part {
+  readonly writeId: WriteId;
+  readonly size: number;
+  readonly isStored: boolean;
+  /** Live holders or, if persisted, complete replicas. Excludes the workers that are leaving. */
+  readonly holders: readonly WorkerId[];
+  /** Live holders that are draining or have the replica on a failing disk. */
+  readonly leaving: readonly WorkerId[];
+  /** Target holder count: the writer's request or, if higher, the count before a drain. */
+  readonly wanted: number;
+}
 
 /** Blocks [from, to) of a part. */
 export interface BlockRange {

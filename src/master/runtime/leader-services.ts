@@ -18,7 +18,6 @@ import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
-import { UfsFreeSpace } from "../handlers/free-space.ts";
 import { Housekeeping } from "./housekeeping.ts";
 import type { JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
@@ -41,6 +40,7 @@ import { TreeOps } from "../tree-ops/runner.ts";
 import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import { WritebackDelay } from "../writeback/coalescing.ts";
+import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;

@@ -1,13 +1,10 @@
 /** Builds the commands that resolve write-back conflicts, and lists recorded conflicts. */
-import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { isExchangePath } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { ConflictInfo, ConflictKind, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
 import { linkAt, NameTracker, nameOf } from "../state/writeback/conflicts.ts";
 import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
 import { conflict, treeOpIds, type WritebackOp } from "../state/core/model.ts";
@@ -15,7 +12,6 @@ import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/qu
 import { prefixRange, type StateReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { pendingWritebackOps } from "../reads/listings.ts";
-import { type MasterParts, readBarrier } from "../handlers/context.ts";
 
 const pageLength = 1000;
 
@@ -71,7 +67,7 @@ const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
 };
 
 /** One page of conflicts; `next` is the `after` of the following page. */
-async function conflictsPage(
+export async function conflictsPage(
   reader: StateReader,
   after: string | undefined,
 ): Promise<{ conflicts: ConflictInfo[]; next: string | undefined }> {
@@ -126,14 +122,4 @@ export async function findConflicts({
       examples: page.conflicts.slice(0, maxExamples).map(({ path, detail }) => ({ path, detail })),
     }),
   ];
-}
-
-export function serveConflicts(server: RpcServer, parts: MasterParts): void {
-  server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
-    if (caller !== undefined) {
-      throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
-    }
-    await readBarrier(parts, "linearizable", { signal });
-    return conflictsPage(parts.metastore, after);
-  });
 }

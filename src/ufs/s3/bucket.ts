@@ -24,7 +24,6 @@ import {
 } from "./responses.ts";
 import { requestConcurrency } from "../retries.ts";
 import { QuickGet } from "./quick-get.ts";
-import type { Sdk } from "./client.ts";
 import { copyParts } from "./copy.ts";
 import { Fence, type Guard } from "./fence.ts";
 import { below, copySource } from "./keys.ts";
@@ -39,6 +38,7 @@ import {
 import { partBytesOf, smallestPartBytes, upload } from "./upload.ts";
 import { UploadMemory } from "./upload-memory.ts";
 import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import type { Sdk } from "./middleware.ts";
 
 /** Maximum number of keys per list or delete request. */
 export const pageLimit = 1000;

@@ -10,11 +10,9 @@ import {
   recognizeMissingKeys,
   reloadRejectedCredentials,
   sendMetadataAsUtf8,
+  type Sdk,
 } from "./middleware.ts";
 import { type BucketOptions, bucketOptionsOf } from "./options.ts";
-
-/** The AWS SDK. It is slow to load, so it is imported only when a bucket is opened. */
-export type Sdk = typeof import("@aws-sdk/client-s3");
 
 /**
  * Suppresses the SDK's warning that future releases will drop this Node version, which is

@@ -4,13 +4,15 @@
  */
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
-import type { Sdk } from "./client.ts";
 import { decodeListed } from "./keys.ts";
 import type { BucketOptions } from "./options.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
 /** Reloading may run a program or call a token service. */
 const reloadIntervalMs = 1000;
+
+/** The AWS SDK. It is slow to load, so it is imported only when a bucket is opened. */
+export type Sdk = typeof import("@aws-sdk/client-s3");
 
 interface HttpRequest {
   readonly headers: Record<string, string>;

@@ -7,9 +7,9 @@ import { createHash } from "node:crypto";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { isNoSuchObject } from "../errors.ts";
-import type { Sdk } from "./client.ts";
 import { below } from "./keys.ts";
 import type { ObjectProperties } from "./properties.ts";
+import type { Sdk } from "./middleware.ts";
 
 export interface Part {
   readonly Bucket: string;

@@ -18,8 +18,7 @@ import type {
 } from "@aws-sdk/client-s3";
 import { lookup } from "mime-types";
 import { httpStatusOf, isNoSuchObject, s3Error } from "../errors.ts";
-import type { Sdk } from "./client.ts";
-import { createsObject } from "./middleware.ts";
+import { createsObject, type Sdk } from "./middleware.ts";
 import { archiveClasses } from "./options.ts";
 import type { PortableProperties, Warn } from "../types.ts";
 

@@ -20,8 +20,7 @@ import type { MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import type { HeartbeatReply, Task, TaskResult, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { Reporter } from "./reporter.ts";
-import type { Attempt } from "../tasks/executor.ts";
-import { WorkerTasks } from "../tasks/task-table.ts";
+import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;

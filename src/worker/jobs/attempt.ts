@@ -18,10 +18,16 @@ import type { BlockFileWriters } from "../storage/sink.ts";
 import { createJobDirectories } from "./staging-paths.ts";
 import { inputTime, type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
-import type { StageOutput } from "../writeback/staging-tasks.ts";
 
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
+
+/** Uploads the output of a running job, of `size` bytes, and resolves with its fingerprint. */
+export type StageOutput = (
+  output: BlockFileId,
+  source: AsyncIterable<Uint8Array>,
+  options: { readonly size: number; readonly signal: AbortSignal },
+) => Promise<string>;
 
 export interface JobOptions extends JobTreeOptions {
   readonly blockStore: BlockStore;

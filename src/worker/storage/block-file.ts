@@ -1,6 +1,7 @@
 /**
  * The in-memory state of a block file, and the format of its sidecar file, which lists its blocks
- * with their lengths and one CRC per 64 KiB. Block i starts at i × block size.
+ * with their lengths and one CRC per 64 KiB. Block i starts at i × block size. `Tier` is here too,
+ * because a tier and its block files refer to each other.
  *
  * Invariants
  * 1. Every block in `blocks` is in the data file and immutable, except that the last block of a
@@ -25,7 +26,8 @@ import {
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { Tier } from "../tiers/tiers.ts";
+import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
+import type { Medium } from "../../rpc/protocol/namespace.ts";
 
 /** V8 stores typed arrays of up to 64 bytes on the heap. */
 const fewChecksums = 16;
@@ -251,4 +253,58 @@ export function areEqual(one: BlockInfo, other: BlockInfo): boolean {
   return (
     one.length === other.length && one.crcs.every((crc, unitIndex) => crc === other.crcs[unitIndex])
   );
+}
+
+/**
+ * Capacity accounting and eviction order for the block files on one medium. Usage stays within the
+ * quota and known disk space, except for data found at startup.
+ */
+export class Tier {
+  /** Index of the tier; 0 is the fastest. */
+  readonly place: number;
+  readonly medium: Medium;
+  readonly directories: readonly TierDirectory[];
+  quotaBytes: number;
+  /** The tier's block files, ordered by eviction score. */
+  readonly blockFiles = new IndexedHeap<BlockFile>();
+
+  constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
+    this.place = options.place;
+    this.medium = options.medium;
+    this.directories = options.directories;
+    this.quotaBytes = options.quotaBytes;
+  }
+
+  get usedBytes(): number {
+    return this.directories.reduce((sum, { usedBytes }) => sum + usedBytes, 0);
+  }
+
+  /** Effective capacity: the quota, limited by the available disk space. */
+  get limitBytes(): number {
+    const open = this.directories.filter(({ failure }) => failure === undefined);
+    const isFirstOnDisk = ({ device }: TierDirectory, i: number) =>
+      device === undefined || open.findIndex((each) => each.device === device) === i;
+    const freeBytes = open.filter(isFirstOnDisk).reduce((sum, each) => sum + each.freeBytes, 0);
+    return Math.min(this.quotaBytes, this.usedBytes + freeBytes);
+  }
+
+  /** Whether at least one directory is usable. */
+  get isInService(): boolean {
+    return this.directories.some(({ failure }) => failure === undefined);
+  }
+
+  /** Returns the least full usable directory without a current or old file of `blockFile`. */
+  directoryFor(blockFile?: BlockFile): TierDirectory | undefined {
+    const taken = new Set(blockFile?.formerFiles.map(({ directory }) => directory));
+    if (blockFile !== undefined) taken.add(blockFile.directory);
+    const open = this.directories.filter((each) => each.failure === undefined && !taken.has(each));
+    const isEmptier = (one: TierDirectory, other: TierDirectory) =>
+      fullness(one) - fullness(other) || one.usedBytes - other.usedBytes;
+    return open.sort(isEmptier)[0];
+  }
+}
+
+/** Returns the used fraction of a directory's capacity, or 0 if the capacity is unknown. */
+function fullness({ usedBytes, freeBytes }: TierDirectory): number {
+  return freeBytes === 0 ? 1 : usedBytes / (usedBytes + freeBytes);
 }

@@ -17,7 +17,7 @@ import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { BlockFile } from "./block-file.ts";
+import { BlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
 import { removeCopy, syncData, writeSidecar } from "./data-files.ts";
 import { BlockFileMoves } from "./moves.ts";
@@ -33,7 +33,7 @@ import type { ReadOthers } from "../integrity/repair.ts";
 import { Capacity, type WatermarkParts } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
-import { limitMemory, type Tier, usageOf } from "../tiers/tiers.ts";
+import { limitMemory, usageOf } from "../tiers/tiers.ts";
 
 export interface BlockStoreOptions {
   readonly tiers: readonly Tier[];

@@ -5,14 +5,13 @@
  */
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import type { BlockFile } from "./block-file.ts";
+import type { BlockFile, Tier } from "./block-file.ts";
 import { copyData, quarantine, removeCopy, removeSidecars, writeSidecar } from "./data-files.ts";
 import type { Opened } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { FileRemovals } from "./file-removals.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
-import type { Tier } from "../tiers/tiers.ts";
 
 export interface BlockFileMovesOptions {
   readonly removals: FileRemovals;

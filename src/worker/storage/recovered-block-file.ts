@@ -6,12 +6,17 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { checkBlock } from "./block-reader.ts";
 import { BlockTable } from "./block-table.ts";
-import { type BlockFile, crcUnitBytes, decodeSidecar, type DecodedSidecar } from "./block-file.ts";
+import {
+  type BlockFile,
+  crcUnitBytes,
+  decodeSidecar,
+  type DecodedSidecar,
+  type Tier,
+} from "./block-file.ts";
 import { isMissing, quarantine, removeCopy, writeSidecar } from "./data-files.ts";
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { Tier } from "../tiers/tiers.ts";
 
 /** A directory of a tier. */
 export interface Home {

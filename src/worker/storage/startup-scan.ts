@@ -12,7 +12,7 @@ import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
-import type { BlockFile } from "./block-file.ts";
+import type { BlockFile, Tier } from "./block-file.ts";
 import { quarantine, removeCopy, removeFile } from "./data-files.ts";
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import {
@@ -26,7 +26,6 @@ import {
 import { filesOf, type ReadFiles } from "./sidecar-files.ts";
 import { SidecarThread } from "./sidecar-thread.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import type { Tier } from "../tiers/tiers.ts";
 
 const parallel = 16;
 const lackPauseMs = 100;

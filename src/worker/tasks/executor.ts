@@ -1,10 +1,10 @@
 /** Executes the leader's tasks. Errors are returned as `failed` results, never thrown. */
+import { statfs } from "node:fs/promises";
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
-import { freeBytesOf } from "../../ufs/free-space.ts";
 import { requestConcurrency } from "../../ufs/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
@@ -14,6 +14,8 @@ import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
+import type { Attempt } from "./task-table.ts";
+import { parseUfsUri } from "../../ufs/uri.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -24,14 +26,6 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly jobs: boolean;
   readonly jobSlots: number;
   readonly logger: Logger;
-}
-
-/** Cancellation and fencing for one task attempt. `outlives` registers calls that outlast it. */
-export interface Attempt {
-  readonly signal: AbortSignal;
-  /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
-  readonly permit: () => void;
-  readonly onStillRunning: (ended: Promise<unknown>) => void;
 }
 
 export class TaskExecutor {
@@ -164,4 +158,13 @@ async function listIn(
     entries: stat === undefined ? [] : [{ name: only, ...stat }],
     last: false,
   };
+}
+
+/** Returns the bytes that a UFS can still take; `Number.MAX_SAFE_INTEGER` if it states no limit. */
+async function freeBytesOf(uri: string): Promise<number> {
+  const address = parseUfsUri(uri);
+  if (address.scheme !== "file") return Number.MAX_SAFE_INTEGER;
+  const { blocks, bavail, bsize } = await statfs(address.directory);
+  // Some FUSE file systems report no size at all.
+  return Math.min(blocks === 0 ? Infinity : bavail * bsize, Number.MAX_SAFE_INTEGER);
 }

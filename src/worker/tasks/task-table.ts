@@ -24,7 +24,14 @@ import type { CopyTask } from "./replicate-task.ts";
 import { WritebackLease } from "../writeback/lease.ts";
 import type { RunJobTask } from "../jobs/attempt.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
-import type { Attempt } from "./executor.ts";
+
+/** Cancellation and fencing for a task attempt. `onStillRunning` gets calls that outlast it. */
+export interface Attempt {
+  readonly signal: AbortSignal;
+  /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
+  readonly permit: () => void;
+  readonly onStillRunning: (ended: Promise<unknown>) => void;
+}
 
 interface Running {
   readonly term: number;

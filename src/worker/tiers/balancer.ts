@@ -9,9 +9,8 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 import { chooseDemotions, isEvictable } from "./eviction.ts";
-import type { Tier } from "./tiers.ts";
 
 const roundIntervalMs = 250;
 /** Backoff after a failed move. The disk may be full even though the quota is not. */

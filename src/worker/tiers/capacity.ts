@@ -10,9 +10,8 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 import { chooseVictims, type Watermarks } from "./eviction.ts";
-import type { Tier } from "./tiers.ts";
 
 /** Fractions of a tier's capacity. Above `high`, space is freed until usage reaches `low`. */
 export interface WatermarkParts {

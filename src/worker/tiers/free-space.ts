@@ -1,6 +1,6 @@
 /** Polls the tiers' free disk space. Disks may be shared, or smaller than the tier's quota. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import type { Tier } from "./tiers.ts";
+import type { Tier } from "../storage/block-file.ts";
 
 const pollIntervalMs = 5000;
 

@@ -4,14 +4,13 @@
  */
 import { hasCode } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileMoves } from "../storage/moves.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isEvictable, isMovable } from "./eviction.ts";
 import { isClearlyWarmer } from "./eviction-order.ts";
 import { colderThan, type Capacity } from "./capacity.ts";
-import type { Tier } from "./tiers.ts";
 
 export interface PlacementOptions {
   readonly tiers: readonly Tier[];

@@ -6,10 +6,9 @@ import { existsSync } from "node:fs";
 import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
-import type { Tier } from "./tiers.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Saves the identity of a worker without a disk tier. */

@@ -1,67 +1,14 @@
 /**
- * Capacity accounting and eviction order for a worker's tiers. The block store owns the files.
+ * Opens a worker's tiers and limits their quotas. The block store owns the files.
  *
- * Invariants
- * 1. A tier's usage stays within its quota and known disk space, except for data found at startup.
- * 2. A MEM tier's quota is at most half the sum of its usage and its file system's free space.
+ * Invariant: a MEM tier's quota is at most half of its usage plus half of the free space.
  */
 import type { TierConfig } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
-import type { Medium, TierUsage } from "../../rpc/protocol/namespace.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { DiskLimits } from "../../lib/os/disk-calls.ts";
 import { TierDirectory } from "./directory.ts";
-
-export class Tier {
-  /** Index of the tier; 0 is the fastest. */
-  readonly place: number;
-  readonly medium: Medium;
-  readonly directories: readonly TierDirectory[];
-  quotaBytes: number;
-  /** The tier's block files, ordered by eviction score. */
-  readonly blockFiles = new IndexedHeap<BlockFile>();
-
-  constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
-    this.place = options.place;
-    this.medium = options.medium;
-    this.directories = options.directories;
-    this.quotaBytes = options.quotaBytes;
-  }
-
-  get usedBytes(): number {
-    return this.directories.reduce((sum, { usedBytes }) => sum + usedBytes, 0);
-  }
-
-  /** Effective capacity: the quota, limited by the available disk space. */
-  get limitBytes(): number {
-    const open = this.directories.filter(({ failure }) => failure === undefined);
-    const isFirstOnDisk = ({ device }: TierDirectory, i: number) =>
-      device === undefined || open.findIndex((each) => each.device === device) === i;
-    const freeBytes = open.filter(isFirstOnDisk).reduce((sum, each) => sum + each.freeBytes, 0);
-    return Math.min(this.quotaBytes, this.usedBytes + freeBytes);
-  }
-
-  /** Whether at least one directory is usable. */
-  get isInService(): boolean {
-    return this.directories.some(({ failure }) => failure === undefined);
-  }
-
-  /** Returns the least full usable directory without a current or old file of `blockFile`. */
-  directoryFor(blockFile?: BlockFile): TierDirectory | undefined {
-    const taken = new Set(blockFile?.formerFiles.map(({ directory }) => directory));
-    if (blockFile !== undefined) taken.add(blockFile.directory);
-    const open = this.directories.filter((each) => each.failure === undefined && !taken.has(each));
-    const isEmptier = (one: TierDirectory, other: TierDirectory) =>
-      fullness(one) - fullness(other) || one.usedBytes - other.usedBytes;
-    return open.sort(isEmptier)[0];
-  }
-}
-
-/** Returns the used fraction of a directory's capacity, or 0 if the capacity is unknown. */
-function fullness({ usedBytes, freeBytes }: TierDirectory): number {
-  return freeBytes === 0 ? 1 : usedBytes / (usedBytes + freeBytes);
-}
+import { Tier } from "../storage/block-file.ts";
 
 /**
  * Opens all tier directories. `machineRun` is the boot id; `limits` apply per directory.
@@ -91,7 +38,7 @@ export async function openTiers(
   }
 }
 
-/** Enforces invariant 2. Until usage is known, uses the file system's total size instead. */
+/** Enforces the invariant. Until usage is known, uses the file system's total size instead. */
 export async function limitMemory(
   tiers: readonly Tier[],
   { isUsageKnown, logger }: { readonly isUsageKnown: boolean; readonly logger: Logger },

@@ -1,27 +1,26 @@
 /** Writes and deletes staging objects, which hold unpersisted block files in the UFS. */
 import { randomUUID } from "node:crypto";
-import type { BlockFileId } from "../../blocks/types.ts";
 import { stagingPath } from "../../lib/reserved-names.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
-import type { Attempt, TaskOptions } from "../tasks/executor.ts";
+import type { Attempt } from "../tasks/task-table.ts";
+import type { UfsMounts } from "../tasks/ufs-mounts.ts";
+import type { FileSources } from "./executor.ts";
+import type { StageOutput } from "../jobs/attempt.ts";
 
 /** Only the worker's own user may read a staging object. */
 const attributes = { mode: 0o600 };
 const masterDeadlineMs = 30_000;
 
-/** Uploads the output of a running job, of `size` bytes, and resolves with its fingerprint. */
-export type StageOutput = (
-  output: BlockFileId,
-  source: AsyncIterable<Uint8Array>,
-  options: { readonly size: number; readonly signal: AbortSignal },
-) => Promise<string>;
+interface StagingOptions extends Pick<FileSources, "readFile"> {
+  readonly mounts: Pick<UfsMounts, "use" | "useOnce">;
+}
 
 export function outputStager(
   masters: MasterConnection,
-  mounts: TaskOptions["mounts"],
+  mounts: StagingOptions["mounts"],
 ): StageOutput {
   return async (output, source, { size, signal }) => {
     const path = stagingPath(randomUUID());
@@ -34,7 +33,7 @@ export function outputStager(
 /** Uploads a block file. Resolves when it is durable. */
 export async function stage(
   { taskId, mount, path, layout }: Extract<Task, { kind: "stage" }>,
-  { mounts, readFile }: Pick<TaskOptions, "mounts" | "readFile">,
+  { mounts, readFile }: StagingOptions,
   attempt: Attempt,
 ): Promise<TaskResult> {
   attempt.permit();
@@ -47,7 +46,7 @@ export async function stage(
 /** Deletes a staging object if it exists, also from a UFS that is no longer mounted. */
 export async function deleteStaging(
   { taskId, mount, path }: Extract<Task, { kind: "deleteStaging" }>,
-  { mounts }: Pick<TaskOptions, "mounts">,
+  { mounts }: Pick<StagingOptions, "mounts">,
   attempt: Attempt,
 ): Promise<TaskResult> {
   const remove = (ufs: UnderFileSystem) => ufs.delete(path, { of: "file", ...attempt });

@@ -10,7 +10,6 @@ import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { emptyFailingDisks } from "../../../src/worker/integrity/failing-disks.ts";
 import { workerUuid } from "../../../src/worker/identity.ts";
 import type { TierDirectory } from "../../../src/worker/tiers/directory.ts";
-import { Tier } from "../../../src/worker/tiers/tiers.ts";
 import {
   collect,
   blockFileOf,
@@ -21,6 +20,7 @@ import {
   until,
   write,
 } from "../tools.ts";
+import { Tier } from "../../../src/worker/storage/block-file.ts";
 
 const MiB = 1024 * 1024;
 const ioError = () => Object.assign(new Error("EIO: i/o error, write"), { code: "EIO" });

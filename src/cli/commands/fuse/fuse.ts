@@ -6,12 +6,14 @@ import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { restartMount } from "../../fuse-mounts/restart.ts";
 import { pathInTable, type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
 import { printResult, table } from "../../output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { readTypes, writeTypes } from "../fs/type-choices.ts";
+import { requestRestart } from "../../../lib/os/mount-control.ts";
+import { mountAt } from "../../../lib/os/mount-table.ts";
+import { shellWord } from "../../shell-word.ts";
 
 interface ServeFlags extends CommonOptions {
   readonly mount?: string;
@@ -160,4 +162,29 @@ export function mountsText(mounts: readonly FuseMountStatus[]): string {
     hint === undefined ? [] : [`${directory} is ${state}. To clean up: ${hint}\n`],
   );
   return table(["DIRECTORY", "CLUSTER", "TRANSPORT", "PROCESS", "STATE"], rows) + hints.join("");
+}
+
+/**
+ * Asks a mount's supervisor to replace the serving process. Returns the new pid once it serves.
+ * @throws WeirError `NotFound`; `NotSupported` for a dead or libfuse mount; `Unavailable`
+ */
+async function restartMount(directory: string): Promise<number> {
+  const operation = `Cannot restart the mount at "${directory}"`;
+  const mount = (await listFuseMounts()).findLast((each) => each.directory === directory);
+  const device = mountAt(directory)?.device;
+  if (mount === undefined || device === undefined) {
+    throw new WeirError(
+      "NotFound",
+      `${operation}: there is none; \`weir fuse list\` shows all mounts`,
+    );
+  }
+  if (mount.state === "dead" || mount.transport === "native") {
+    const reason =
+      mount.state === "dead" ? "it is dead" : "the native transport cannot hand it over";
+    const hint = `run \`weir fuse umount ${shellWord(directory)}\` and mount again`;
+    throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
+  }
+  const outcome = await requestRestart(device);
+  if ("error" in outcome) throw new WeirError("Unavailable", `${operation}: ${outcome.error}`);
+  return outcome.pid;
 }

@@ -1,6 +1,7 @@
 /** Step 1: checks with `weir status` that the leader, all workers and the mount are up. */
 import { durationText } from "../../output.ts";
-import { expectEqual, type Step, StepFailure } from "../step.ts";
+import { expectEqual, type Step } from "../step.ts";
+import { StepFailure } from "../run.ts";
 
 interface StatusOutput {
   readonly leader?: string;

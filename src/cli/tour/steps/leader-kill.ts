@@ -6,7 +6,8 @@ import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { sleep } from "../../../lib/clock.ts";
 import { countText, durationText } from "../../output.ts";
-import { expectEqual, type Step, StepFailure, type TourContext } from "../step.ts";
+import { expectEqual, type Step, type TourContext } from "../step.ts";
+import { StepFailure } from "../run.ts";
 
 const directory = "/tour/creates";
 const streams = 8;

@@ -9,7 +9,8 @@ import { removeTree } from "../../start/remove-tree.ts";
 import { workerTiers } from "../../start/local-config.ts";
 import { bytesText, durationText } from "../../output.ts";
 import { filesBelow } from "../data.ts";
-import { expectEqual, type Step, StepFailure, type TourContext } from "../step.ts";
+import { expectEqual, type Step, type TourContext } from "../step.ts";
+import { StepFailure } from "../run.ts";
 
 const input = "/tour/text";
 const output = "/tour/text.sorted";

@@ -6,7 +6,8 @@ import { mkdir, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { countText, durationText, rateText } from "../../output.ts";
 import { chooseSample, measureTree } from "../data.ts";
-import { expectEqual, type Step, StepFailure, type TourContext } from "../step.ts";
+import { expectEqual, type Step, type TourContext } from "../step.ts";
+import { StepFailure } from "../run.ts";
 
 const sampleFiles = 400;
 /** find(1) formats for name, type, mode, size and link target, without and with the mtime. */

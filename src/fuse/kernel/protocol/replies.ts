@@ -9,6 +9,17 @@ import { blocksOf, deviceNumber, modeOf, preferredBytes } from "../../attributes
 import { writeNode } from "../nodes.ts";
 import { attributes, type LockType, lockTypes, outHeader, output } from "./structures.ts";
 
+/** A reply whose header is not yet filled in. */
+export interface KernelResponse {
+  readonly reply: Buffer;
+  /** A negative errno, for failures that are not thrown as a `WeirError`. */
+  readonly errno?: number;
+  /** Called if the reply could not be delivered. */
+  readonly onLost?: () => void;
+  /** Called once the reply buffer can be reused, whether or not it was delivered. */
+  readonly onDone?: () => void;
+}
+
 /** TTLs of the kernel's name and attribute caches. */
 export interface Lifetimes {
   readonly nameMs: number;

@@ -1,49 +1,15 @@
-/** The space that `df` shows. */
+/** Measures the free space of a UFS, for `df`. */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import { type InodeId, type MountId, rootInodeId } from "../../lib/ids.ts";
-import type { WriteType } from "../../rpc/protocol/namespace.ts";
+import type { MountId } from "../../lib/ids.ts";
 import type { Mount } from "../state/core/model.ts";
-import { nearestValue } from "../state/policies/path-policies.ts";
-import { inodeOf, mountOf, workersOf } from "../state/core/queries.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
-import type { MasterParts } from "./context.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { TaskDispatcher } from "./task-dispatcher.ts";
 
 /** Shown for a UFS without a known limit, such as a bucket: 1 PiB. */
 const unlimitedBytes = 2 ** 50;
 const maxAgeMs = 2000;
 /** `df` must not hang with a dead UFS. */
 const timeoutMs = 1000;
-
-/**
- * Returns the capacity and usage of the tiers or, given an inode, of the storage available there.
- * Only unevictable data counts as used. Files that can spill are limited by their UFS instead.
- */
-export async function spaceAt(
-  parts: MasterParts,
-  {
-    inode,
-    writeType,
-  }: { readonly inode: InodeId | undefined; readonly writeType: WriteType | undefined },
-  signal: AbortSignal,
-): Promise<{ capacityBytes: number; usedBytes: number }> {
-  const { metastore, registry } = parts;
-  const tiers = { capacityBytes: 0, usedBytes: 0 };
-  for (const worker of workersOf(metastore).filter(({ state }) => state === "live")) {
-    for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
-    tiers.usedBytes += registry.dirtyBytes(worker.id);
-  }
-  // Workers also keep superseded versions, which are reclaimed on demand.
-  const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
-  if (dirtyBytes === 0) tiers.usedBytes = 0;
-  const at = inode === undefined ? undefined : inodeOf(metastore, inode);
-  const mount = at && mountOf(metastore, at.mountId);
-  if (at === undefined || mount === undefined) return tiers;
-  if ((nearestValue(metastore, at.id, "writeType") ?? writeType) === "MUST_CACHE") return tiers;
-  const usedBytes = Math.min(tiers.usedBytes, dirtyBytes);
-  const { ufsFreeSpace } = await parts.leader(signal);
-  return { capacityBytes: Math.max(usedBytes, await ufsFreeSpace.bytesOf(mount)), usedBytes };
-}
 
 interface Measurement {
   freeBytes: number;

@@ -5,7 +5,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 
-/** Folder → folders below src/ that it may import. `main.ts` files are composition roots and may import anything. */
+/** Folder → the folders and files below src/ that it may import. `main.ts` files are exempt. */
 const mayImport: Readonly<Record<string, readonly string[]>> = {
   lib: [],
   raft: ["lib"],
@@ -19,7 +19,17 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   client: ["lib", "rpc", "blocks"],
   fuse: ["lib", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
-  cli: ["lib", "client", "rpc", "journal", "lineage", "master/backup", "master/fsck"],
+  // `weir start` opens the root UFS to check it before any worker runs.
+  cli: [
+    "lib",
+    "client",
+    "rpc",
+    "journal",
+    "lineage",
+    "master/backup",
+    "master/fsck",
+    "ufs/open.ts",
+  ],
 };
 
 /** As the formatter writes them. */
@@ -62,6 +72,6 @@ function whyNot(file: string, imported: string): string | undefined {
   if (imported === "nats") return folder === "blocks" ? undefined : "only src/blocks speaks NATS";
   const allowed = [folder, ...(mayImport[folder] ?? [])];
   const target = join(dirname(file), imported);
-  if (allowed.some((each) => target.startsWith(`${each}/`))) return undefined;
+  if (allowed.some((each) => target === each || target.startsWith(`${each}/`))) return undefined;
   return `it may import only ${allowed.join(", ")}`;
 }

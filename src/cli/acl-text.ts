@@ -166,9 +166,9 @@ export function baseEntries(acl: Acl): Acl {
 function masked(entries: Acl, keepsMask: boolean): Acl {
   const bounded = entries.filter(({ tag }) => isNamed(tag) || tag === "groupObj");
   const needsMask = bounded.some(({ tag }) => isNamed(tag));
-  const hasWhiteout = entries.some(({ tag }) => tag === "mask");
+  const hasMask = entries.some(({ tag }) => tag === "mask");
   let all = entries;
-  if ((needsMask || hasWhiteout) && !(keepsMask && hasWhiteout)) {
+  if ((needsMask || hasMask) && !(keepsMask && hasMask)) {
     const permissions = bounded.reduce((sum, each) => sum | each.permissions, 0);
     all = [...entries.filter(({ tag }) => tag !== "mask"), { tag: "mask", permissions }];
   }

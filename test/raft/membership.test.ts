@@ -673,11 +673,11 @@ describe("raft membership", () => {
     const reasons: [MemberChange, string][] = [
       [
         { kind: "addLearner", member: member("n2") },
-        'Cannot add "name of n2": its node id "n2" is a member\'s already',
+        'Cannot add "name of n2": its node id "n2" is already in use',
       ],
       [
         { kind: "addLearner", member: sameName },
-        'Cannot add "name of n1": the name "name of n1" is a member\'s already',
+        'Cannot add "name of n1": the name "name of n1" is already in use',
       ],
       [{ kind: "promote", nodeId: "n1" }, 'Cannot promote "name of n1": it is a voter already'],
       [{ kind: "promote", nodeId: "n7" }, 'Cannot promote "n7": it is not a member'],
@@ -689,7 +689,7 @@ describe("raft membership", () => {
       ],
       [
         { kind: "replace", nodeId: "n2", member: sameName },
-        'Cannot replace "name of n2": the name "name of n1" is a member\'s already',
+        'Cannot replace "name of n2": the name "name of n1" is already in use',
       ],
     ];
     const { lastIndex } = n1;

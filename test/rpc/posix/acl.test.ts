@@ -19,8 +19,8 @@ const ids = fc.uniqueArray(fc.integer({ min: 0, max: 0xffff_fffe }), { maxLength
 
 /** Any valid list. */
 const acl = fc
-  .record({ ids, groupIds: ids, hasWhiteout: fc.boolean(), bits: fc.array(permissions) })
-  .map(({ ids, groupIds, hasWhiteout, bits }): Acl => {
+  .record({ ids, groupIds: ids, hasMask: fc.boolean(), bits: fc.array(permissions) })
+  .map(({ ids, groupIds, hasMask, bits }): Acl => {
     let at = 0;
     const next = () => bits[at++] ?? 5;
     const isExtended = ids.length + groupIds.length > 0;
@@ -29,7 +29,7 @@ const acl = fc
       ...ids.map((id) => ({ tag: "user" as const, id, permissions: next() })),
       { tag: "groupObj", permissions: next() },
       ...groupIds.map((id) => ({ tag: "group" as const, id, permissions: next() })),
-      ...(isExtended || hasWhiteout ? [{ tag: "mask" as const, permissions: next() }] : []),
+      ...(isExtended || hasMask ? [{ tag: "mask" as const, permissions: next() }] : []),
       { tag: "other", permissions: next() },
     ];
   });

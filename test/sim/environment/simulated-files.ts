@@ -177,7 +177,7 @@ export class SimulatedFiles {
   }
 
   /** Does it when the disk gets there, unless the process is killed before. */
-  #later(writebackEntry: () => void): Promise<void> {
+  #later(effect: () => void): Promise<void> {
     const world = this.#world;
     const { syncMs, stallOneIn } = world.faults;
     const factor = this.slowness * (world.oneIn(stallOneIn) ? 50 : 1);
@@ -193,7 +193,7 @@ export class SimulatedFiles {
         }
         world.stir();
         try {
-          writebackEntry();
+          effect();
           resolve();
         } catch (error) {
           reject(error instanceof Error ? error : new Error(String(error)));

@@ -129,7 +129,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
 
   /** Lets the guest list the prefix `team/`, and do `actions` below it. */
   async function allowGuest(...actions: string[]) {
-    const allow = { WritebackEntry: "Allow", Principal: { AWS: ["arn:aws:iam:::user/guest"] } };
+    const allow = { Effect: "Allow", Principal: { AWS: ["arn:aws:iam:::user/guest"] } };
     const arn = `arn:aws:s3:::${Bucket}`;
     const Condition = { StringLike: { "s3:prefix": "team/*" } };
     const Statement = [

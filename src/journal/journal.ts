@@ -26,7 +26,7 @@ import type { Journal, JournalBatch, JournalIdentity, JournalState } from "./typ
 
 /** Size limit for batching appends into one group commit. */
 const maxGroupBytes = 8 * 1024 * 1024;
-/** Idle time after which an empty frame is written (invariant 4). */
+/** Idle time after which an empty frame is written to prove that the last write was durable. */
 const attestAfterMs = 100;
 
 export interface JournalOptions {
@@ -120,11 +120,11 @@ class FileJournal implements Journal {
   readonly #segments: Segments;
   #state: JournalState;
   #identity: JournalIdentity | undefined;
-  /** The hard state and base last submitted to disk. Each new segment repeats them. */
+  /** The latest hard state and log compaction point (base). Each new segment starts with them. */
   #hardState: HardState;
   #baseIndex: Index;
   #baseTerm: Term;
-  /** Includes queued entries, so that a gap is rejected before it is written. */
+  /** The last log index, including queued entries, so that a gap is rejected before writing. */
   #lastIndex: number;
   #jobs: Job[] = [];
   #draining: Promise<void> | undefined;
@@ -219,7 +219,8 @@ class FileJournal implements Journal {
       baseIndex: index,
       baseTerm: term,
     };
-    // The active segment cannot be deleted. On a full disk, roll over if all of it is obsolete.
+    // The active segment cannot be deleted. If the disk is full and all entries are compacted,
+    // start a new segment so that the current one can be.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
     this.#segments.removeSegmentsThrough(index);
@@ -280,7 +281,7 @@ class FileJournal implements Journal {
     if (!this.#isAttested && this.#failure === undefined) this.#attestLater(attestAfterMs);
   }
 
-  /** Schedules the empty frame of invariant 4. All writes share one timer. */
+  /** Schedules an empty frame, which proves that the last write was durable (invariant 4). */
   #attestLater(delayMs: number): void {
     this.#cancelAttestation ??= this.#clock.after(delayMs, () => {
       this.#cancelAttestation = undefined;
@@ -364,7 +365,7 @@ class FileJournal implements Journal {
       { cause: thrown, outcome: "unknown" },
     );
     this.#logger.error({ error: String(thrown) }, "the journal failed");
-    // Otherwise the Raft host would treat the disk as stalled and wait forever.
+    // Clear the write's start time, or Raft would treat the disk as stalled and wait forever.
     this.#writingSinceMs = undefined;
     for (const job of [...group, ...this.#jobs.splice(0)]) job.reject(this.#failure);
   }

@@ -121,7 +121,7 @@ export class Segments {
     return this.hasNext && (this.#active?.segment.header.sizeBytes ?? 0) > firstSegmentBytes;
   }
 
-  /** The `next` record to add to the next frame, if one is due. */
+  /** The record that announces the preallocated next segment, if it still has to be written. */
   get announcement(): readonly JournalRecord[] {
     if (this.#next === undefined || this.#active?.segment.isNextAnnounced !== false) return [];
     return [{ type: "next", startOffset: this.#next.segment.header.startOffset }];
@@ -148,7 +148,7 @@ export class Segments {
     const previous = this.#active;
     if (previous !== undefined) {
       const { header, end } = previous.segment;
-      // Provisional: updated below if the announcement still has to be written.
+      // This offset is recomputed below if one more frame is written to the old segment.
       const previousEnd = header.startOffset + end;
       first.push({ type: "link", previousEnd, previousSalt: header.salt });
     }

@@ -36,7 +36,10 @@ import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
 import { rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
 
-/** Log indexes skipped after the backup's index. A cluster needs months to write this many. */
+/**
+ * Number of log indexes skipped by a restore. Ids derive from log indexes, so the gap prevents
+ * reuse of ids that the old cluster issued after the backup. It covers months of writes.
+ */
 export const restoredGap = 2 ** 34;
 
 /** Subdirectories of a master's data directory, in the order they are moved into place. */
@@ -175,7 +178,7 @@ async function seedState(
       onInstalled: () => undefined,
     });
     const sessions = await endSessions(metastore, machine, term);
-    // Cluster time has not advanced since the backup, but the UFS may have changed.
+    // Expire the cached UFS metadata, because the UFS may have changed since the backup.
     await machine.apply([commandEntry(metastore, term, [{ kind: "expireUfsMetadata" }])]);
     const voters = [member.nodeId];
     const configuration = { voters, outgoing: [], learners: [], members: [member] };

@@ -28,14 +28,17 @@ export interface CheckContext {
   /** Log index of the state being checked. */
   readonly index: number;
   readonly tables: SmallTables;
-  /** Cross-checks redundant data. Index rows are the left side, primary records the right. */
+  /** Compares indexes (added with positive counts) with primary records (negative counts). */
   readonly relation: Relation;
   /** Facts seen so far, used to check references from rows that are read later. */
   known: FactSet;
-  /** Garbage rows are partitioned to fit in `known`. A pass covers `id % parts === part`. */
+  /** To bound memory, garbage rows are checked in `parts` passes, split by inode id. */
   parts: number;
   part: number;
-  /** The first inode pass, a pass for another garbage partition, or the mismatch collection. */
+  /**
+   * Purpose of the current pass: run all checks (`check`), check only a further partition of the
+   * garbage rows (`garbage`), or identify the mismatches detected earlier (`collect`).
+   */
   mode: "check" | "garbage" | "collect";
   /** Reports a finding. Ignored in mode `collect`, which would repeat earlier findings. */
   report(found: Found): void;
@@ -70,7 +73,10 @@ export function formatKey(key: string): string {
   return `"${shown}"`;
 }
 
-/** Encodes facts as NUL-separated strings: the kind first, and any file name last. */
+/**
+ * Builds facts: strings that fsck derives from two related tables and then compares. Fields are
+ * separated by NUL, with the kind first and any file name last.
+ */
 export const facts = {
   /** `mount` is the inode's mount, or 0 if it may differ from the parent's. */
   name: (child: InodeId, parent: InodeId, kind: string, mount: MountId | 0, name: string) =>
@@ -87,7 +93,7 @@ export const facts = {
   /** The session holds or awaits a lock on the inode. `lockWait` counts its byte-range waits. */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,
-  /** One field of a directory's usage. The field's value is the fact's multiplicity. */
+  /** One field of a directory's usage. The fact is counted once per byte, file or other unit. */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
@@ -101,7 +107,7 @@ export const facts = {
     `arrivalOf\0${op}\0${directory}\0${name}`,
   /** An operation is queued for an inode. */
   op: (op: number, inode: InodeId) => `op\0${op}\0${inode}`,
-  /** A queued operation needs this key in the move index. `indexedMove`: the key exists. */
+  /** `queuedMove`: an operation requires this move index key. `indexedMove`: the key exists. */
   queuedMove: (key: string) => `queuedMove\0${key}`,
   indexedMove: (key: string) => `indexedMove\0${key}`,
   lineage: (lineage: number) => `lineage\0${lineage}`,

@@ -52,7 +52,10 @@ export class DirectoryTree {
     return parent === 0 ? undefined : (parent as InodeId);
   }
 
-  /** Yields directories whose ancestry has a cycle or a non-directory, and undefined to pause. */
+  /**
+   * Yields directories that are unreachable because their ancestors include a cycle or a
+   * non-directory. Periodically yields undefined so that the caller can pause.
+   */
   *unreached(): Generator<InodeId | undefined, void> {
     const states = new Uint8Array(this.#count);
     const path: number[] = [];
@@ -77,7 +80,10 @@ export class DirectoryTree {
     }
   }
 
-  /** Yields directories whose height is too low for a child, and undefined to pause. */
+  /**
+   * Yields directories whose recorded subtree height is less than a subdirectory requires.
+   * Periodically yields undefined so that the caller can pause.
+   */
   *tooLow(): Generator<{ id: InodeId; height: number; wanted: number } | undefined, void> {
     for (let index = 0; index < this.#count; index++) {
       if (index % sliceLength === sliceLength - 1) yield undefined;

@@ -567,7 +567,10 @@ export class InodeRows {
     }
   }
 
-  /** Returns whether the garbage row is missing. False outside the current garbage partition. */
+  /**
+   * Returns whether an unused block file or inode is missing from the garbage queue. Returns false
+   * for inodes that the current pass does not cover.
+   */
   #leaks(writeId: WriteId): boolean {
     const { part, parts, known } = this.#context;
     return this.#id % parts === part && !known.has(facts.garbage(this.#id, writeId));

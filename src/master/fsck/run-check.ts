@@ -80,7 +80,7 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   return { findings, found, inodes: check.inodeCount, rows };
 }
 
-/** Detects lost or stale rows by the state hash. Yields `rows` as a keepalive. */
+/** Verifies the state hash. Periodically yields the unchanged row count as a keepalive. */
 async function* verifyChecksum(
   { source, rateLimit }: RunOptions,
   report: (found: Found) => void,

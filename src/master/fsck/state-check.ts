@@ -248,7 +248,7 @@ export class StateCheck {
     }
   }
 
-  /** Yields the passes that identify the facts behind mismatched hash sums. */
+  /** If indexes and primary records disagree, yields extra passes to find the differing rows. */
   *#differences(): Generator<CheckPass, void> {
     const context = this.#context;
     const { differing, left } = context.relation.collect();

@@ -19,7 +19,6 @@ export class TreeOpRows {
     this.#context = context;
   }
 
-  /** The greatest id so far. */
   get greatestId(): number {
     return this.#id;
   }

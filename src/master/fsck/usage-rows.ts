@@ -61,7 +61,7 @@ export class UsageRows {
       };
       for (const field of Object.keys(exact) as (keyof typeof exact)[])
         addField(field, exact[field]);
-      // Add the carries separately, because the combined value could lose precision.
+      // Add the high-order parts of the byte counts separately, because the sum could exceed 2^53.
       addField("bytes", bytesAbove * usageCarryBytes);
       addField("unpersistedBytes", unpersistedBytesAbove * usageCarryBytes);
     };

@@ -14,7 +14,8 @@ const maxRows = 64;
 type Read = (range: ReachingRange, limit: number) => Promise<readonly KeyValue[]>;
 
 /**
- * Returns the rows of the ranges that combined scans cover. The state must not change meanwhile.
+ * Reads nearby ranges with shared scans. The caller must read any range that is missing from the
+ * result. The state must not change during the call.
  */
 export async function scanNearbyRanges(
   ranges: readonly ScanRange[],

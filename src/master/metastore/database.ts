@@ -191,7 +191,7 @@ export class Database {
 
   /** Opens a descending cursor, tuned for reading only a few rows. */
   openBackwards(range: KeyRange): Cursor {
-    // Reverse iteration seeks once per old value or tombstone, and overwritten files have many.
+    // Start with few rows: a reverse scan seeks once per obsolete value or tombstone it passes.
     return this.#cursor(range, { reverse: true, highWaterMarkBytes: 65_536, firstRows: 2 });
   }
 

@@ -364,8 +364,8 @@ class LevelMetastore implements Metastore {
       return [...(await before)!, ...(await after)];
     }
     if (limit <= 0 || range.from >= range.to) return [];
-    // Capture the overlay and cursor together. Read extra rows, because each change may shadow one
-    // and two may be internal.
+    // Read the overlay and open the cursor without awaiting, so both see the same state. Raise the
+    // limit because each change may hide a disk row, and up to two internal rows are skipped.
     const changes = changesIn(this.#overlay.generations(), this.#newest, range, limit);
     const cursor = this.#database.open(range, limit + changes.length + 2);
     return readAll(cursor, new Merge(changes, limit));

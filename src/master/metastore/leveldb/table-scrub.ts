@@ -42,7 +42,7 @@ export class TableScrub {
     this.#options = options;
     this.#ended = this.#run().catch((thrown: unknown) => {
       if (this.#stopping.signal.aborted) return;
-      // This is not evidence of corruption. The next start verifies the remaining tables.
+      // A failed scrub does not imply corruption. The next start verifies the remaining tables.
       options.logger.warn({ error: String(thrown) }, "cannot scrub the metastore tables");
     });
   }

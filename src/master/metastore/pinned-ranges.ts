@@ -33,7 +33,7 @@ export class PinnedRanges {
   readonly #pins = new Map<string, Pin[]>();
   /** Pins that cover a complete range. */
   readonly #whole = new Set<Pin>();
-  /** Non-empty pins with no flush since loading, sorted by first key. */
+  /** Non-empty prefetched ranges that still match the disk, sorted by their first key. */
   #asOnDisk: LoadedPin[] = [];
 
   /** Pins a range. `read` is called immediately and returns its current rows from LevelDB. */

@@ -20,8 +20,9 @@ const hashDigits = 16;
 /** Maximum rows read and verified per event loop iteration. */
 const rowsPerTurn = 300;
 /**
- * The binding retains a cursor's last page until garbage collection, which causes pauses. If the
- * page has this many rows, closing reads one more row to free it on a background thread.
+ * The LevelDB binding frees a cursor's last page during garbage collection, which causes pauses. If
+ * the page has at least this many rows, `close` reads one extra row, which makes the binding free
+ * the page on a background thread instead.
  */
 const heavyPageRows = 64;
 

@@ -127,7 +127,10 @@ function requireReproducible(context: Context, input: LineageInput): void {
   }
 }
 
-/** Returns the new epoch as `writeId`. `Busy` if running; `JobFailed` after a final failure. */
+/**
+ * Starts an attempt to run the job and returns its epoch as `writeId`. Fails with `Busy` if an
+ * attempt is running, or with `JobFailed` if the job has failed permanently.
+ */
 export function startAttempt(context: Context, command: Of<"startAttempt">): CommandResult {
   const lineage = requireLineage(context, command.lineage);
   if (lineage.running !== undefined) {
@@ -176,7 +179,7 @@ function ended(
 export function commitAttempt(context: Context, command: Of<"commitAttempt">): CommandResult {
   const { epoch, durationMs, worker } = command;
   const lineage = requireAttempt(context, command.lineage, epoch);
-  // Outputs of a nondeterministic job cannot be recomputed.
+  // Outputs of a nondeterministic job cannot be recomputed, so they get two replicas.
   const isNondeterministic = lineage.job.deterministic === false;
   const wanted = isNondeterministic ? 2 : command.wanted;
   const byInode = requireAllOutputs(context, lineage, command);
@@ -192,7 +195,7 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
-    // Data in the UFS needs no holder, but an unlinked file's object may have been deleted.
+    // Skip outputs that are already in the UFS. An unlinked file's object may be gone.
     const isInUfs = file.form === "source" && file.nlink > 0;
     if (lineage.committed && isInUfs) continue;
     if (output.extents.length > 0) {
@@ -207,7 +210,7 @@ export function commitAttempt(context: Context, command: Of<"commitAttempt">): C
       finishStaging(context, { ...id, path, fingerprint: output.staged });
       if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     }
-    // The output from before an invalidation may be in the UFS, or queued, and must be replaced.
+    // After an invalidation, upload the new output if the old one was uploaded or queued.
     const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
     const isOutdated = !lineage.committed && isMeantForUfs && file.nlink > 0;
     if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);

@@ -40,7 +40,7 @@ export class WriteBatches {
       put: (key, value) => batch._put(key, value),
       delete: (key) => batch._del(key),
       write: async () => {
-        // The binding would write through a dangling pointer.
+        // On a closed database, the native binding would write through a dangling pointer.
         if (this.#level.status !== "open") {
           throw new WeirError("Unavailable", "Cannot write to the metadata store: it is closed");
         }

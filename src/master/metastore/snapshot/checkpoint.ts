@@ -96,7 +96,8 @@ export class Checkpoint {
     await this.#openAll();
     let growing: HeldFile[] = [];
     await betweenWrites(async () => {
-      // Compaction continues, but updates the manifest before deleting a file. Retry until stable.
+      // LevelDB may still be compacting, but it updates the manifest before it deletes a file.
+      // Repeat until the manifest and logs stop changing, so that every listed table is open.
       let before: HeldFile[];
       growing = await this.#statFiles(growingName);
       do {

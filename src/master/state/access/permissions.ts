@@ -42,7 +42,7 @@ export function requireSearch(context: Context, directory: Inode): void {
 
 /** Requires permission to create or remove entries in the directory. */
 export function requireWriteIn(context: Context, directory: Inode): void {
-  // One entry of an access control list has to grant both (acl(5)).
+  // Check write and search together, because a single ACL entry must grant both (acl(5)).
   requireChangeable(context, directory, permission.write | permission.execute);
 }
 

@@ -64,7 +64,7 @@ function aclBitOf(name: string): number {
   return name === accessAclName ? accessAclBit : name === defaultAclName ? defaultAclBit : 0;
 }
 
-/** Omits zeros, so that an inode encodes as before once its attributes are removed. */
+/** Maps 0 to undefined, so that an inode without attributes always has the same encoding. */
 function noZero(value: number): number | undefined {
   return value === 0 ? undefined : value;
 }

@@ -25,7 +25,10 @@ type BlockFileGc = Inode["blockFileGc"];
 
 /** Maximum number of extents that one command moves. */
 export const moveLimit = 500;
-/** Dead bytes needed to trigger GC: a fraction of a block, and an amount per extent to scan. */
+/**
+ * GC starts when a file's dead bytes reach both this fraction of a block and `bytesPerExtent` for
+ * each extent that GC would have to scan.
+ */
 const minBlockFraction = 1 / 4;
 const bytesPerExtent = 4096;
 
@@ -69,7 +72,10 @@ export function startBlockFileGc(context: Context, command: Of<"startBlockFileGc
   return { ok: true, writeId };
 }
 
-/** Redirects extents to the new block file. Returns their number in `id`; 0 orphans that file. */
+/**
+ * Points the copied extents at the new block file. The result's `id` is the number of extents
+ * moved. If it is 0, the new block file stays unreferenced.
+ */
 export function moveExtents(context: Context, command: Of<"moveExtents">): CommandResult {
   const inode = requireInode(context, command.inode);
   const { blockFileGc } = inode;

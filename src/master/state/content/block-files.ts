@@ -109,7 +109,10 @@ function deleteIndexRows(
     context.state.delete(underReplicatedKey(record.holders.length, inode, writeId));
 }
 
-/** Adjusts reference counts and retires block files that reach 0. `source` is not counted. */
+/**
+ * Adjusts the reference counts of block files and marks those that reach 0 as garbage. References
+ * to the UFS object are not counted.
+ */
 export function addReferences(
   context: Context,
   inode: InodeId,
@@ -119,7 +122,7 @@ export function addReferences(
     const before = blockFileOf(context.state, inode, writeId);
     if (before === undefined || delta === 0) continue;
     const references = before.references + delta;
-    // The current version may still reference it. With incremental deletion this bound is loose.
+    // Readers of the current file version may still need the block file, but later ones do not.
     const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
     context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, references, until });
     retireBlockFile(context, inode, writeId);

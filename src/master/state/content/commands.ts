@@ -155,7 +155,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
   if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
-    // Otherwise the next upload carries the time.
+    // Send the new mtime to the UFS, unless a later upload of the file will set it anyway.
     if (inode.persistence !== "none" && !isUnfinished(inode)) {
       queueAttributes(context, touched, { mode: undefined, uid: undefined, gid: undefined, mtime });
     }
@@ -262,7 +262,7 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 export function persist(context: Context, command: Of<"persist">): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWritableMount(context, inode);
-  // fsync may send this for a file that was created read-only.
+  // Ownership is enough, because fsync must work on an open file that was created read-only.
   requireWriteOrOwn(context, inode);
   if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "it has been unlinked");
   if (inode.draft?.kind === "overwrite") {

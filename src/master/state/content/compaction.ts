@@ -73,7 +73,7 @@ export function compactionAfter(
   const after = isHit ? withoutRunning(known) : known;
   const { above = compactionThreshold, isWanted = false } = known ?? {};
   if (isWanted || now.extentCount <= above) return after;
-  // Extents that average a quarter of a block are large enough.
+  // Skip compaction if the average extent is at least a quarter of a block.
   if (now.size >= (now.extentCount * context.blockSizeBytes) / 4) return after;
   context.state.put(compactKey(inode.id), presence);
   return { above, isWanted: true, running: after?.running, done: after?.done };
@@ -149,7 +149,7 @@ export function compactContent(context: Context, command: Of<"compactContent">):
   return { ok: true };
 }
 
-/** Cancels the run with `writeId`, or without one clears the compaction flag. Idempotent. */
+/** Cancels compaction `writeId`, or clears the file's flag if no id is given. Idempotent. */
 export function endCompaction(context: Context, command: Of<"endCompaction">): CommandResult {
   const { compaction, id, extentCount, version } = requireInode(context, command.inode);
   if (compaction === undefined) return { ok: true };

@@ -47,7 +47,7 @@ import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { withoutLineage } from "../without-lineage.ts";
 
-/** Extents per changed range that do not count towards `replaceLimit`. Commits have few ranges. */
+/** Number of extents in each changed range that do not count towards `replaceLimit`. */
 const rowsPerRange = 3;
 
 /** All stored extents of a file. */
@@ -197,15 +197,16 @@ function requireOutsideTail(inode: Inode, added: readonly Extent[]): void {
 }
 
 /**
- * Accounts for `bytes` that were replaced or cut off. The places of an object's holes are unknown,
- * so all count as holes: archivers skip the content of a file that claims to have no blocks.
+ * Reduces the UFS object's count of hole bytes after `bytes` were overwritten or truncated. Hole
+ * positions are unknown, so all those bytes are assumed to have been holes. Overcounting holes is
+ * unsafe, because archivers skip the content of a file that reports no allocated blocks.
  */
 export function withFewerHoles(source: Inode["source"], bytes: number): Inode["source"] {
   if (source?.holes === undefined) return source;
   return { ...source, holes: source.holes > bytes ? source.holes - bytes : undefined };
 }
 
-/** Returns the part of the source that is still in use after a change. */
+/** Returns the part of the UFS object that the file still uses after a change. */
 function sourceAfter(
   { form, source }: Inode,
   now: { readonly size: number; readonly extentCount: number },

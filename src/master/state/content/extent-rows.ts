@@ -47,7 +47,10 @@ function reaching(owner: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: n
   return { ...extentRange(owner, from, to), since };
 }
 
-/** Returns a scan of the extents that may overlap `range`. The extra row detects overflow. */
+/**
+ * Returns a scan of the extents that may overlap `range`. It reads one row more than
+ * `replaceLimit`, so that the caller can tell when the limit is exceeded.
+ */
 export function overlapping(
   owner: ExtentOwner,
   range: ByteRange,
@@ -56,7 +59,7 @@ export function overlapping(
   return { ...reaching(owner, range, blockSizeBytes), limit: replaceLimit + 1 };
 }
 
-/** Returns a scan of the extents past the new size. The extra row detects overflow. */
+/** Returns a scan of the extents past the new size. One extra row shows whether more remain. */
 function pastEnd(inode: Inode, size: number): ScanRange {
   const end = inode.cleared?.tailFrom;
   return { ...extentRange(inode, size, end), limit: clearStepLimit + 1 };

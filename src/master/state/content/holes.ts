@@ -108,7 +108,10 @@ export function requirePunchable(context: Context, inode: Inode, { from }: ByteR
   );
 }
 
-/** Returns the source if still used after a punch. `isNamed`: it was converted into extents. */
+/**
+ * Returns the file's UFS object if it is still in use after a hole was punched. `isNamed` means
+ * that the punch created explicit extents for the object's data.
+ */
 function sourceAfterPunch(
   { source }: Inode,
   { isNamed, extentCount }: { readonly isNamed: boolean; readonly extentCount: number },

@@ -37,8 +37,9 @@ export function startClearing(context: Context, inode: Inode, from: number): Non
 }
 
 /**
- * Deletes all extents, incrementally if there are many. Their block files become garbage, but the
- * record of `except` is dropped at once. The caller stores the result and zeroes `extentCount`.
+ * Deletes all extents of a file, incrementally if there are many. Their block files become garbage,
+ * but block file `except` is dropped at once. The caller must store the result as the inode's
+ * `cleared` field and set `extentCount` to 0.
  */
 export function clearExtents(context: Context, inode: Inode, except?: WriteId): Cleared {
   if (except !== undefined) dropBlockFile(context, inode.id, except);

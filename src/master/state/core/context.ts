@@ -42,13 +42,13 @@ export interface TransactionalState extends StateWriter {
 
 /** Wake-up hints for the leader's services. The state remains the source of truth. */
 export type StateEvent =
-  /** The upload is superseded, and a file returns to its UFS version once that has ended. */
+  /** A file is waiting for the obsolete upload `op` to end before it reverts to its UFS version. */
   | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpQueued"; readonly mount: MountId; readonly op: WritebackOpId }
   /** The operation was marked as failed, or is to be retried. */
   | { readonly kind: "writebackOpChanged"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }
-  /** Operations have ended that may have changed these names in the UFS. */
+  /** Finished write-back operations may have changed these directory entries in the UFS. */
   | { readonly kind: "ufsChanged"; readonly names: readonly Link[] }
   /** Write-back of the file was asked for explicitly, and is not to be delayed. */
   | { readonly kind: "persistRequested"; readonly inode: InodeId }
@@ -77,7 +77,7 @@ export type StateEvent =
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
   /** An input of recorded jobs was modified or lost a link. */
   | { readonly kind: "inputChanged"; readonly inode: InodeId }
-  /** A persisted file was changed; its other bytes may exist only in its UFS object. */
+  /** A persisted file was modified. Its unmodified bytes may exist only in its UFS object. */
   | { readonly kind: "persistedFileChanged"; readonly inode: InodeId }
   | { readonly kind: "garbageAdded" }
   | { readonly kind: "trashAdded" }
@@ -425,7 +425,10 @@ export function requireMutable(context: Context, inode: Inode): void {
   if (isMarkedImmutable(context.state, inode)) refuse("NotPermitted", immutableHint);
 }
 
-/** Checks the mount alone: writes accepted before a path became immutable must still complete. */
+/**
+ * Checks only that the mount is writable. The immutable flag is ignored, so that writes accepted
+ * before it was set can complete.
+ */
 export function requireWritableMount(context: Context, inode: Inode): void {
   const found = mountOf(context.state, inode.mountId);
   if (found === undefined) refuse("NotFound", "its mount is gone");

@@ -69,7 +69,7 @@ export const clockKey = "meta/clock";
 export const configurationKey = "meta/configuration";
 /** Ids of all mounts. */
 export const mountIdsKey = "meta/mounts";
-/** The last trusted pair of wall time and cluster time. */
+/** The last wall time that TTL expiry trusted, together with the cluster time at that moment. */
 export const ttlClockKey = "meta/ttlClock";
 /** Namespace-wide policy counts. */
 export const treeKey = "meta/tree";
@@ -184,7 +184,7 @@ export function nameOfXattr(key: string): string {
 }
 const xattrPrefixLength = "xattr/".length + idLength + 1;
 
-/** Marks a name that write-back will add for an inode that is already in the UFS. */
+/** Marks the target name of a rename or hard link that has not reached the UFS yet. */
 export function arrivalKey(directory: InodeId, name: string): string {
   return `arrival/${id(directory)}/${name}`;
 }
@@ -193,13 +193,13 @@ export function nameOfArrival(key: string): string {
   return key.slice("arrival/".length + idLength + 1);
 }
 
-/** The base version of a name; see master/state/writeback/base-versions.ts. */
+/** Key of the object version that Weir expects in the UFS (writeback/base-versions.ts). */
 export function baseKey(directory: InodeId, name: string): string {
   return `base/${id(directory)}/${name}`;
 }
 
 export const conflictPrefix = "conflict/";
-/** A conflict that is reported under a name. */
+/** Key of the write-back conflict recorded for a directory entry. */
 export function conflictKey(directory: InodeId, name: string): string {
   return `${conflictPrefix}${id(directory)}/${name}`;
 }

@@ -125,7 +125,7 @@ export const inode = struct({
   persistence,
   /** The version stored in the UFS, or 0 for none. */
   persistedVersion: unsigned(),
-  /** The latest queued persist (mkdir, symlink); earlier ones are superseded. */
+  /** The latest queued upload, mkdir or symlink operation. It supersedes earlier ones. */
   persistOp: optional(unsigned<WritebackOpId>()),
   /** The UFS object that backs the file. It is cached as block file (inode, writeId). */
   source: optional(
@@ -143,7 +143,7 @@ export const inode = struct({
        * The referenced bytes are unchanged.
        */
       named: appended(writeId),
-      /** Wall time in seconds of the first listing. Absent if Weir created the file. */
+      /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
       since: appended(unsigned()),
       /** Lower bound on the object's hole bytes that are still part of the file, for `du`. */
       holes: appended(unsigned()),
@@ -222,8 +222,8 @@ export const inode = struct({
   /** Bytes in holes, excluding those of the UFS object. May be too low after a large truncation. */
   holes: appended(unsigned()),
   /**
-   * The version produced by a lineage that has since been deleted or detached. Jobs recorded before
-   * that version existed store an earlier number but refer to this one.
+   * The version that a job produced, saved when the file loses its lineage. Downstream jobs
+   * recorded before that job ran store an older version number, but accept this version too.
    */
   producedVersion: appended(unsigned()),
   /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
@@ -278,7 +278,7 @@ export const inode = struct({
   oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
-  /** The name returns to the UFS version when `persistOp` ends: see `restoreFromUfs`. */
+  /** Set while the file waits for upload `persistOp` to end before reverting to the UFS version. */
   pendingRestore: appended(struct({ keepsBytes: boolean })),
 });
 export type Inode = Infer<typeof inode>;
@@ -321,8 +321,8 @@ export const blockFile = struct({
   since: appended(unsigned()),
   until: appended(unsigned()),
   /**
-   * Target number of holders, default 1. With fewer (counting lost ones) it has a
-   * `underReplicatedKey`.
+   * Target number of holders (default 1). With fewer, the block file is indexed as
+   * under-replicated. Lost workers still count as holders.
    */
   wanted: appended(unsigned()),
   /** The staging object that stores the data. A staged block file has no holders. */
@@ -435,7 +435,7 @@ export const writebackOpAction = union({
     primary: boolean,
     /** UFS path from which uncached data is read. It must remain until the upload completes. */
     reads: appended(name),
-    /** The object that the file was based on is gone: ranges that were only there become zeros. */
+    /** The file's original UFS object is gone, so upload zeros for the unavailable ranges. */
     salvage: appended(boolean),
   },
   delete: {
@@ -512,16 +512,16 @@ export const writebackOp = struct({
   arrivalChain: appended(neighbours),
   /** For a persist: the uploaded object is then renamed over another file. */
   precedesReplacement: appended(boolean),
-  /** For such a persist: the renames that would destroy the only object of another file. */
+  /**
+   * For a persist: later renames of this object that would overwrite another file's only object.
+   */
   replacements: appended(list(unsigned<WritebackOpId>())),
-  /** For such a rename: the persist was dropped, so the source is deleted and the target stays. */
+  /** For a rename whose source was never fully uploaded: delete the source and keep the target. */
   isOutdated: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 
-/**
- * `conflict/<parent>/<name>`. `path` is the contested path below the mount, as it was at the time.
- */
+/** `conflict/<parent>/<name>`. `path` is relative to the mount, as of the time of the conflict. */
 export const conflict = struct({
   kind: conflictKind,
   mountId,
@@ -561,12 +561,12 @@ export const treeOp = struct({
   pendingFiles: unsigned(),
   done: unsigned(),
   failed: unsigned(),
-  /** At most 8. */
+  /** Examples of failures, at most 8. */
   failures: list(treeFailure),
   scanned: unsigned(),
   matched: unsigned(),
   matchedBytes: unsigned(),
-  /** At most 8. */
+  /** Examples of matched paths, at most 8. */
   samples: list(name),
   /** Earliest change time among the files that a copy run had to skip. */
   skippedSince: appended(timestamp),
@@ -588,7 +588,7 @@ export const dataPolicy = struct({
   running: optional(unsigned<TreeOpId>()),
   /** For a copy policy: files last modified up to this time have been copied. */
   copiedUpTo: optional(timestamp),
-  /** At most 20, the oldest first. */
+  /** The last 20 runs at most, oldest first. */
   runs: list(dataPolicyRun),
   /** For a copy policy: inodes from this id on are new, regardless of their timestamps. */
   newInodesFrom: appended(inodeId),

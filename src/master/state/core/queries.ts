@@ -283,7 +283,7 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
   return { found: true, inode: inodeOf(reader, child.child)!, parent };
 }
 
-/** Returns the result of a lookup that the mode or owner of a directory forbids. */
+/** Returns a failed lookup result for a directory that the caller may not search. */
 export function deniedBy(directory: Inode): Found {
   const denied = { found: false, code: "PermissionDenied", unloaded: undefined } as const;
   return directory.attributesPending === true ? { ...denied, pending: directory } : denied;
@@ -455,7 +455,7 @@ export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
   return worker?.state === "live" && worker.draining !== true;
 }
 
-/** Returns whether a referenced, unstaged block file has no live holder. One may yet return. */
+/** Returns whether a block file that is in use has neither a live holder nor a staging object. */
 export function isBlockFileLost(reader: PointReader, usage: BlockFile): boolean {
   return (
     usage.references > 0 && usage.staged === undefined && liveHoldersOf(reader, usage).length === 0

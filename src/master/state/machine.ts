@@ -98,7 +98,7 @@ export interface AppliedEntry {
   readonly positions: readonly Position[];
   /** Per request, whether it was a duplicate served from the response cache. */
   readonly replayed: readonly boolean[];
-  /** For the change feed. */
+  /** The inodes and directory entries that changed, to be published on the change feed. */
   readonly changes: Changes;
   readonly events: readonly StateEvent[];
 }

@@ -1,8 +1,8 @@
 import type { Inode } from "./core/model.ts";
 
 /**
- * Returns the changes to a file that no job can recompute any more. A job's output is MUST_CACHE
- * only because it can be recomputed, so it gets the default write type back.
+ * Returns the inode fields that detach a file from the job that produced it. Job outputs are
+ * MUST_CACHE only because they can be recomputed, so the write type is reset to the default.
  */
 export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "writeType"> {
   const writeType = file.lineageId === undefined ? file.writeType : undefined;

@@ -243,8 +243,8 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
 }
 
 /**
- * Records a rejection decided by the leader, so that a retry gets the same result regardless of the
- * UFS. Unknown error codes pass through.
+ * Rejects a command on behalf of the leader, which has checked it against the UFS. Logging the
+ * rejection ensures that a retry gets the same result. The error code is not validated.
  */
 export function refuseCommand({ code, detail }: Of<"refuseCommand">): never {
   throw new Refusal(code, detail);
@@ -266,7 +266,10 @@ function cover(context: Context, name: Link): InodeId | undefined {
 /** Maximum number of write-back operations that one forced unmount command discards. */
 export const forcedDiscardLimit = 1000;
 
-/** Unmounts, leaving the UFS intact. If forced, `id` counts the operations left to discard. */
+/**
+ * Removes a mount and leaves its UFS intact. For a forced unmount, the result's `id` is the number
+ * of write-back operations that must still be discarded.
+ */
 export function unmount(context: Context, command: Of<"unmount">): CommandResult {
   requireSuperuser(context);
   const parent = requireDirectory(context, command.parent);

@@ -145,7 +145,7 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
-  // TTLs start now: `source.since` records that for files, and `movedAt` for other kinds.
+  // A discovered entry's TTL starts now. Files store that in `source.since`, others in `movedAt`.
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const created = createInode(
@@ -189,7 +189,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   adoptBase(context, primaryLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
   if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
-    // A new ctime alone is no reason to upload every hard link again.
+    // Only the object's ctime changed. Keep the version, to avoid re-uploading every hard link.
     patchInternal(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
@@ -198,7 +198,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   for (const link of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, link);
 }
 
-/** Makes an object the next version of a clean file. */
+/** Makes the given UFS object the next version of a file that has no unpersisted changes. */
 function adoptContent(
   context: Context,
   inode: Inode,
@@ -257,8 +257,8 @@ function removeIfClean(
 }
 
 /**
- * Takes a clean file's content from another hard link, because the first has lost its object.
- * Returns false while queued operations on the other names still rely on the first.
+ * Makes another hard link the primary link after the primary link's UFS object has disappeared.
+ * Returns false while queued write-back of the other links still depends on that object.
  */
 function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;

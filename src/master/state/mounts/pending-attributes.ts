@@ -1,10 +1,10 @@
 /**
- * A bucket listing shows no mode, owner or mtime, so its inodes start with `attributesPending` and
- * get them at first use (master/ufs-sync/attribute-loader.ts).
+ * Lazy loading of attributes. An S3 listing does not include POSIX mode, owner or mtime, so listed
+ * inodes are flagged `attributesPending` until first use (master/ufs-sync/attribute-loader.ts).
  *
  * Invariants
- * 1. Until then an inode is private to root, so a check that forgot to load denies access.
- * 2. Attributes are loaded once; a late answer never undoes a chmod.
+ * 1. A flagged inode is accessible only to root, so a check that omits the load denies access.
+ * 2. Attributes are loaded only once, so a late response never undoes a chmod.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -16,7 +16,7 @@ import { type Context, patchInode } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { edgeOf, inodeOf } from "../core/queries.ts";
 
-/** Returns the fields that mark the inode of a listed entry as pending, if it is. */
+/** Returns placeholder inode fields for a UFS entry whose attributes are not loaded yet. */
 export function placeholdersFor({ attributesPending, mode }: UfsEntry): Partial<Inode> {
   return attributesPending === true ? { attributesPending, mode: mode & 0o700 } : {};
 }

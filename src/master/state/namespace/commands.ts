@@ -425,8 +425,9 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
 }
 
 /**
- * Returns whether an unchanged mode or owner must still be written back, since outside changes to
- * them go unnoticed. A queued upload or an identical queued update makes this unnecessary.
+ * Returns whether a chmod or chown that changes nothing in Weir must still be sent to the UFS. The
+ * UFS may differ, because Weir does not detect external changes to mode or owner. Returns false if
+ * an upload or an identical update is already queued.
  */
 function mayDifferInUfs(
   { state }: Context,

@@ -20,7 +20,7 @@ export function depthOfName(name: string): number {
 }
 
 const unreachable = -1;
-/** A walk to the root caches one ancestor in this many. */
+/** When walking to the root, cache the depth of every 16th ancestor. */
 const stride = 16;
 
 /**

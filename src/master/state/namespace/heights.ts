@@ -61,14 +61,14 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
   for (let up: Link | undefined = link; up !== undefined; ) {
     height += depthOfName(up.name);
     const above = inodeOf(context.state, up.parent)!;
-    // By invariant 1, the remaining ancestors are high enough too.
+    // If this ancestor's height is sufficient, so are those of all above it (invariant 1).
     if ((above.height ?? 0) >= height) return;
     patchInternal(context, above.id, { height });
     up = primaryLinkOf(context.state, above.id);
   }
 }
 
-/** Recomputes a height from the listed subdirectories. `nlink` proves that the list is complete. */
+/** Recomputes a directory's subtree height. Fails unless `below` lists all its subdirectories. */
 export function lowerHeight(
   context: Context,
   { directory, below }: Extract<Command, { kind: "lowerHeight" }>,

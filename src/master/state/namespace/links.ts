@@ -268,8 +268,8 @@ function inputRemoved(context: Context, { id, former }: Inode): void {
 }
 
 /**
- * Removes an empty directory without changing the UFS. One with extended attributes is reclaimed
- * later, because deleting them needs a scan, and scans are planned before names are resolved.
+ * Removes an empty directory without changing the UFS. If it has extended attributes, garbage
+ * collection deletes the inode later, because their rows are not prefetched for this command.
  */
 export function forgetDirectory(context: Context, child: Inode, link: Link): void {
   forgetFailed(context, child);

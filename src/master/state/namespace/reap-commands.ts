@@ -125,7 +125,7 @@ function hollowOut(context: Context, { id }: Inode): void {
   });
 }
 
-/** Returns the scan of a reclaimed inode's block files. The extra row detects overflow. */
+/** Returns the scan of a reclaimed inode's block files. One extra row shows whether more remain. */
 export function blockFilesToReap(inode: InodeId, isWhole: boolean): ScanRange {
   const range = blockFileRange(inode);
   return isWhole ? range : { ...range, limit: clearStepLimit + 1 };

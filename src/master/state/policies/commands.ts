@@ -17,7 +17,7 @@ import { bitsOf, ownPolicy } from "./path-policies.ts";
 import { requireOwner, requireSuperuser } from "../access/permissions.ts";
 import { noteIntervals } from "../mounts/sync-interval.ts";
 
-/** Keys that affect other users and so need the superuser, as does a TTL that deletes. */
+/** Policy keys that only the superuser may set, because they affect other users. */
 const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", "immutable"]);
 
 /** Maximum number of cache replicas or write replicas that may be requested. */

@@ -57,7 +57,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
     ...{ name, root: root.id, migration, everyMs },
     nextRunAt: everyMs === undefined ? undefined : later(context.wallTime, everyMs),
     running: known?.of.running,
-    // The new rule may match files that the old one skipped.
+    // Reset the copy progress, because the new rule may match files that the old one skipped.
     ...{ copiedUpTo: undefined, newInodesFrom: undefined },
     runs: known?.of.runs ?? [],
   });
@@ -102,7 +102,7 @@ export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy
   return { ok: true, id };
 }
 
-/** Starts a run and returns its tree operation `id`. A real run restarts the schedule. */
+/** Runs a data policy and returns the tree operation `id`. Dry runs leave the schedule as it is. */
 export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): CommandResult {
   requireSuperuser(context);
   const { isTrial, bytesPerSecond } = command;

@@ -11,7 +11,7 @@ export function hasImmutablePaths(reader: PointReader): boolean {
   return (treeOf(reader)?.immutables ?? 0) > 0;
 }
 
-/** Returns whether the inode, or a directory above any of its hard links, is marked. */
+/** Returns whether the inode, or a directory above any of its hard links, is marked immutable. */
 export function isMarkedImmutable(reader: PointReader, inode: Inode): boolean {
   if (!hasImmutablePaths(reader)) return false;
   const [, ...hardLinks] = linksOf(reader, inode.id);

@@ -59,9 +59,9 @@ export function hasExpired(
 }
 
 /**
- * Returns whether an expired, empty directory may be removed. Direct children of the TTL's
- * directory stay, as do those with a different owner than their parent: a user may be unable to
- * recreate them.
+ * Returns whether an expired, empty directory may be removed. It is kept if it lies directly under
+ * the directory that sets the TTL, or has a different owner than its parent, because its owner
+ * might lack permission to recreate it.
  */
 export function expiresWhenEmpty(
   inode: Pick<Inode, "uid">,

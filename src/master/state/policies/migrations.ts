@@ -41,8 +41,9 @@ export function migrateFile(
 }
 
 /**
- * Returns the cluster time of the last move of the directory or an ancestor, unless listed since. A
- * move puts files in the write layer, but their fingerprints still name the old layer.
+ * Returns the cluster time at which the directory or an ancestor was last moved, or undefined if
+ * the directory has been listed since. On a union mount, a move transfers files to the write layer,
+ * but their fingerprints name the old layer until the next listing.
  */
 export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
   if (directory.persistence !== "persisted") return undefined;

@@ -84,7 +84,7 @@ export function nearest<K extends PolicyKey>(
   return found;
 }
 
-/** The nearest value of one key. */
+/** Returns the value of a policy key from the inode or its nearest ancestor that sets it. */
 export function nearestValue<K extends PolicyKey>(
   reader: PointReader,
   from: InodeId,

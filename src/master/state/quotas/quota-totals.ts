@@ -25,7 +25,7 @@ export interface QuotaMark {
 }
 
 const quotaBit = bitOf("quota");
-/** A walk to the root caches one ancestor in this many. */
+/** When walking to the root, cache the result for every 16th ancestor. */
 const stride = 16;
 
 export class QuotaTotals {

@@ -49,7 +49,7 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
   return reader.read(locks, lockKey(inode)) ?? none;
 }
 
-/** Acquires a lock and returns the status. If `id` is set, the request is queued under that id. */
+/** Acquires a lock and returns the file status. If it has to wait, the result has a wait `id`. */
 export function lock(context: Context, command: Of<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };

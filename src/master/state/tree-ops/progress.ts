@@ -57,7 +57,10 @@ function idsOf({ state }: Context): readonly TreeOpId[] {
   return state.read(treeOpIds, treeOpIdsKey) ?? [];
 }
 
-/** Returns whether a removal may start. Removals get half the slots, as clients have a fallback. */
+/**
+ * Returns whether a recursive removal may start. Removals may use only half of the tree operation
+ * slots, because a client can also remove the entries itself.
+ */
 export function hasSpaceForTreeOp(context: Context): boolean {
   const inFlight = idsOf(context).filter((id) => !isOver(treeOpOf(context.state, id)!));
   return inFlight.length < maxRunningTreeOps / 2;

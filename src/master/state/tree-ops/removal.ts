@@ -168,7 +168,7 @@ function removeEntry(context: Context, entry: Named, progress: TreeProgress): vo
   progress.done += 1 + (isFull ? child.childCount : 0);
 }
 
-/** Fails if the caller may not empty the directory. Otherwise its entries report the failures. */
+/** Fails with `PermissionDenied` if the caller may not remove the directory's entries. */
 function requireMayEmpty(context: Context, directory: Inode): void {
   if (mayEmpty(context, directory)) return;
   refuse("PermissionDenied", "it is not empty, and the caller may not remove its entries");

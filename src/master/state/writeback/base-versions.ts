@@ -1,11 +1,12 @@
 /**
- * Base versions: for each name, the object that Weir last saw or put there. Write-back replaces,
- * moves and deletes only that object. Directories have no base version.
+ * The base version of a directory entry is the UFS object that Weir last saw or wrote at that path.
+ * Write-back replaces, moves or deletes only that object, which protects external changes.
+ * Directories have no base version.
  *
  * Invariants
- * 1. A row describes the UFS as of the operations that have ended, not the namespace. It changes
- *    only when the namespace adopts a listed object, or when an operation on the name runs.
- * 2. A row exists only while the namespace has the name or a queued operation takes it away.
+ * 1. A row describes the UFS after the completed operations, so it may lag the namespace. It
+ *    changes only when a listed object is loaded or an operation on that entry runs.
+ * 2. A row exists only while the entry exists or a queued operation will remove it.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
@@ -24,21 +25,24 @@ import { conflict, type Link, type WritebackOp } from "../core/model.ts";
 import { edgeOf, writebackOpOf } from "../core/queries.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
-/** Temporary names of exchanges are unique, and belong to no directory of the namespace. */
+/** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
 const noDirectory = 0 as InodeId;
-/** Unacknowledged uploads kept from each end of the list: the first may predate a long outage. */
+/**
+ * How many of the oldest, and of the newest, unacknowledged upload attempts are remembered. The
+ * oldest matter because one may have succeeded just before a long outage.
+ */
 const keptUploads = 8;
 
 export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
   return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
 }
 
-/** The name that an operation reads or removes. Only a rename has another target. */
+/** Returns the directory entry that an operation acts on. For a rename, this is the source. */
 export function sourceNameOf({ action, directories }: WritebackOp): Link {
   return linkAt(directories[0], action.kind === "rename" ? action.from : action.path);
 }
 
-/** The name that an operation writes. */
+/** Returns the directory entry that an operation writes. For a rename, this is the target. */
 export function targetNameOf(op: WritebackOp): Link {
   return linkAt(op.directories.at(-1), targetPathOf(op));
 }
@@ -61,7 +65,7 @@ export function dropBase({ state }: Context, { parent, name }: Link): void {
   if (state.get(key) !== undefined) state.delete(key);
 }
 
-/** Records that the namespace now shows a listed object. */
+/** Records an object from a UFS listing as the base version of its directory entry. */
 export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
   const { kind, fingerprint, size, mtime, mode, target } = entry;
   if (kind === "directory") return;

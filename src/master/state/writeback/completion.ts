@@ -46,7 +46,10 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
 }
 
-/** Ends an operation as executed, abandoned (`error`) or superseded (persist, no fingerprint). */
+/**
+ * Ends a write-back operation. If `error` is set, it was abandoned. An upload without a fingerprint
+ * was superseded by a newer version. Otherwise the operation was executed.
+ */
 export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
   const op = requireOp(context, done);
   finish(context, op, done);
@@ -58,11 +61,11 @@ function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "ki
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   dequeueOp(context, op);
-  // A failed overwrite may have released the name in the meantime.
+  // Drop the base version if the target entry was removed meanwhile, as after a failed overwrite.
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
-  // A name that never reached the UFS has nothing to move or delete: that is no conflict.
+  // A skipped rename or delete is a conflict only if Weir expected an object in the UFS.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
 
@@ -172,7 +175,8 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
 function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
   const fitting = links.filter(fits);
-  // The link may have become primary. That gives a file its object, but not a symbolic link.
+  // The failed link may have become the primary link. A file's object is then renamed into place,
+  // but a symbolic link must still be written.
   const all = inode.kind === "symlink" ? links : links.slice(1);
   for (const link of fitting.length > 0 ? fitting : all) queueHardLink(context, inode, link);
 }
@@ -251,7 +255,7 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
         noteOldFingerprint(context, inode, fingerprint);
       }
-      // The fingerprint of the former content may no longer match.
+      // Forget the old version retained for jobs: this operation may have changed its fingerprint.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
       // A rename or a timestamp change can give the same object a new fingerprint.
       if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
@@ -266,7 +270,7 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
   patchInode(context, inode.id, { persistence, persistOp: undefined });
   if (now.pendingRestore === undefined) return;
   restoreFromUfs(context, inode.id, now.pendingRestore);
-  // A forced unmount forgets operations, and must not get new ones.
+  // Do not queue an upload for a discarded operation: a forced unmount must empty the queue.
   if (done.error === undefined) persistByWriteType(context, inode.id);
 }
 
@@ -286,11 +290,13 @@ function isSameObject(
   { fingerprint: after, actedOn }: Outcome,
 ): boolean {
   if (before === undefined || after === undefined) return false;
-  // A union verifies the object before renaming it, and may move it to another layer.
+  // On a union mount, a rename may move the object to another layer and change its fingerprint. The
+  // worker verifies the object before renaming it, so no comparison is needed here.
   if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
     return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
-  // A local file with hard links in the UFS gets a new mtime by being copied.
+  // To set the mtime of a hard-linked local file, the worker copies it, which changes its inode
+  // number. Compare with the fingerprint that the worker saw before the copy.
   if (
     hasNewTime &&
     isLocalFingerprint(actedOn) &&
@@ -320,7 +326,8 @@ function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: 
   const node = inodeOf(context.state, inode);
   const aside = done.aside === true ? true : undefined;
   if (node === undefined) {
-    // Clean up regardless: an attempt whose response was lost may have set the object aside.
+    // The inode is gone. An attempt whose response was lost may have moved its object to a hidden
+    // path, so queue a delete of that path.
     if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
     return;
   }

@@ -1,10 +1,9 @@
 /**
- * Conflicts between write-back and changes made to a UFS from outside.
+ * Resolves conflicts between write-back and external changes to a UFS.
  *
- * The outside version keeps the name. Weir's use of that name becomes `NAME.conflict-N`, in the
- * namespace and in every queued operation at once, and the operation runs again. The queue stays
- * consistent whatever it holds, because one name is substituted for another throughout. The inode
- * is the same, so open descriptors and other hard links follow Weir's version.
+ * The external version keeps the name. Weir's version is renamed to `NAME.conflict-N`, atomically
+ * in the namespace and in all queued operations, and the operation is retried. The inode does not
+ * change, so open descriptors and other hard links still refer to Weir's version.
  */
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -35,7 +34,7 @@ import {
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
 
-/** Beyond this a path may be near the limit of its UFS, so a conflict name must not lengthen it. */
+/** Longer paths may be near the UFS's length limit, so their names are cut to fit the suffix. */
 const longPathBytes = 700;
 
 /** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
@@ -54,7 +53,7 @@ export function conflictOf(reader: PointReader, { parent, name }: Link): Conflic
   return reader.read(conflict, conflictKey(parent, name));
 }
 
-/** Reports a conflict under a name, until that name is removed or the report is dismissed. */
+/** Records a conflict for a directory entry, until it is dismissed or the entry is removed. */
 export function recordConflict(
   context: Context,
   { parent, name }: Link,
@@ -73,16 +72,16 @@ export function dismissConflicts(context: Context, { ids }: Of<"dismissConflicts
   return { ok: true };
 }
 
-/** Follows one name through queued operations, in their order, while its parents are renamed. */
+/** Tracks a path through a sequence of queued operations, following renames of its ancestors. */
 export class NameTracker {
-  /** Undefined once its directory is removed. */
+  /** The current path, or undefined once an ancestor directory has been removed. */
   path: string | undefined;
 
   constructor(path: string) {
     this.path = path;
   }
 
-  /** Returns the path before this operation if the operation uses or changes that path. */
+  /** Advances past an operation. If it affects the tracked path, returns the path before it ran. */
   step({ action }: WritebackOp): string | undefined {
     const { path } = this;
     if (path === undefined) return undefined;
@@ -122,7 +121,7 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
     refuse("Stale", `operation ${op.id} no longer reads the UFS`);
   }
   if (file.form === "source") {
-    // No byte of it was written through Weir. The next listing shows what the UFS has instead.
+    // The file has no changes of its own to save. Drop the upload; the next listing updates it.
     dequeueOp(context, op);
     if (file.persistOp === op.id) {
       patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
@@ -140,8 +139,9 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
 }
 
 /**
- * Substitutes a conflict name for `path`, the target of `op` or a directory above it. `affected`
- * lists the operations up to `scannedUpTo` that a `NameTracker` reports; later ones are read here.
+ * Renames `path` (the target of `op`, or an ancestor) to a conflict name, in the namespace and in
+ * all queued operations. The leader has listed the affected operations up to `scannedUpTo` in
+ * `affected`; newer operations are checked here.
  */
 function divertName(
   context: Context,
@@ -213,13 +213,13 @@ function substitute(
   putOp(context, { ...changed, action: { ...action, ...reads, path: instead(action.path) } });
 }
 
-/** Follows up a delete or rename that was skipped because its base version is gone. */
+/** Records a conflict for a delete or rename that was skipped after an external change. */
 export function afterSkipped(context: Context, op: WritebackOp): void {
   const { action } = op;
   if (action.kind === "delete") recordSkipped(context, op, "notDeleted");
   if (action.kind !== "rename") return;
   recordSkipped(context, op, "notRenamed");
-  // Weir's version still belongs under the new name. A dirty file gets there by its own upload.
+  // Write Weir's version to the rename's target. A dirty file will be uploaded there anyway.
   const moved = inodeOf(context.state, action.inode);
   if (moved?.kind === "symlink") {
     queueCreate(context, moved);

@@ -36,7 +36,7 @@ export function beginDraft(context: Context, id: InodeId): Inode {
   return patchInode(context, id, { draft: { session, kind, version: file.version, isShared } });
 }
 
-/** Updates a file's draft after a commit; `release`: the commit also ends the lease. */
+/** Updates a file's draft after a commit. `release` means that the commit also ends the lease. */
 export function noteCommit(context: Context, id: InodeId, release: boolean): void {
   const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
   if (pendingRestore) patchInode(context, id, { pendingRestore: { keepsBytes: true } });
@@ -67,7 +67,7 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
   const hasFailed = outcome !== "complete" && kind === "overwrite";
   if (hasFailed && file.writeType !== "MUST_CACHE") {
     if (file.lease?.session === session) endLease(context, id);
-    // Only a writer that was told of the failure may lose bytes that it had committed.
+    // Keep the partial data unless the file's only writer knows that its write failed.
     restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
   }
   const { lease } = removeDraft(context, id);
@@ -82,9 +82,9 @@ function removeDraft(context: Context, id: InodeId): Inode {
 }
 
 /**
- * Prepares renaming `source` over `target`, so that the UFS has the old or the new content under
- * that name at all times. Returns true if the target's object is to stay where it is: the source is
- * unfinished, and has become an overwrite of that object.
+ * Prepares to rename `source` over `target`, so that the target path in the UFS always has either
+ * the old or the new content. Returns true if the source is still being written. The target's
+ * object then stays in place until the finished source overwrites it.
  */
 export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
   if (source.kind !== "file" || target.kind !== "file" || !ufsMayHold(target)) return false;

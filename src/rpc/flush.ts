@@ -8,16 +8,17 @@ import type { MasterConnection } from "./discovery/master-connection.ts";
 
 const pollMs = 100;
 const reportEveryMs = 2000;
-/** Write-back can queue more write-back, but running writers must not keep a shutdown waiting. */
+/**
+ * Completed write-back can queue more work, so a flush repeats. The number of rounds is limited so
+ * that active writers cannot delay a shutdown forever.
+ */
 const maxRounds = 3;
 
 export interface FlushOptions {
   /** Persist the files with data on this worker; undefined: all files. */
   readonly worker: WorkerId | undefined;
   readonly timeoutMs: number;
-  /**
-   * Give up early after this long without a leader, or without progress or an operation in flight.
-   */
+  /** Stop waiting if there is no leader, or write-back is idle and not advancing, for this long. */
   readonly stallMs: number;
   /** Ends the wait, like the timeout. */
   readonly signal: AbortSignal;
@@ -30,8 +31,8 @@ export type FlushResult =
   | { readonly kind: "unknown"; readonly error: string };
 
 /**
- * Persists dirty files other than MUST_CACHE ones, and waits for all queued write-back. `masters`
- * must prove the cluster's secret. Never rejects.
+ * Persists all dirty files except MUST_CACHE ones, and waits for the queued write-back. The
+ * `masters` connection must authenticate with the cluster secret. Never rejects.
  */
 export async function flush(
   masters: MasterConnection,
@@ -42,7 +43,7 @@ export async function flush(
   const limits = { deadlineMs: stallMs, idempotent: true };
   const progress = (lastOp?: number) => masters.call(masterApi.flushProgress, { lastOp }, limits);
   try {
-    // Finds out quickly if there is no leader: the next call has a long deadline.
+    // Start with a short call to detect a missing leader, as `beginFlush` has a long deadline.
     let queue = await progress();
     for (let round = 0; round < maxRounds && !signal.aborted; round++) {
       const deadlineMs = Math.ceil(Math.max(stallMs, endMs - performance.now()));
@@ -66,7 +67,7 @@ export async function flush(
   }
 }
 
-/** Polls until no operation is left. Returns false if it gives up. */
+/** Polls until the write-back queue is empty. Returns false on a timeout, stall or abort. */
 async function drain(
   poll: () => Promise<FlushProgress>,
   endMs: number,
@@ -79,7 +80,8 @@ async function drain(
     const progress = await poll();
     if (progress.operations === 0) return true;
     const nowMs = performance.now();
-    // An attempt only pauses the count, so that retries that fail at once end the wait early.
+    // Only progress resets the stall timer. A running operation merely pauses it, so that
+    // operations which keep failing still count as a stall.
     if (progress.operations < operations) idleMs = 0;
     else if (!progress.isActive) idleMs += nowMs - lastMs;
     operations = progress.operations;
@@ -93,10 +95,13 @@ async function drain(
   }
 }
 
-/** Longer than the leader takes to notice that a staging object is obsolete. */
+/**
+ * How long to wait for the next staging object to be deleted. Must exceed the time that the leader
+ * needs to notice an obsolete one.
+ */
 const cleanupStallMs = 10_000;
 
-/** Waits while obsolete staging objects are being deleted: the cluster may never start again. */
+/** Waits for obsolete staging objects to be deleted, so that a shutdown leaves none in the UFS. */
 async function untilStagingDeleted(
   obsolete: () => Promise<{ readonly count: number }>,
   endMs: number,

@@ -12,8 +12,11 @@ export const maxXattrs = 128;
 export const maxXattrBytes = 262_144;
 
 /**
- * The namespace controls access. `user` follows the file's permissions; `trusted` is superuser
- * only. Anyone can read `security` and `acl`, which the superuser and owner respectively can set.
+ * An attribute's namespace determines who may access it.
+ * - `user`: follows the file's permissions.
+ * - `trusted`: only the superuser may read or write.
+ * - `security`: anyone may read; only the superuser may write.
+ * - `acl`: anyone may read; the owner may write.
  */
 export type XattrNamespace = "user" | "trusted" | "security" | "acl";
 

@@ -60,7 +60,7 @@ export const clientCommands = {
     umask: appended(unsigned()),
     /** `writeType` is only the client's default, so a path policy overrides it. */
     byDefault: appended(boolean),
-    /** With `lease`: a new file starts as a draft, see `endDraft`. */
+    /** With `lease`, marks the new file as unfinished, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
   },
   link: { inode, parent: inode, name },
@@ -132,7 +132,7 @@ export const clientCommands = {
   truncate: {
     inode,
     size: unsigned(),
-    /** With size 0: starts a draft, see `endDraft`. */
+    /** With size 0, marks the file as being rewritten, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
   },
   /**
@@ -168,13 +168,13 @@ export const clientCommands = {
   releaseLease: {
     inode,
     writeId,
-    /** The writer takes the next lease in the same request, so no write-back is due. */
+    /** Skips write-back, because the writer acquires a new lease in the same request. */
     continues: appended(boolean),
   },
   /**
-   * Ends the session's draft of a file, if it began at `version` or earlier. `complete` allows
-   * write-back. The other outcomes give the name its UFS content back; `interrupted` keeps the
-   * partial content under another name.
+   * Ends the session's draft (an unfinished create or overwrite), if it began at `version` or
+   * earlier. `complete` allows write-back. The other outcomes restore an overwritten file from the
+   * UFS; `interrupted` also saves the partial content under another name.
    */
   endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
   /**
@@ -184,7 +184,7 @@ export const clientCommands = {
   retain: { inode, version: unsigned() },
   /** Releases the session's holds on a file, or only its hold on `version`. */
   release: { inode, version: appended(unsigned()) },
-  /** Queues the write of the present version to the UFS; `Busy` during an overwrite. */
+  /** Queues an upload of the current version. Fails with `Busy` during an unfinished overwrite. */
   persist: { inode },
   /**
    * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
@@ -206,7 +206,7 @@ export const clientCommands = {
    * that the UFS rejects gets a substitute name; other renames can only be retried. Superuser only.
    */
   discardWriteback: { op: unsigned<WritebackOpId>() },
-  /** Stops reporting these conflicts; no file changes. Only for the superuser. */
+  /** Deletes the given conflict reports without changing any file. Superuser only. */
   dismissConflicts: { ids: list(name) },
 
   // Workers
@@ -241,7 +241,8 @@ export const clientCommands = {
   },
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
-   * operations to discard (at most 1,000). Result: `id` counts those left, which keep it mounted.
+   * operations to discard (at most 1,000). If operations remain, the mount stays and the result's
+   * `id` is their number.
    */
   unmount: { parent: inode, name, force: appended(list(unsigned<WritebackOpId>())) },
   /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
@@ -302,12 +303,12 @@ export const clientCommands = {
   },
 
   /**
-   * A new process continues the session: ends the write leases of the previous one, whose write ids
-   * must not be used again. Locks, holds and the drafts of `keptDrafts` stay; other drafts are
-   * abandoned. Result: `id` 1 if it must be sent again.
+   * Lets a new process take over the session. Ends the old process's write leases, whose write ids
+   * must not be reused, and abandons its drafts except `keptDrafts`. Locks and holds remain.
+   * Result: `id` is 1 if the command must be sent again to finish.
    */
   resumeSession: { keptDrafts: list(inode) },
-  /** Returns a closed file to its version in the UFS, and keeps Weir's under another name. */
+  /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */
   revert: { inode },
 } as const;
 

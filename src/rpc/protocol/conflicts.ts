@@ -1,4 +1,4 @@
-/** Base versions of UFS names, and conflicts with changes made outside Weir. */
+/** Wire types for detecting and reporting conflicts with UFS changes made outside Weir. */
 import {
   appended,
   type Infer,
@@ -17,17 +17,20 @@ export const objectVersion = struct({
   fingerprint: text,
   size: unsigned(),
   mtime: timestamp,
-  /** The mode that Weir expects. Permissions that the object lacks were removed from outside. */
+  /** The mode that Weir expects, used to detect permissions that were revoked outside Weir. */
   mode: appended(unsigned()),
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
-/** The version that Weir last saw or wrote at a name, and may replace. Empty if it was absent. */
+/**
+ * The object that Weir last saw or wrote at a UFS path. Write-back may replace only this version.
+ * All fields are empty if the path did not exist.
+ */
 export const baseVersion = struct({
   object: optional(objectVersion),
   /** A symbolic link is identified by its target. */
   target: optional(name),
-  /** Uploads that were started since and never acknowledged, oldest first. Any may have landed. */
+  /** Unacknowledged upload attempts, oldest first. Any of them may have reached the UFS. */
   uploads: list(struct({ size: unsigned(), mtime: timestamp })),
   /** If the object was written for an additional hard link: the file version that it holds. */
   copyOf: appended(unsigned()),
@@ -42,9 +45,10 @@ export const substitutePrefix = "weir-renamed-";
 /** Why a worker did not carry out an operation. */
 export const ufsObstacle = struct({
   /**
-   * `occupied`: an outside version is at `path`, which is the target or a directory above it.
-   * `baseLost`: the file needs bytes of an object that is gone, and no worker has them cached.
-   * `refused`: the UFS does not accept the last name of `path`, in the target of a rename.
+   * One of:
+   * - `occupied`: an external change has taken `path`, which is the target or an ancestor.
+   * - `baseLost`: the upload needs uncached data from a UFS object that no longer exists.
+   * - `refused`: the UFS rejects the last component of `path` in a rename's target.
    */
   reason: word("occupied", "baseLost", "refused"),
   path: name,
@@ -62,7 +66,7 @@ export const conflictKind = word(
 );
 export type ConflictKind = Infer<typeof conflictKind>;
 
-/** A conflict as it is listed. `path` is absolute; `detail` is a sentence for people. */
+/** A conflict as shown to clients. `path` is absolute and `detail` is human-readable. */
 export const conflictInfo = struct({
   id: name,
   kind: conflictKind,

@@ -1,4 +1,4 @@
-/** Terms that clients, masters and workers share for getting dirty data out of memory. */
+/** Wire types for making unpersisted data durable, on worker disks or in the UFS. */
 import {
   boolean,
   type Infer,
@@ -16,7 +16,7 @@ import type { FileStatus } from "./namespace.ts";
 export const toDisk = word("preferred", "required");
 export type ToDisk = Infer<typeof toDisk>;
 
-/** Whether the user chose MUST_CACHE. Job outputs have that write type without being asked. */
+/** Whether the user chose MUST_CACHE. Excludes job outputs, which are MUST_CACHE by default. */
 export function isMemoryOnly(file: Pick<FileStatus, "writeType" | "lineageId">): boolean {
   return file.writeType === "MUST_CACHE" && file.lineageId === undefined;
 }

@@ -28,7 +28,7 @@ export const ufsEntry = struct({
   mtime: timestamp,
   fingerprint: text,
   target: optional(name),
-  /** The listing does not show mode, owner and mtime. */
+  /** Mode, owner and mtime are placeholders, because the UFS listing does not include them. */
   attributesPending: appended(boolean),
   /** Bytes of a sparse file that take no space. */
   holes: appended(unsigned()),
@@ -50,7 +50,7 @@ export const attemptOutput = struct({
   size: unsigned(),
   hash: text,
   extents: list(extent),
-  /** Fingerprint of its staging object, if it was too large for the tiers. */
+  /** Fingerprint of the output's staging object, if it did not fit in the worker's storage. */
   staged: appended(text),
 });
 
@@ -159,7 +159,8 @@ export const leaderCommands = {
   /** An upload of an object with this size and mtime is about to start. */
   ufsAttempt: { op: unsigned<WritebackOpId>(), size: unsigned(), mtime: timestamp },
   /**
-   * An operation met an outside change. `affected`: those up to `scannedUpTo` that use its path.
+   * Reports that a write-back operation conflicts with an external change. `affected` lists the
+   * queued operations, up to id `scannedUpTo`, that use the conflicting path.
    */
   ufsConflict: {
     op: unsigned<WritebackOpId>(),
@@ -241,7 +242,7 @@ export const leaderCommands = {
     directory: inode,
     after: optional(name),
     names: list(name),
-    /** The last name scanned. A migration lists only directories and files to move in `names`. */
+    /** The last name scanned. It may be missing from `names`, which omits skipped files. */
     upTo: optional(name),
     scanned: unsigned(),
     last: boolean,
@@ -276,7 +277,10 @@ export const leaderCommands = {
    * file no longer has. Result: `id` is the number moved.
    */
   moveExtents: { inode, writeId, holders: list(workerId), extents: list(extent) },
-  /** Ends block file garbage collection, with `deadBytes` handled. 0 leaves the file queued. */
+  /**
+   * Ends block file garbage collection and subtracts `deadBytes` from the file's count of dead
+   * bytes. If `deadBytes` is 0, the file stays queued for collection.
+   */
   endBlockFileGc: { inode, deadBytes: unsigned() },
   /** Removes a bounded batch of entries from a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },

@@ -185,7 +185,7 @@ export const masterApi = {
       isWaiting: boolean,
     }),
   ),
-  /** Returns the locks that a session holds on a file, and its waits for more. */
+  /** Returns a session's held locks and queued lock requests on a file. */
   sessionLocks: method(
     "sessionLocks",
     struct({ inode, session }),
@@ -229,7 +229,7 @@ export const masterApi = {
       opened: appended(boolean),
       changed: appended(text),
       max: appended(unsigned()),
-      /** As in `getStatus`, so that the same call can open the file. */
+      /** Permission bits to check, as in `getStatus`. Saves a round trip when opening a file. */
       access: appended(unsigned()),
       /** Default: wait until the call's deadline. */
       attemptTimeoutMs: appended(unsigned()),
@@ -272,7 +272,7 @@ export const masterApi = {
     struct({ inode: optional(inode) }),
     struct({ count: unsigned() }),
   ),
-  /** Tells the writer of a file, whose workers are full, whether to keep waiting. */
+  /** Reports whether a writer that is blocked by full workers can expect space to be freed. */
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
   /** Returns a file's write-back progress. Linearizable. */
   persistProgress: method(
@@ -353,8 +353,9 @@ export const masterApi = {
     }),
   ),
   /**
-   * Returns the capacity of the workers' tiers. With `inode`, returns its quota, or else the space
-   * for new files there (of `writeType`, unless a policy overrides it). Cache counts as free.
+   * Returns the capacity and usage of worker storage. With `inode`, returns the quota that applies
+   * there, or else the space available to new files of `writeType` (a path policy may override the
+   * type). Evictable cached data counts as free space.
    */
   statFs: method(
     "statFs",
@@ -408,7 +409,7 @@ export const masterApi = {
     struct({ caller: optionalCaller }),
     struct({ problems: list(problem) }),
   ),
-  /** One page of the conflicts with outside changes. Only for the superuser. */
+  /** Lists one page of conflicts between write-back and external UFS changes. Superuser only. */
   conflicts: method(
     "conflicts",
     struct({ after: optional(name), caller: optionalCaller }),
@@ -672,7 +673,7 @@ export const masterApi = {
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
   ),
-  /** Lets a worker upload an output of its running job to a new staging path of this mount. */
+  /** Registers a hidden UFS path to which a worker will upload a job output. Returns the mount. */
   stageOutput: method(
     "stageOutput",
     struct({ inode, writeId: unsigned<WriteId>(), path: name }),

@@ -108,7 +108,7 @@ export type DataJob = Infer<typeof dataJob>;
 /** The work that a background tree operation performs. */
 export const treeWork = union({
   change: { change: treeChange },
-  /** May also target a single file. */
+  /** A data job on a directory tree or a single file. */
   data: { job: dataJob },
   /** A run of a data policy. A dry run (`isTrial`) only collects statistics. */
   migrate: {
@@ -118,7 +118,7 @@ export const treeWork = union({
     /** Optional mtime window (after, before], fixed when the run starts. */
     after: optional(timestamp),
     before: optional(timestamp),
-    /** First inode id created since the last complete run. `after` does not apply from here. */
+    /** Inodes from this id on are new since the last complete run, and ignore the `after` limit. */
     newInodesFrom: appended(unsigned<InodeId>()),
     /** The `newInodesFrom` for the next run, if this run completes. */
     nextMadeFrom: appended(unsigned<InodeId>()),
@@ -238,7 +238,7 @@ export const fileStatus = struct({
   writeReplicas: appended(unsigned()),
   /** The inode has extended attributes. Otherwise clients can skip fetching them. */
   hasXattrs: appended(boolean),
-  /** Sent like `writeReplicas`: whether a write fails if it has too few replicas. */
+  /** In a response that grants a write lease: whether writes fail with too few replicas. */
   strictWriteReplicas: appended(boolean),
   /** Bytes in known holes (unwritten or punched ranges). Default: 0. */
   holes: appended(unsigned()),
@@ -249,7 +249,7 @@ export const fileStatus = struct({
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
   parent: appended(unsigned<InodeId>()),
-  /** The content cannot change through Weir. Set only in the answers that open a file. */
+  /** The content cannot be changed through Weir. Set only in responses to opening a file. */
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
@@ -363,7 +363,7 @@ export type UfsObject = Infer<typeof ufsObject>;
 export const stagedObject = struct({ mountId: unsigned<MountId>(), path: name, fingerprint: text });
 export type StagedObject = Infer<typeof stagedObject>;
 
-/** What a writer can expect while its workers are full. */
+/** Whether a writer that is blocked by full workers can expect space to be freed. */
 export const spaceOutlook = struct({
   /** `coming`: space is being freed now. `possible`: it may be later. `none`: waiting is futile. */
   space: word("coming", "possible", "none"),
@@ -385,7 +385,7 @@ export const segment = struct({
       offset: unsigned(),
       /** Length of the whole block in bytes. */
       length: unsigned(),
-      /** Where any worker can read the block, if its block file was spilled. */
+      /** The hidden UFS object that holds the block, if it was moved there to free worker space. */
       staged: appended(stagedObject),
     }),
   ),
@@ -573,8 +573,8 @@ export const job = struct({
           listed: list(text),
           made: list(text),
           /**
-           * The other entries of the listed directories when the job was last invalidated; those
-           * that are directories end in "/". They are staged empty, and using one fails the job.
+           * Entries of the listed directories that are not job files, as of the last invalidation.
+           * Directory names end in "/". A rerun sees them as empty and fails if it uses one.
            */
           placeholders: optional(list(text)),
         }),

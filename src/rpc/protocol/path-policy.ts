@@ -31,7 +31,7 @@ export type Pin = Infer<typeof pin>;
 export const pathPolicy = struct({
   /** Keeps at least one replica and prevents eviction, optionally in a given medium. */
   pin: optional(pin),
-  /** Measured from the file's last content change, attribute change or move, not its mtime. */
+  /** Time to live, counted from the last change or move. Backdating mtime does not shorten it. */
   ttl: optional(struct({ seconds: unsigned(), action: ttlAction })),
   /** Bounds on the number of workers that cache a file. */
   replication: optional(struct({ min: unsigned(), max: optional(unsigned()) })),

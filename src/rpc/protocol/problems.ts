@@ -13,7 +13,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { mountId, workerId } from "./ids.ts";
 
-/** The leader finds all but `noQuorum` and `deadMount`, which only a client can see. */
+/** Kinds of problem. Clients detect `noQuorum` and `deadMount`; the leader detects the rest. */
 const problemKind = word(
   "noQuorum",
   "noWorkers",
@@ -31,7 +31,7 @@ export const maxExamples = 5;
 
 export const problem = struct({
   kind: problemKind,
-  /** What is wrong. Every user may read it, so it names no file. */
+  /** Description of the problem. It contains no file names, because every user may read it. */
   message: text,
   /** How to fix it. */
   hint: text,

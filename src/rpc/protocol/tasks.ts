@@ -86,9 +86,11 @@ export const ufsAction = union({
     gid: unsigned(),
     mtime: timestamp,
     base: appended(baseVersion),
-    /** Writes zeros for ranges that were only in an object which is gone. */
+    /** Writes zeros for ranges whose data was lost with the file's original UFS object. */
     salvage: appended(boolean),
-    /** Objects of hard links with the same bytes as `layout.ufs`, to read if that is gone. */
+    /**
+     * UFS objects of the file's other hard links, to read from if `layout.ufs` no longer exists.
+     */
     replicas: appended(list(struct({ path: name, fingerprint: text }))),
   },
   /** Deletes the object that a persist replaced, once that persist is committed. */
@@ -110,7 +112,9 @@ export const ufsAction = union({
     fingerprint: appended(text),
     base: appended(baseVersion),
     targetBase: appended(baseVersion),
-    /** Report a name that the UFS refuses as an obstacle, not as an error. */
+    /**
+     * If the UFS rejects the target name, return an `obstacle` so that the leader picks another.
+     */
     maySubstitute: appended(boolean),
   },
   mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
@@ -154,7 +158,7 @@ export const task = union({
     limit: unsigned(),
     /** Looks up only this name. */
     only: appended(name),
-    /** Asks for these paths of the mount instead of a listing. Entries are named by their paths. */
+    /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
     paths: appended(list(name)),
   },
   writebackOp: {
@@ -163,7 +167,7 @@ export const task = union({
     mount: mountTarget,
     action: ufsAction,
   },
-  /** Uploads the bytes of the layout, which are those of one block file, as a staging object. */
+  /** Uploads one block file, described by `layout`, to the UFS as a staging object. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
   /** Asks how many more bytes a UFS can take. */
@@ -183,7 +187,10 @@ export const task = union({
         hash: optional(text),
       }),
     ),
-    /** Reattaches to an attempt from an earlier term, without inputs. `NotFound` if unknown. */
+    /**
+     * Asks for the result of an attempt that an earlier leader started. Inputs are omitted. Fails
+     * with `NotFound` if the worker does not know the attempt.
+     */
     resume: appended(boolean),
   },
   /** Deletes unreferenced block files, or evicts clean replicas for `free`. */
@@ -204,7 +211,7 @@ export const task = union({
     from: unsigned(),
     to: unsigned(),
     chain: list(unsigned<WorkerId>()),
-    /** "required" applies to the first worker of the chain. */
+    /** Whether to write to a disk tier. Only the first worker of the chain enforces "required". */
     toDisk: appended(toDisk),
   },
   /**
@@ -259,11 +266,11 @@ export const taskResult = union({
         skipped: appended(list(unsigned<WritebackOpId>())),
       }),
     ),
-    /** The new base version of the name that was written. */
+    /** The object version that was written. Later operations use it to detect external changes. */
     stored: appended(objectVersion),
-    /** Nothing was done, because the base version to delete, move or change is not there. */
+    /** The operation was skipped, because the UFS no longer has the expected object version. */
     skipped: appended(boolean),
-    /** Nothing was done, and the operation must be changed before it runs again. */
+    /** The conflict that blocked the operation. The leader must resolve it before a retry. */
     obstacle: appended(ufsObstacle),
   },
   jobDone: {
@@ -401,7 +408,7 @@ export const heartbeatReply = struct({
   masters: optional(list(text)),
   /** This master's entry in `masters`; the worker may know it by another host name. */
   ownAddress: optional(text),
-  /** Set only by the leader; see `writebackLeasePart`. */
+  /** How long the worker may run write-back after sending this heartbeat. Set by the leader. */
   writebackLeaseMs: appended(unsigned()),
   /** Tasks to cancel. Repeated until their results arrive. */
   cancelled: appended(list(unsigned())),

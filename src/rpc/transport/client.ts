@@ -26,16 +26,19 @@ import {
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
-/** Counted in pings, not time, so that a pause of this process is not blamed on the peer. */
+/**
+ * Unanswered pings after which the connection is closed. Counting pings rather than time avoids
+ * blaming the peer for a pause of this process.
+ */
 const silenceProbes = 5;
 /**
- * A busy peer accepts connections long after the kernel completes them. After a failover all
- * clients queue at the new leader, and reconnecting would put this one at the back.
+ * Unanswered pings allowed before the peer's first frame. The limit is high because after a
+ * failover all clients wait in the new leader's accept queue, and reconnecting loses the place.
  */
 const firstFrameProbes = 60;
 const introduceTimeoutMs = firstFrameProbes * probeEveryMs;
 const watchEveryMs = 100;
-/** Consecutive checks without a frame (about 300 ms) before `onSilent`. The first one pings. */
+/** Consecutive checks without a frame from the peer (about 300 ms) before `onSilent` is called. */
 const silentChecks = 3;
 
 interface Pending {

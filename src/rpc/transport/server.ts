@@ -126,7 +126,7 @@ export class RpcServer {
     });
   }
 
-  /** Enforces invariant 4. Real clients send at once, so the oldest connections are dropped. */
+  /** Drops the oldest connections that have sent no complete frame, if they exceed the limits. */
   #limitNewConnections(): void {
     let bytes = 0;
     for (const held of this.#newConnections.values()) bytes += held;

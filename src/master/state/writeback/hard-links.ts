@@ -38,7 +38,7 @@ export function currentLinkObjects(
   });
 }
 
-/** Whether `entry`, listed in `parent`, is an outside version under one of a file's hard links. */
+/** Returns whether a UFS listing shows that one of a file's hard links was changed externally. */
 export function hasDiverged(
   reader: PointReader,
   file: Inode,
@@ -78,7 +78,10 @@ export function failedLinkWrite(
   return op.action.inode === inode.id ? op : undefined;
 }
 
-/** Refuses to discard the write of a name that still exists: the next sync would remove it. */
+/**
+ * Refuses to discard the failed upload of a hard link that still exists. The link would have no UFS
+ * object, so the next metadata sync would remove it.
+ */
 export function requireDiscardable(context: Context, { id, action, arrival }: WritebackOp): void {
   if (action.kind !== "persist" || arrival === undefined) return;
   const { directory: parent, name } = arrival;

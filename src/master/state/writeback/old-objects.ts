@@ -1,4 +1,4 @@
-/** Remembers the UFS object of an emptied file, and shows it again if the overwrite fails. */
+/** Remembers the UFS object of a file truncated to zero, and restores it if the overwrite fails. */
 import type { WriteId } from "../../../lib/ids.ts";
 import { baseOf, targetNameOf } from "./base-versions.ts";
 import { startClearing } from "../content/truncation.ts";
@@ -24,8 +24,8 @@ export function noteOldFingerprint(context: Context, file: Inode, fingerprint: s
 }
 
 /**
- * Returns the object to go back to. A file that was renamed over another and emptied before its
- * first upload has none of its own, but the replaced file's is still under its name.
+ * Returns the UFS object to restore after a failed overwrite. If the file has no object of its own
+ * but was renamed over another file, returns the object of that replaced file.
  */
 export function objectToRestore(context: Context, file: Inode): Inode["oldObject"] {
   const { state } = context;
@@ -40,11 +40,12 @@ function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
 }
 
 /**
- * Handles an upload that was dropped because its file was emptied. The renames queued behind it
- * would move an older object over their targets. Instead the file becomes an overwrite of those.
+ * Protects rename targets when an upload is dropped because its file was truncated to zero. The
+ * renames queued after the upload would move an outdated object over their targets. Mark them as
+ * outdated, so that the targets stay intact until the file's new content is uploaded.
  */
 export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
-  // The renames may have overtaken a failed upload.
+  // Skip failed uploads, because the renames queued after them may already have run.
   if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
   for (const id of upload.replacements ?? []) {
     const rename = writebackOpOf(context.state, id);
@@ -72,7 +73,7 @@ export function restoreFromUfs(
     return;
   }
   const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
-  // The UFS never had the file, so it keeps its name and content, like any interrupted new file.
+  // There is no UFS object to restore, so the file keeps its name and partial content.
   if (now.oldObject === undefined) return;
   const keepsBytes = (options.keepsBytes && now.size > 0) || now.lease !== undefined;
   if (keepsBytes) restoreBesidePartial(context, now);
@@ -96,8 +97,8 @@ function restoreInPlace(context: Context, file: Inode): void {
 }
 
 /**
- * Renames the file to `NAME.partial-N` and gives its names to a new inode for the old object.
- * The partial content keeps the inode, because block files are named by it.
+ * Renames the file to `NAME.partial-N` and restores the old UFS object as a new inode. The partial
+ * content keeps the original inode, because block files are keyed by inode id.
  */
 function restoreBesidePartial(context: Context, file: Inode): void {
   const { state } = context;
@@ -124,7 +125,7 @@ function restoreBesidePartial(context: Context, file: Inode): void {
   addEdge(context, restored, link);
   for (const each of hardLinks) addLink(context, restored, each);
   writeMissingLinks(context, restored.id);
-  // Without the ACL, its mask in the mode would become the group's permissions.
+  // Copy the ACL too. Otherwise its mask, stored in the mode's group bits, would grant access.
   const acl = aclOf(state, file);
   if (acl === undefined) return;
   const rights = { mode, access: acl, defaults: undefined };

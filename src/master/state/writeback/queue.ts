@@ -88,7 +88,8 @@ export function queue(context: Context, wanted: Queued): WritebackOpId {
   addToMoveIndex(context, op);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
-  // Set this now: a concurrent bucket listing may miss the emptied directory before `ufsDone`.
+  // Flag the directory now. In a bucket it vanishes with its last object, and a listing taken
+  // before the operation completes must not treat that as an external deletion.
   const left = directoryLosingEntry(op);
   if (left !== undefined) patchInternal(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id });
@@ -257,8 +258,8 @@ function requireEntryBudget(context: Context, names: number): void {
 }
 
 /**
- * Returns whether the leader should defer ending more leases to a later entry. Each can queue a
- * thousand persists and cannot be rejected. Half of the budget is reserved for clients.
+ * Returns whether this log entry has used half of its write-back budget; the rest is reserved for
+ * clients. The leader then stops ending leases, because each can queue up to 1,000 uploads.
  */
 export function isEntryFull(context: Context): boolean {
   return context.notes.events.length >= maxWritebackOps / 2;

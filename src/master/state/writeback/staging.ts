@@ -52,7 +52,7 @@ export function startStaging(context: Context, command: Of<"startStaging">): Com
   return { ok: true };
 }
 
-/** Records a completed upload, and turns the block file's replicas into cache. */
+/** Records a completed staging upload, after which workers may evict the block file's replicas. */
 export function finishStaging(
   context: Context,
   command: Omit<Of<"finishStaging">, "kind">,

@@ -22,8 +22,8 @@ export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
 }
 
 /**
- * Whether dropping a persist would let an outdated object, such as the empty one of mktemp(1), be
- * renamed over another file.
+ * Returns whether an upload is needed because a queued rename will move its object over another
+ * file. Skipping it would put outdated content there, such as the empty file from mktemp(1).
  */
 function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: Inode): boolean {
   if (precedesReplacement !== true || failed !== undefined) return false;

@@ -25,7 +25,8 @@ export function keyBytesOfName(name: string): number {
 }
 
 /**
- * Returns the length of the longest key prefix, with its slash; undefined if no bucket is written.
+ * Returns the longest S3 key prefix of a mount's writable buckets, in bytes with the trailing
+ * slash. Returns undefined if the mount has no writable bucket.
  */
 function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefined {
   const mount = mountOf(reader, mountId);

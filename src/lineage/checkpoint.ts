@@ -23,12 +23,14 @@ import {
 
 /** Outputs with more readers than this are hot. */
 const fewReaders = 2;
-/** Maximum number of candidate cuts through a job's ancestors. */
+/**
+ * Maximum number of cuts to compare. A cut is a set of jobs whose outputs would be checkpointed.
+ */
 const maxCuts = 16;
-/** Budget of job visits for finding a cut. Larger graphs get fewer candidates. */
+/** Limit on the graph nodes visited while choosing which ancestors of a job to checkpoint. */
 const visitsPerCut = 10_000;
 const fewestCuts = 4;
-/** Maximum number of jobs that one survey chooses per category. */
+/** Maximum number of jobs that one scan picks for each reason to checkpoint (urgent, hot, etc.). */
 const maxChosen = 1000;
 
 export interface Bound {
@@ -43,7 +45,7 @@ function limitOf({ durationMs }: UnpersistedJob, { maxMs }: Bound): number {
   return durationMs === undefined ? maxMs / 2 : maxMs;
 }
 
-/** Returns whether a job's outputs will meet the bound, if it runs for less than half of it. */
+/** Returns whether a job may start: its ancestors can be recomputed within its `limitOf`. */
 export function mayRun(jobs: UnpersistedJobs, id: LineageId, bound: Bound): boolean {
   const job = jobs.get(id);
   if (job === undefined) return true;
@@ -58,8 +60,9 @@ interface Cut {
 }
 
 /**
- * Returns the jobs to checkpoint so that `lineage` meets the bound. Prefers the fewest bytes that
- * leave half the bound for later jobs, then the whole bound, and otherwise the fastest recovery.
+ * Returns the jobs to checkpoint so that `lineage` can be recomputed within `maxMs`. Picks the set
+ * with the fewest bytes that achieves half of `maxMs`, which leaves time for later jobs. Falls back
+ * to the smallest set that achieves `maxMs`, and then to the set with the fastest recovery.
  */
 export function cheapestCut(
   jobs: UnpersistedJobs,
@@ -133,7 +136,7 @@ function restsOf({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
   return restMs;
 }
 
-/** Returns the first persistable job on each path that is at least `placeMs` from the end. */
+/** Picks, on each path to the ancestors, the first persistable job with `restMs` >= `placeMs`. */
 function cutAt(
   { jobs }: Recovery,
   restMs: ReadonlyMap<LineageId, number>,
@@ -160,15 +163,18 @@ export interface EdgeOptions extends Bound {
   readonly isSettled: (id: LineageId) => boolean;
 }
 
-/** The result of a survey. */
+/** The jobs that an `EdgeSurvey` chose to checkpoint, and the recovery times that it found. */
 export interface EdgeChoice {
   /** The job whose unpersisted outputs take longest to recompute. */
   readonly longest: { readonly id: LineageId; readonly timeMs: number } | undefined;
   /** Number of jobs whose recovery time exceeds the bound. */
   readonly beyondBound: number;
-  /** Jobs to checkpoint: urgent, over the bound, blocking eviction, leaves, hot; oldest first. */
+  /**
+   * Jobs to checkpoint, by priority: those about to become unrecoverable, those needed to meet the
+   * recovery time limit, those that block eviction, leaves of the graph, and widely read jobs.
+   */
   readonly next: readonly LineageId[];
-  /** Number of leading entries of `next` that are in the first three categories. */
+  /** The first `needed` jobs of `next` must be checkpointed. The others are optional. */
   readonly needed: number;
 }
 
@@ -236,7 +242,10 @@ export class EdgeSurvey {
     return visits;
   }
 
-  /** Estimates recovery time. If a parent exceeds the bound, returns a cheap lower bound. */
+  /**
+   * Estimates a job's recovery time. If a parent already takes longer than `maxMs`, skips the graph
+   * walk and returns a lower bound.
+   */
   #timeOf(job: UnpersistedJob): { readonly timeMs: number; readonly visits: number } {
     const behindMs = Math.max(0, ...job.parents.map((parent) => this.#beyond.get(parent) ?? 0));
     if (behindMs > 0) return { timeMs: behindMs + (job.durationMs ?? 0), visits: 1 };

@@ -94,7 +94,9 @@ const systemPath = "/usr/sbin:/usr/bin:/sbin:/bin";
 /** Target directory of the /etc/resolv.conf symlink under systemd-resolved. */
 const resolverPath = "/run/systemd/resolve";
 
-/** Kills the job's first process if the worker dies. In a PID namespace, that kills them all. */
+/**
+ * Kills the job's first process if the worker dies, and with it the job's PID namespace, if any.
+ */
 const endWithParent = "--pdeathsig=KILL";
 
 /** Wraps a job's command in its sandbox. `root` is the attempt's directory. */

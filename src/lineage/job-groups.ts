@@ -22,7 +22,7 @@ const periodMicros = 100_000;
 const emptyWaitMs = 2000;
 const emptyPollMs = 10;
 
-/** The group of one attempt. */
+/** The cgroup of one job attempt. */
 export interface JobGroup {
   readonly path: string;
   /** Returns a message if a process was killed for exceeding a limit. */

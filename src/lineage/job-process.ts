@@ -133,7 +133,7 @@ class Tail {
   add(chunk: Buffer): void {
     const whole = Buffer.concat([this.#bytes, chunk.subarray(-this.#limit)]);
     if (whole.length > this.#limit || chunk.length > this.#limit) this.#cut = true;
-    // A copy: a view would keep every chunk alive.
+    // Copy the bytes, because a subarray would keep the larger buffer in memory.
     this.#bytes = Buffer.from(whole.subarray(-this.#limit));
   }
 

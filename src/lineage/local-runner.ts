@@ -33,7 +33,7 @@ export interface LocalRunnerOptions {
   /** Bytes of standard error that are kept. */
   readonly tailBytes?: number;
   readonly confinement?: Confinement;
-  /** Absent: jobs that ask for limits are refused. */
+  /** Enforces CPU and memory limits. Without it, jobs that have limits are rejected. */
   readonly groups?: JobGroups;
 }
 
@@ -61,7 +61,7 @@ export class LocalRunner implements JobRunner {
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
     try {
-      // Create it before the chown, after which another job of that user could plant a symlink.
+      // Create the file before the job's user owns the directory and could put a symlink there.
       if (stdout !== undefined) capture = await createFor(this.#confinement.user, stdout);
       const start = await this.#startOf(attempt);
       const startedMs = performance.now();

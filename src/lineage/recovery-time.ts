@@ -16,13 +16,13 @@ export interface UnpersistedJob {
   readonly id: LineageId;
   /** Producers of the job's inputs, whether persisted or not. */
   readonly parents: readonly LineageId[];
-  /** Duration of the last run. Undefined if the job never ran; then only its ancestors count. */
+  /** Duration of the last run. Undefined if the job never ran, which estimates treat as 0. */
   readonly durationMs: number | undefined;
   /** Total size of the existing outputs that can be persisted; 0 before the first run. */
   readonly bytes: number;
   /** Whether a checkpoint makes reruns unnecessary. False if other jobs need a deleted output. */
   readonly isStorable: boolean;
-  /** How many recorded jobs read its outputs, counted for each output. */
+  /** Number of recorded jobs that read an output of this job, summed over its outputs. */
   readonly readers: number;
 }
 

@@ -22,7 +22,7 @@ export interface JobAttempt {
   readonly root: string;
   /** Absolute path of the job's existing home. The job starts there or in a subdirectory. */
   readonly directory: string;
-  /** Host path below `root` for an strace(1) log of a job at a mount point; absent: no trace. */
+  /** If set, the job runs under strace(1), which logs to this host path below `root`. */
   readonly traceLog?: string;
   /** Terminates the job and all of its child processes. */
   readonly signal: AbortSignal;

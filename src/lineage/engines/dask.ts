@@ -1,4 +1,7 @@
-/** Runs each job as a Dask task. Dask cannot stop running tasks, so the job's lease does that. */
+/**
+ * Runs each job as a Dask task. Dask cannot stop a running task, so the worker cancels a job by
+ * revoking its lease (see mailbox.ts).
+ */
 import { WeirError } from "../../lib/errors.ts";
 import { hasLimits } from "../job-groups.ts";
 import { DaskClient, type DaskSettings } from "./dask-client.ts";

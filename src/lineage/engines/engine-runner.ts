@@ -48,7 +48,8 @@ export class EngineRunner implements JobRunner {
   }
 
   /**
-   * Runs a job. The timeout excludes queue time. The duration includes it, as a recovery would.
+   * Runs a job. Time in the engine's queue does not count toward the job's timeout. It does count
+   * toward the reported duration, because a recovery would have to queue too.
    * @throws WeirError as `JobRunner.run`; `Unavailable` if the engine is down or lost the job;
    *   `NotSupported` for a misconfigured node; `ConfigInvalid` if the engine rejects the settings
    */

@@ -43,7 +43,7 @@ export class Slurm implements Engine {
     for (const name of (await this.#queue("--format=%j")).split("\n")) {
       if (name.startsWith(`${this.#owner.name}-`)) await this.remove(name);
     }
-    // Only parse the options. A test submission would stop the worker while nodes are down.
+    // Only parse the options. A test job would fail the worker's startup if Slurm's nodes are down.
     await this.#call(["sbatch", ...options, "--usage"], "ConfigInvalid");
     const config = await this.#config();
     return { limitsJobs: enforcesCpus(config) && enforcesMemory(config) };
@@ -58,7 +58,7 @@ export class Slurm implements Engine {
       ...["--output=/dev/null", `--wrap=exec ${command.map(quoted).join(" ")}`],
     ];
     try {
-      // A closed partition or a full queue is not the job's fault.
+      // Report a rejection as `ConfigInvalid`, so that a full queue is not blamed on the job.
       await this.#call(["sbatch", ...args], "ConfigInvalid");
     } catch (refusal) {
       // sbatch exits with 1 for any error. It was a rejection only if Slurm is reachable.

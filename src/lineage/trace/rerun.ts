@@ -11,7 +11,9 @@ import type { Job } from "../../rpc/protocol/namespace.ts";
 import { pathBelow } from "../mount-tree.ts";
 import { eventsOf, type FileEvent } from "./strace-log.ts";
 
-/** The worker serves blocks between batches of this many events. */
+/**
+ * Trace events to process before yielding to the event loop, so that the worker stays responsive.
+ */
 const eventsPerTurn = 2000;
 
 /** Paths are namespace paths, decoded as UTF-8. */
@@ -61,7 +63,8 @@ async function* eventsOnMount({
   log,
   startsIn,
 }: Rerun): AsyncGenerator<{ kind: FileEvent["kind"]; path: string }> {
-  // The kernel resolves links in descriptors' paths. The mount itself may be dead or missing here.
+  // The log has paths with symlinks resolved. Resolve only the parent of the mount point, because
+  // the mount itself may be dead or missing on this machine.
   const realPoint = join(
     await realpath(dirname(point)).catch(() => dirname(point)),
     basename(point),

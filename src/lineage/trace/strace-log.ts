@@ -7,7 +7,7 @@ export type FileEvent =
       readonly kind: "read" | "write" | "remove" | "mkdir" | "enter" | "list";
       readonly path: string;
     }
-  /** Only with `rerunOptions`: any other call on a path, and any call that failed. */
+  /** `fail` is a failed call and `inspect` any other call on a path. Both need `rerunOptions`. */
   | { readonly kind: "inspect" | "fail"; readonly path: string }
   | { readonly kind: "rename" | "link"; readonly from: string; readonly path: string };
 
@@ -31,14 +31,14 @@ const kinds = new Map(
 );
 
 /**
- * Traces children too (-f), prints descriptors with their paths (-y), and all bytes of paths in hex
- * so that no name looks like anything else (-xx).
+ * Traces children too (-f), prints descriptors with their paths (-y), and prints paths in hex (-xx)
+ * so that special characters cannot confuse the parser.
  */
 const commonOptions = ["-f", "-y", "-xx", "-qq", "--seccomp-bpf", "-e", "signal=none"];
 /** `?` ignores system calls that this architecture lacks. */
 const traced = `trace=${[...kinds.keys()].map((name) => `?${name}`).join(",")}`;
 
-/** For recording a job. A filter on the status (-z: successful) prints each call in one line. */
+/** Options for recording a job. -z logs only successful calls, each on a single line. */
 export const straceOptions: readonly string[] = [...commonOptions, "-z", "-e", traced];
 
 /** For verifying a re-run: every call that takes a path, whether it succeeds or fails. */

@@ -27,7 +27,7 @@ import {
 import { inodesNeedingGc } from "../reads/listings.ts";
 import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
 
-/** Limit on consecutive block files written for one file. */
+/** Number of block files to write for one file before moving on to the next file. */
 const blockFilesPerTurn = 20;
 /** Maximum passes over the same block files. Concurrent writes can split extents mid-copy. */
 const maxRounds = 8;

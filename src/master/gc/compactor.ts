@@ -24,7 +24,7 @@ import {
 } from "./rewriter.ts";
 import { inodesToCompact } from "../reads/listings.ts";
 
-/** Limit on consecutive ranges compacted for one file. */
+/** Number of ranges to compact in one file before moving on to the next file. */
 const rangesPerTurn = 20;
 /** Lower bound for `Progress.limit`. */
 const minExtents = 50;
@@ -42,7 +42,7 @@ interface Progress extends Retry {
   doneTo: number;
   /** True if a range before `doneTo` was modified during compaction and needs another pass. */
   isRestLeft: boolean;
-  /** Maximum extents per range. Halved after conflicts, to fit between frequently written areas. */
+  /** Maximum extents per range. Halved after a write conflict, as smaller ranges conflict less. */
   limit: number;
 }
 

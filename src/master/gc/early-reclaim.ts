@@ -52,7 +52,7 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
   const electedMs = clusterTimeMs();
   const step = async () => {
     const beforeMs = clusterTimeMs() - earlyGraceMs;
-    // Clients could not retain anything while there was no leader.
+    // After an election, give clients a full grace period to retain the versions they have open.
     if (beforeMs < electedMs) return;
     const workers = options.shortOfSpace();
     if (workers.length === 0 && (await reader.iterate(allStagingRange, 1)).length === 0) return;

@@ -102,7 +102,10 @@ export class Reaper {
     return all.length === pageSize && all.some((key) => reader.get(key) === undefined);
   }
 
-  /** Returns the key's inode if its content, or its fingerprint for a UFS delete, is needed. */
+  /**
+   * Returns the inode of a garbage key if it must not be reclaimed yet: a job needs its content, or
+   * a pending UFS delete needs its fingerprint.
+   */
   #retainedBy(key: string): InodeId | undefined {
     const garbage = parseGarbageKey(key);
     if (garbage?.writeId !== wholeInode) return undefined;

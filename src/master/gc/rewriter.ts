@@ -94,7 +94,10 @@ export async function rewriteToBlockFile(
   return result.holders;
 }
 
-/** Picks as many workers as the sources have holders, preferring disk tiers, then local data. */
+/**
+ * Picks the workers for the new block file, enough to keep the replica count. Prefers workers with
+ * a disk tier, then those that already hold most of the data.
+ */
 function chainOf(
   { reader, workers }: BlockFileRewriter,
   { status, segments }: FileLayout,

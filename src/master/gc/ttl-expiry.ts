@@ -255,7 +255,7 @@ export class TtlExpiry {
     const { propose, drop, leaderTerm } = this.#options;
     if (replicas.length > 0) await drop(replicas, leaderTerm.signal);
     if (names.length === 0 || !this.#isTrusted) return;
-    // Recheck: the scan may have started for a `free` TTL. The next scan finds these again.
+    // Skip the deletion while write-back has a backlog. The next scan finds these names again.
     if (isUfsBehind(this.#options, directory)) return;
     const commands: Command[] = [];
     for (let from = 0; from < names.length; from += maxExpired) {

@@ -12,7 +12,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact }) => {
-    // Flushing updates the hash incrementally. Hashing all at once would delay heartbeats.
+    // A flush brings the state hash up to date in small steps, which do not delay heartbeats.
     if (exact === true) await metastore.flush();
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();

@@ -42,7 +42,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
       await untilSessionsClosed(metastore, signal);
       const batch: { kind: "persist"; inode: InodeId }[] = [];
       for await (const file of dirtyFilesOf(metastore, worker, signal)) {
-        // The end of a write has already queued the latest version.
+        // If the last write has ended, it has already queued the file's write-back.
         const isQueued = file.persistence === "pending" && file.lease === undefined;
         if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
         if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
@@ -68,7 +68,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     masterApi.dirtyFiles,
     proofs.only("dirtyFiles", async ({ worker }, { signal }) => {
       await currentLeader(signal);
-      // Workers learn now which block files are persisted, and need not move those to disk.
+      // Answer the heartbeats now, so that workers do not save already persisted data to disk.
       registry.releasePolls();
       return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
     }),
@@ -112,7 +112,10 @@ async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Pr
   }
 }
 
-/** Yields each unpersisted file with data on `worker` (undefined: on any, or spilled) once. */
+/**
+ * Yields each unpersisted file that has data on `worker`. Without a worker, covers all workers and
+ * the data spilled to the UFS.
+ */
 async function* dirtyFilesOf(
   reader: StateReader,
   worker: WorkerId | undefined,

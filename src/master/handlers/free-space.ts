@@ -12,7 +12,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 /** Shown for a UFS without a known limit, such as a bucket: 1 PiB. */
 const unlimitedBytes = 2 ** 50;
 const maxAgeMs = 2000;
-/** `df` must not hang with a dead UFS. */
+/** Timeout of a free space query, so that `df` does not hang if the UFS is down. */
 const timeoutMs = 1000;
 
 /**
@@ -33,7 +33,7 @@ export async function spaceAt(
     for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
     tiers.usedBytes += registry.dirtyBytes(worker.id);
   }
-  // Workers also keep superseded versions, which are reclaimed on demand.
+  // If no file is dirty, workers hold only superseded versions, which count as free space.
   const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
   if (dirtyBytes === 0) tiers.usedBytes = 0;
   const at = inode === undefined ? undefined : inodeOf(metastore, inode);
@@ -47,7 +47,7 @@ export async function spaceAt(
 
 interface Measurement {
   freeBytes: number;
-  /** Infinite while a worker is being asked, so a dead UFS holds one of its threads at most. */
+  /** Infinity while a query is in flight, so that queries to a hung UFS do not pile up. */
   expiresAtMs: number;
   done: Promise<void>;
 }
@@ -67,7 +67,7 @@ export class UfsFreeSpace {
     this.#options = options;
   }
 
-  /** Returns the bytes that a mount's UFS can still take; the last known number if it is slow. */
+  /** Returns the free bytes of a mount's UFS, or the last known value if the query times out. */
   async bytesOf(mount: Mount): Promise<number> {
     const { clock, leaderTerm } = this.#options;
     const { uri } = mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;

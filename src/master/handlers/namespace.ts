@@ -63,7 +63,7 @@ import { spaceAt } from "./free-space.ts";
 const maxPageSize = 500;
 /** Delay before rechecking a recovered file. Prevents a busy loop if it is lost again at once. */
 const lostAgainMs = 5;
-/** Sixteen times Linux's PATH_MAX, because paths there can be relative to a mount. */
+/** Larger than Linux's PATH_MAX, because programs can build deeper trees with relative paths. */
 const maxPathBytes = 65_536;
 
 export function serveNamespace(server: RpcServer, parts: MasterParts): void {
@@ -286,7 +286,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.pendingWritebackOps, async ({ inode }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
-    // Callers wait for this count to fall.
+    // The caller is waiting for write-back to finish, so start the delayed uploads now.
     parts.leading()?.writebackDelay.flush();
     if (inode === undefined) {
       const count = mountsOf(metastore).reduce((sum, mount) => sum + mount.pendingOps, 0);
@@ -369,8 +369,8 @@ function isForWriting(access = 0): boolean {
 }
 
 /**
- * Syncs a file that is being opened for writing.
- * @throws WeirError `NotFound` if it lost a name: the caller must look up its path again
+ * Syncs a file with the UFS before it is opened for writing.
+ * @throws WeirError `NotFound` if the sync unlinked it; the caller must look up the path again
  */
 async function revalidateOpened(
   parts: MasterParts,
@@ -431,7 +431,7 @@ function pendingIn(found: Found): InodeId | undefined {
   return inode?.attributesPending === true ? inode.id : undefined;
 }
 
-/** Needs the leader only if some attributes are pending. */
+/** Loads the inodes' missing attributes from the UFS. Only the leader can load them. */
 async function loadAttributes(
   parts: MasterParts,
   inodes: readonly InodeId[],

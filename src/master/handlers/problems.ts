@@ -17,7 +17,7 @@ import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
 
-/** Counting stops here, so that the request stays fast after a large loss. */
+/** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
 
 export interface ProblemSources {
@@ -30,7 +30,7 @@ export interface ProblemSources {
 
 type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
 
-/** Causes come before their consequences. */
+/** Ordered so that a cause (a lost worker) is listed before its consequences (lost files). */
 const finders: readonly Finder[] = [
   findMissingWorkers,
   findLostFiles,

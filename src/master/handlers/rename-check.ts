@@ -68,7 +68,7 @@ export async function checkDescendantKeys(
   const stack = [...moved];
   for (let next = stack.pop(); next !== undefined && !timeout.aborted; next = stack.pop()) {
     const { directory, isUnion } = next;
-    // Renames go on while a UFS is unreachable: then only the known names are checked.
+    // If the UFS is unreachable, check only the entries already loaded instead of failing.
     await loader.load(directory, timeout).catch(() => undefined);
     let after: string | undefined;
     do {

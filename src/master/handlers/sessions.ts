@@ -22,7 +22,7 @@ import { isFresh, type MasterParts, readBarrier } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 
-/** Attempts to load a request's directories, which may keep changing, before proposing anyway. */
+/** Maximum rounds of loading a request's directories from the UFS before it is proposed anyway. */
 const loadRounds = 8;
 const uploadPollMs = 20;
 /** Upper bound that keeps every sequence number and its window within the safe integers. */
@@ -121,7 +121,7 @@ function endsWriteback({ commands }: Request): boolean {
   );
 }
 
-/** Starts the uploads that coalescing holds back, and waits up to `syncWaitMs` for them. */
+/** Starts the delayed uploads now, and waits up to `syncWaitMs` for them to finish. */
 async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
   const { metastore, clock, config } = parts;
   const untilMs = clock.monotonicMs() + config.master.syncWaitMs;

@@ -45,7 +45,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       }
       const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
       const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
-      // The term fences earlier leaders, which may not know all of the worker's dirty replicas.
+      // The worker uses the term to ignore earlier leaders, which may not know its dirty replicas.
       const term = leadership.leaderTerm?.term;
       if (term === undefined) {
         const reason = "this master is no longer the leader";
@@ -84,7 +84,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         resync,
         register,
         released: [...released, ...newlyReleased(parts, beat.worker)],
-        // A report slot may have become free during the poll.
+        // Try again: a slot for sending a full block report may have become free during the poll.
         slot: hasSlot || registry.takeSlot(beat),
         writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
         cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],

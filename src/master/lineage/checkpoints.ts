@@ -43,7 +43,9 @@ const laterPage = 200;
 /** Jobs surveyed per event loop iteration, and iterations per step. */
 const visitsPerTurn = 2500;
 const surveyTurns = 4;
-/** Minimum output age for an optional checkpoint. New files may soon be deleted or gain readers. */
+/**
+ * Minimum age of an output before an optional checkpoint, since new files are often short-lived.
+ */
 const settleMs = 30_000;
 /** Maximum number of jobs being checkpointed to one mount at a time. */
 const maxInTransit = 64;
@@ -194,7 +196,7 @@ export class Checkpoints {
       const [next] = nearestPersistable(all, id);
       if (next === undefined || beganMs >= endMs) return false;
       const tookMs = clock.monotonicMs() - beganMs;
-      // Limit polling by all waiting jobs together to a tenth of the time.
+      // Sleep longer when many jobs wait, so that their checks use at most 10 % of the CPU.
       await sleepOn(clock, Math.max(everyMs, 10 * this.#waiting * tookMs), leaderTerm.signal);
       await this.#time.rest(leaderTerm.signal);
     }
@@ -203,7 +205,7 @@ export class Checkpoints {
   /** Returns the write replica count for a job's outputs: 2 if recovery may exceed the bound. */
   writeReplicasFor(id: LineageId, durationMs: number): number {
     this.#known.catchUp();
-    // When many jobs finish at once, a second replica is cheaper than walking their ancestors.
+    // There is no time left to estimate the recovery time, so choose the safe value.
     if (this.#time.isSpent) return 2;
     const upstreamMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
     return upstreamMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
@@ -225,7 +227,7 @@ export class Checkpoints {
       this.#known.refresh(id);
     }
     await this.#scanJobs();
-    // An incomplete slot count would overestimate recovery time and cause needless checkpoints.
+    // Wait until all workers have reported their job slots, or recovery time is overestimated.
     if (this.#options.slots() === undefined) return;
     for (let turns = 0; turns < surveyTurns; turns++) {
       await this.#time.rest(leaderTerm.signal);
@@ -272,7 +274,7 @@ export class Checkpoints {
     await this.#time.rest(leaderTerm.signal);
     for (const [key] of rows) {
       if (this.#time.isSpent) {
-        // Later scans are not urgent. The next step resumes at the cursor.
+        // Only the first scan must finish quickly. Later scans continue in the next step.
         if (this.#isComplete) return;
         await this.#time.rest(leaderTerm.signal);
       }
@@ -290,7 +292,7 @@ export class Checkpoints {
     const { next, needed } = this.#choice;
     const hasFreeSlot = (mount: MountId) => this.#hasSpace(mount);
     for (const [rank, id] of next.entries()) {
-      // Stop once the rate limit is used up until the next step.
+      // Postpone the optional checkpoints if this step's share of the rate limit is used up.
       if (rank >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
       if (job === undefined || job.isInTransit || !job.mounts.some(hasFreeSlot)) continue;

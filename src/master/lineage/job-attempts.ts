@@ -200,7 +200,7 @@ export class JobAttempts {
 }
 
 function faultOf({ code, message: error }: WeirError): Fault {
-  // `InvalidArgument`: the result is too large for one log entry, and a retry would be too.
+  // `InvalidArgument` means that the result is too large for a log entry, which is the job's fault.
   const blameless = code !== "InvalidArgument";
   return { code, error, exitCode: undefined, blameless, durationMs: undefined };
 }

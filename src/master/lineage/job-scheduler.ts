@@ -147,7 +147,7 @@ export class JobScheduler {
       each.resolve(candidate && this.occupy(candidate.id));
     }
     this.#waiting = this.#waiting.filter((each) => !served.has(each));
-    // A freed slot triggers a round, but new workers and expired preferences must be polled for.
+    // Also run on a timer: no event signals a new worker or the end of `preferenceMs`.
     this.#cancelTimer();
     if (this.#waiting.length === 0) return;
     this.#cancelTimer = this.#clock.after(preferenceMs, () => this.#planRound());

@@ -59,7 +59,7 @@ export class KnownJobs {
       if (this.#time.isSpent) return;
       this.#changedInputs.delete(inode);
       for (const id of this.#readers.get(inode) ?? []) {
-        // Skip jobs that are already urgent: a widely read file may change constantly.
+        // An urgent job stays urgent, so do not refresh it again on every change of an input.
         if (this.#jobs.get(id)?.isUrgent === false) this.#changed.add(id);
       }
     }

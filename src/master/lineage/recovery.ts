@@ -333,7 +333,7 @@ export class RecoveryService {
     return `${progress}, after one was interrupted: ${interruption.message}`;
   }
 
-  /** Runs a job with retries. `own` returns its record and is only valid after the first await. */
+  /** Runs a job with retries. `own` returns this `JobRun`, which exists after the first await. */
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
     const made = await this.#awaitParents(id, parents);
     if (made !== "done") return made;

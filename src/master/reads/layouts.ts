@@ -31,7 +31,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
 
-/** Smallest page size on retry. This many extents can be read between two writes to a file. */
+/** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
 
 export class Layouts {
@@ -69,7 +69,7 @@ export class Layouts {
     const from = Math.min(offset, file.size);
     const asked = Math.min(file.size, from + Math.min(length, file.size - from));
     const ufs = this.#objectOf(file);
-    // Only the extents are read asynchronously. The check below ensures a single version.
+    // The file may change while its extents are read. `isSameContent` below detects that.
     const reach =
       max === undefined ? asked : Math.min(asked, from + Math.max(1, max) * blockSizeBytes);
     const range = { from, to: reach, limit: max };
@@ -148,7 +148,7 @@ export class Layouts {
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
-    // Except for a new hard link, the previous content is at the target path itself.
+    // Unchanged bytes are read from the target path or, for a new hard link, from `action.reads`.
     const reads = arrival === undefined ? action.path : action.reads;
     const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
@@ -322,7 +322,10 @@ export class Layouts {
   }
 }
 
-/** Compares content and placement. Write-back, compaction and GC move data within a version. */
+/**
+ * Returns whether a layout is still valid. Comparing versions is not enough, because write-back,
+ * compaction and garbage collection move data without changing the version.
+ */
 function isSameContent(now: Inode | undefined, before: Inode): boolean {
   return (
     now?.version === before.version &&

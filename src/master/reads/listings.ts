@@ -138,7 +138,7 @@ export async function directoriesBelow(
   limit: number,
   name?: string,
 ): Promise<{ readonly directories: NameBelow[]; readonly scanned: string | undefined }> {
-  // Each subdirectory adds one to the link count.
+  // A directory without subdirectories has a link count of 2, so there is nothing to scan.
   if ((inodeOf(reader, directory)?.nlink ?? 0) <= 2) return { directories: [], scanned: undefined };
   const page = await namesBelow(reader, directory, limit, name);
   const directories = page.filter(({ kind }) => kind === "directory");
@@ -273,10 +273,13 @@ export async function heldBlockFilesPage(
   return keys.map(([key]) => blockFileOfKey(key));
 }
 
-/** Counting of a worker's dirty block files stops here. */
+/** Maximum number of a worker's dirty block files to count. */
 const maxDuties = 100_000;
 
-/** Sums a worker's live dirty block files. `alone` counts those without another live holder. */
+/**
+ * Returns the number and size of a worker's dirty block files that are still in use. `alone` counts
+ * those that no other live worker holds.
+ */
 export async function dutiesOf(
   reader: StateReader,
   worker: WorkerId,
@@ -321,7 +324,9 @@ export async function countObsoleteStaging(reader: StateReader): Promise<number>
   return count;
 }
 
-/** Yields files with a block file whose holder count is below its target and `writeReplicas`. */
+/**
+ * Yields files that have an under-replicated block file with fewer than `writeReplicas` holders.
+ */
 export function underReplicatedFiles(
   reader: StateReader,
   writeReplicas: number,

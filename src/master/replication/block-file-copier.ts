@@ -357,7 +357,7 @@ export class BlockFileCopier {
     unwrap(added!, operation);
   }
 
-  /** Runs a copy task with a size-based timeout. A late copy may still end up as cached data. */
+  /** Runs a copy task with a size-based timeout. The worker may still finish after the timeout. */
   async #run(
     task: NewCopyTask,
     { target: worker, range, signal: wanted }: Destination,

@@ -79,7 +79,7 @@ export async function copyFile(
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
-      // Do not recheck: a delayed block report may not include the last blocks yet.
+      // All copies succeeded. Do not verify their locations, because block reports may lag.
       return;
     } catch (thrown) {
       signal.throwIfAborted();
@@ -166,7 +166,7 @@ async function runConcurrently(
     }
   };
   open(() => undefined);
-  // More lanes may be appended during this loop.
+  // `lanes` may grow during this loop, as the running copies start further ones.
   for (const lane of lanes) await lane;
   if (failure !== undefined) throw failure.error;
 }

@@ -39,9 +39,9 @@ import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/regis
 /** Block files checked per event loop iteration, and pages per worker and step. */
 const pageSize = 1000;
 const pagesPerStep = 5;
-/** Time budget per event loop iteration. A rebooted worker can have very many suspects. */
+/** Time budget per event loop iteration. A rebooted worker may be missing very many replicas. */
 const decidingMs = 5;
-/** Maximum suspects per worker. Scanning pauses at this limit. */
+/** A worker's scan pauses while this many of its replicas are suspected to be lost. */
 const maxSuspects = 10_000;
 /** A worker without a heartbeat for this long may be down. */
 const silentMs = 3000;
@@ -100,7 +100,7 @@ export class HolderCheck {
     }
   }
 
-  /** Returns the scan state, which each full report resets. Undefined during a full report. */
+  /** Returns a worker's scan state, or undefined while it is sending a full block report. */
   #checkOf(worker: WorkerId): Check | undefined {
     const standing = this.#options.registry.reportProgressOf(worker);
     if (standing === undefined) return undefined;
@@ -143,11 +143,11 @@ export class HolderCheck {
     await propose([{ kind: "holderGone", worker, blockFiles }]);
   }
 
-  /** Returns true if a suspect is still missing, cannot be repaired and is not worth retaining. */
+  /** Returns true if a replica is still incomplete, cannot be repaired and holds no unique data. */
   #isGone(worker: WorkerId, blockFile: BlockFileName): boolean {
     if (!this.#isMissing(worker, blockFile)) return false;
     const { size } = blockFileOf(this.#options.reader, blockFile.inode, blockFile.writeId)!;
-    // The replica will be checked again, because workers report dirty replicas repeatedly.
+    // If the repair fails, the worker's next report of this replica triggers another check.
     if (this.#options.repair(worker, { ...blockFile, size })) return false;
     return !this.#mayBeLastReplica(worker, blockFile);
   }

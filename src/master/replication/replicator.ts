@@ -276,7 +276,10 @@ export class Replicator {
     return bytes;
   }
 
-  /** Counts the holders left to a rate-limited drain. Replicas on failing disks cannot wait. */
+  /**
+   * Counts the replicas that a rate-limited drain will move later. Excludes those on failing disks,
+   * which must be copied immediately.
+   */
   #countRateLimited(inode: InodeId, { writeId, leaving }: Part): number {
     const { reader, locations } = this.#options;
     return leaving.filter((id) => {

@@ -92,7 +92,7 @@ export interface Part {
   readonly writeId: WriteId;
   readonly size: number;
   readonly isStored: boolean;
-  /** Live holders or, if persisted, complete replicas. Excludes the workers that are leaving. */
+  /** Live workers that have the part, except those in `leaving`. */
   readonly holders: readonly WorkerId[];
   /** Live holders that are draining or have the replica on a failing disk. */
   readonly leaving: readonly WorkerId[];
@@ -124,7 +124,7 @@ export async function partsOf(
       const isSafe = (holder: WorkerId) => !locations.isEndangered(holder, { inode, writeId });
       const holders = live.filter((holder) => acceptsNewReplicas(reader, holder) && isSafe(holder));
       const leaving = live.filter((holder) => !holders.includes(holder));
-      // Draining holders are replaced one for one. Replicas on failing disks do not count.
+      // Keep the replica count from before the drain, not counting replicas on failing disks.
       const before = leaving.length === 0 ? 0 : live.filter(isSafe).length;
       const wanted = Math.max(each.wanted ?? 1, before);
       return { writeId, size, isStored: false, holders, leaving, wanted };

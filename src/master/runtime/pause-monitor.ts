@@ -7,9 +7,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { type CpuWaits, cpuWaits } from "./cpu-waits.ts";
 
-/**
- * Sampling interval, which bounds the error. Longer when unwatched, to let an idle master sleep.
- */
+/** Sampling intervals. Sampling slows down when nobody reads the result, to save CPU. */
 const intervalMs = { watched: 5, unwatched: 50 };
 /** The granularity at which steal time is attributed to pauses. */
 const windowMs = 100;
@@ -78,7 +76,9 @@ export class PauseMonitor {
     });
   }
 
-  /** Windows expire by count. Expiring by age would discard a long pause as soon as it ends. */
+  /**
+   * Keeps a fixed number of windows. An age limit would discard a long pause as soon as it ends.
+   */
   #openWindow(beganMs: number): void {
     this.#windows.push({ beganMs, stolenMs: this.#waits.stolenMs(), pauseMs: 0, turnMs: 0 });
     if (this.#windows.length > rememberedMs / windowMs) this.#windows.shift();

@@ -62,7 +62,7 @@ export class Proposer {
   #arrived: Waiting[] = [];
   /** Pending entries by log index. */
   readonly #undecided = new Map<number, Undecided>();
-  /** Requests held during a leadership transfer: redirected if it succeeds, else proposed. */
+  /** Requests that wait for a leadership transfer to end. They are then redirected or proposed. */
   #held: Waiting[] = [];
   #lastClusterTimeMs = 0;
   #requestsTaken = 0;

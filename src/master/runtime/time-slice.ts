@@ -12,7 +12,7 @@ export class TimeSlice {
     this.#maxMs = maxMs;
   }
 
-  /** The budget starts with the first check in each event loop iteration. */
+  /** Whether this iteration's time budget is used up. The first check starts the clock. */
   get isSpent(): boolean {
     const nowMs = this.#clock.monotonicMs();
     if (this.#endMs === undefined) {
@@ -22,7 +22,7 @@ export class TimeSlice {
     return nowMs >= this.#endMs;
   }
 
-  /** Waits for a new budget, limiting work to a third of the time. Throws if `signal` aborts. */
+  /** If the budget is used up, sleeps for twice its length. Throws if `signal` aborts. */
   async rest(signal: AbortSignal): Promise<void> {
     signal.throwIfAborted();
     while (this.isSpent) {

@@ -68,7 +68,7 @@ interface OpenDirectory {
   readonly directory: InodeId;
   /** The last committed entry name. */
   after: string | undefined;
-  /** Committed byte count of the entries that follow `after`. */
+  /** Bytes of the entries beyond `after` that the job's committed progress already includes. */
   aheadBytes: number;
   /** Bytes transferred since the last commit. */
   movedBytes: number;
@@ -227,7 +227,7 @@ class Run {
     }
   }
 
-  /** Ignores UFS errors here. The affected files fail later, each with its own error. */
+  /** Loads attributes from the UFS. Errors are ignored, since each file reports its own later. */
   async #loadAttributes(names: readonly Pick<NameBelow, "child">[]): Promise<void> {
     const inodes = names.map(({ child }) => child);
     await this.#options.loadAttributes(inodes, this.#signal).catch(() => undefined);
@@ -311,7 +311,7 @@ class Run {
     this.#wake();
   }
 
-  /** Waits for progress to commit, batching it while files are in flight. */
+  /** Waits until there is new progress. Spaces out the commits while files are in flight. */
   async #waitForProgress(): Promise<void> {
     if (!this.#hasProgress && !this.#signal.aborted) {
       await new Promise<void>((resolve) => {

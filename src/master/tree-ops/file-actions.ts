@@ -24,7 +24,7 @@ const loadsPerWorker = 8;
 const smallLoadsPerWorker = 28;
 const smallBytes = 1024 * 1024;
 const maxPersists = 256;
-/** Concurrent drops. They are batched into one task per worker. */
+/** Maximum files being freed at once. Their replicas are dropped with one task per worker. */
 const maxDrops = 500;
 const pollIntervalMs = 100;
 

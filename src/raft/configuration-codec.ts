@@ -30,7 +30,6 @@ const configuration = struct({
   members: optional(list(member)),
 });
 
-/** Encodes a configuration. */
 export function encodeConfiguration(value: Configuration): Uint8Array {
   return encode(configuration, { ...value, members: value.members });
 }

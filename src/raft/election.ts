@@ -41,7 +41,7 @@ function requestVotes(state: State, preVote: boolean, term: Term): void {
       lastTerm,
       transfer: state.campaignsForTransfer,
     } as const;
-    // A real request implies this node's own vote, which must be durable first.
+    // Unlike a pre-vote, a vote request must wait until this node's vote for itself is durable.
     if (preVote) state.sendNow(to, body, term);
     else state.sendWhenDurable(to, body, term);
   }
@@ -64,7 +64,7 @@ export function onRequestVote(state: State, message: RequestVote): void {
   const granted =
     isFree && term >= state.term && state.log.isUpToDate(message.lastIndex, message.lastTerm);
   if (!granted) {
-    // The requester has also lost the leader but cannot beat this log, so campaign sooner.
+    // The requester has lost the leader too, but its log is behind ours, so campaign sooner.
     if (preVote && term > state.term && state.fastFailoverTicks > 0 && state.role === "follower") {
       campaignWithin(state, 1 + state.failoverRankWithout(from) * state.heartbeatTicks);
     }

@@ -34,13 +34,13 @@ import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { removeTree } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
 
-/** Small, because steps are slow to apply until the JIT has compiled their code. */
+/** Directory entries per proposal. Kept small, because applying them blocks the event loop. */
 const namesPerTurn = 100;
 const directoriesPerTurn = 64;
 /** How long an operation is suspended when write-back has a backlog. */
 const queuePauseMs = 500;
 const failurePauseMs = 1000;
-/** Rate-limited files are batched up to this much transfer time. */
+/** Under a rate limit, one step covers as many files as may be transferred in this time. */
 const rateLimitTurnMs = 1000;
 const maxSuspendMs = 3_600_000;
 
@@ -273,7 +273,10 @@ export class TreeOps {
     };
   }
 
-  /** Returns the leading entries that fill one second of the rate limit, and reserves that time. */
+  /**
+   * Returns the first entries whose files take about one second at the operation's rate limit, and
+   * charges their size to that limit.
+   */
   #withinRateLimit(
     id: TreeOpId,
     { work }: TreeOp,

@@ -1,6 +1,6 @@
 /**
- * Fetches mode, owner and mtime of inodes that a bucket listing left pending. Concurrent requests
- * share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
+ * Fetches the mode, owner and mtime of objects, which a bucket listing does not include. Concurrent
+ * requests share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -43,7 +43,7 @@ export interface AttributeLoaderOptions {
   readonly reader: StateReader;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Returns the renames that the mount's UFS has not seen yet, in order. */
+  /** Returns the mount's renames that are not written back yet, in order. */
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly syncName: (directory: InodeId, name: string, signal: AbortSignal) => Promise<unknown>;
   readonly leaderTerm: LeaderTerm;
@@ -65,7 +65,7 @@ export class AttributeLoader {
     this.#options = options;
   }
 
-  /** Also loads the directories above the inodes, whose modes decide who can reach them. */
+  /** Loads the attributes of the inodes and of their ancestors, which permission checks need. */
   readonly load: LoadAttributes = async (inodes, signal) => {
     const { reader } = this.#options;
     const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
@@ -155,7 +155,7 @@ export class AttributeLoader {
     );
   }
 
-  /** Keeps the attributes of one version from being shown with the size of another. */
+  /** Syncs an inode whose UFS object has changed, so that its size matches the new attributes. */
   async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<void> {
     const { reader, syncName, leaderTerm } = this.#options;
     const isSame =
@@ -165,7 +165,7 @@ export class AttributeLoader {
     if (!isSame && link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
   }
 
-  /** Returns where the UFS has the inode, and where a running rename may have put it already. */
+  /** Returns the inode's UFS path, followed by its new path if a rename is being written back. */
   #pathsOf({ id }: Inode, renames: readonly WritebackOp[]): string[] {
     const { reader } = this.#options;
     const inode = inodeOf(reader, id);
@@ -200,7 +200,10 @@ export class AttributeLoader {
   }
 }
 
-/** A half-moved directory exists at both paths. The one without its marker has no mtime. */
+/**
+ * Picks the entry to take attributes from. During a rename, a directory exists at both paths, but
+ * only the one that has the directory marker object has an mtime.
+ */
 function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
   const alike = entries.filter((entry) => entry.kind === kind);
   return alike.find(({ mtime }) => mtime.sec !== 0) ?? alike[0];

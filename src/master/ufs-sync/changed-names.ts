@@ -1,6 +1,6 @@
 /**
- * The names that write-back has recently changed in a UFS. A listing that overlaps with write-back
- * is outdated for those names only. Refusing all of it would starve the sync of a busy directory.
+ * Tracks the names that write-back has recently changed in a UFS. A concurrent listing is outdated
+ * only for those names. If the whole listing were rejected, a busy directory could never be synced.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
@@ -12,7 +12,9 @@ const namesPerGeneration = 20_000;
 
 export class ChangedNames {
   readonly #reader: PointReader;
-  /** Log index of the last change, by `directory/name`; the empty name stands for any. */
+  /**
+   * Log index of the last change to `directory/name`. The key `directory/` covers all its names.
+   */
   #young = new Map<string, number>();
   #old = new Map<string, number>();
   #oldUpToIndex = 0;
@@ -45,8 +47,9 @@ export class ChangedNames {
   }
 
   /**
-   * Whether a listing taken at `index` will still be valid for a name when a command proposed now
-   * is applied. A write-back operation that is not queued yet cannot finish before then.
+   * Returns whether a UFS listing taken at log `index` is still valid for a name: write-back has
+   * not changed the name since, and has no change queued. Operations queued later cannot finish
+   * before a command proposed now is applied.
    */
   isUnchanged(directory: InodeId, name: string, index: number): boolean {
     return (

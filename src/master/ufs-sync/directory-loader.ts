@@ -75,7 +75,7 @@ export class DirectoryLoader {
   readonly #sync: DirectorySync;
   readonly #ahead: { readonly directories: number; readonly names: number };
   readonly #flights = new Map<InodeId, Flight>();
-  /** Resume points of partly loaded directories. Lookups in them query single names. */
+  /** Where to resume listing each large, partly loaded directory. */
   readonly #large = lru<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
     cacheCapacity,
   );
@@ -214,7 +214,7 @@ export class DirectoryLoader {
   }
 
   /**
-   * Syncs one name that is about to be changed, unless that would wait for a directory rename.
+   * Syncs a name that is about to be changed. Skipped while its directory has a pending rename.
    * @throws WeirError as `load`
    */
   async revalidate(

@@ -230,7 +230,9 @@ export class DirectorySync {
     return difference;
   }
 
-  /** Whether write-back has yet to create the name. Listing below it would wait for that. */
+  /**
+   * Whether write-back has yet to create the name in the UFS. Listing it would block until then.
+   */
   #isArriving(directory: InodeId, name: string): boolean {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
@@ -279,7 +281,7 @@ export class DirectorySync {
     }
   }
 
-  /** Returns the part of a stale difference that still holds; undefined if that is unknown. */
+  /** Drops the names that write-back changed since the listing. Undefined if they are not known. */
   #withoutChanged(
     { directory }: SyncRun,
     { listedAtIndex }: Listing,

@@ -20,15 +20,17 @@ import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 
-/** An append that follows its open within this time relies on the open's check. */
+/** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
 /** After a failed check, the mount's checks pause for this multiple of that check's duration. */
 const backoffFactor = 4;
-/** Hard links that one open checks. Conditional write-back protects the rest. */
+/** Maximum hard links to check at open. Write-back detects outside changes to the others. */
 const maxCheckedLinks = 16;
 
 export interface NameToCheck extends Link {
-  /** The file is open, so it keeps its name and its next writes even if the UFS has lost it. */
+  /**
+   * Keep the entry even if it was deleted from the UFS, so that writes to the open file survive.
+   */
   readonly keepsMissing?: boolean;
 }
 
@@ -75,7 +77,7 @@ export class Revalidation {
         if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
           this.#addFile(names, inode);
       } else if (command.kind === "lease" && command.append === true) {
-        // Writes at offsets stay based on the version that was opened: a newer one is a conflict.
+        // Only appends pick up a newer UFS version. For other writes, it becomes a conflict.
         const { clock } = this.#options;
         const ageMs = clock.monotonicMs() - (this.#openedMs.get(command.inode) ?? -Infinity);
         if (ageMs >= openIsRecentMs) this.#addFile(names, command.inode);
@@ -84,7 +86,7 @@ export class Revalidation {
     return names;
   }
 
-  /** Checks a file that is being opened for writing. Returns false if it lost a name. */
+  /** Syncs a file that is being opened for writing. Returns false if the sync removed a link. */
   async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
     const { reader, clock } = this.#options;
     const links = linksOf(reader, inode);
@@ -130,7 +132,8 @@ export class Revalidation {
     const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
     if ((isOwn && !opensExisting) || !isValidName(name)) return;
     const edge = edgeOf(reader, parent, name);
-    // Loading looks up an unknown name anyway, and a tombstone hides whatever the UFS has.
+    // An unknown name needs no check if its directory is unloaded (the loader queries the UFS
+    // anyway), or if it has a tombstone (the UFS entry is about to be deleted).
     const isNeeded =
       edge === undefined
         ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined

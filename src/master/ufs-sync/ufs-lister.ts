@@ -11,7 +11,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
-/** Generous enough for a huge directory on a slow disk. Workers detect a dead UFS sooner. */
+/** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
 const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
@@ -35,8 +35,8 @@ export interface UfsListerOptions {
   readonly dispatcher: TaskDispatcher;
   readonly clock: Clock;
   /**
-   * Returns a pending rename or deletion of the directory or an ancestor. Those of descendants need
-   * no waiting, because tombstones and arrival records protect their names.
+   * Returns a pending rename or deletion of the directory or an ancestor, which a listing must wait
+   * for. Pending changes below the directory do not matter, because a sync skips their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
 }
@@ -144,7 +144,10 @@ function noRoot(mount: Mount, result: TaskResult): WeirError {
   return new WeirError("Unavailable", message);
 }
 
-/** Always uses `Unavailable`: the rename's own `NotFound` would look like a missing directory. */
+/**
+ * Returns the error for a listing blocked by a pending rename. The code is always `Unavailable`,
+ * because passing on the rename's `NotFound` would make the directory look deleted.
+ */
 function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): WeirError {
   const reason =
     failed === undefined ? "has not reached the UFS yet" : `failed permanently: ${failed.error}`;

@@ -62,7 +62,7 @@ export class Locations {
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
   #lastLife = 0;
-  /** Number of slots still occupied by ended generations. */
+  /** Number of slots that hold replicas of removed workers and have not been freed yet. */
   #stale = 0;
   #sweepAt = 0;
 
@@ -233,7 +233,7 @@ export class Locations {
     for (const first of firsts) yield* this.#listFrom(first);
   }
 
-  /** Yields a list's replicas, skipping those of ended generations. */
+  /** Yields a list's replicas, skipping those invalidated by `removeWorker`. */
   *#listFrom(first: number): Generator<Replica, void> {
     for (let slot = first; slot !== none; slot = this.#nextOf(slot)) {
       const { chunk, row } = this.#at(slot);
@@ -332,7 +332,7 @@ export class Locations {
     this.#firstFree = slot;
   }
 
-  /** Frees a few slots of ended generations. */
+  /** Frees a few of the slots left behind by `removeWorker`. */
   #sweep(): void {
     for (let swept = 0; swept < sweptPerPut && this.#stale > 0; swept++) {
       if (this.#sweepAt >= this.#end) this.#sweepAt = 0;

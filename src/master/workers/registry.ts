@@ -34,7 +34,9 @@ export interface Poll {
 
 /** Report progress of a worker that has completed a full block report. */
 export interface ReportProgress {
-  /** Generation, unique for each full report. Sequences compare only within one generation. */
+  /**
+   * Changes with each full report. Sequence numbers are comparable only while it stays the same.
+   */
   readonly life: number;
   /** Sequence of the next report. */
   readonly nextSequence: number;
@@ -52,7 +54,7 @@ interface WorkerReport {
   nextSequence: number | undefined;
   life: number;
   completeSequence: number | undefined;
-  /** The worker's leader term at `completeSequence`. */
+  /** The leader term that the worker knew when it sent report `completeSequence`. */
   completeTerm: number | undefined;
   jobs: boolean;
   limitsJobs: boolean;
@@ -62,7 +64,10 @@ interface WorkerReport {
   /** The worker's leader term, and its write-back operations still running from earlier terms. */
   term: number | undefined;
   ending: readonly WritebackOpId[];
-  /** Operations that a task result marked as still running, and how many reports may omit them. */
+  /**
+   * Write-back operations whose task failed but may still be running on the worker. The value is
+   * the number of heartbeats that may omit the operation before it counts as ended.
+   */
   readonly stillRunning: Map<WritebackOpId, number>;
   /** Monotonic time of the last heartbeat. */
   lastMs: number;
@@ -127,7 +132,7 @@ export class WorkerRegistry {
     const repeats = beat.sequence + 1 === state.nextSequence;
     const follows = beat.sequence === state.nextSequence;
     const begins = beat.full && (beat.sequence === 0 || state.nextSequence === undefined || isNew);
-    // A resent first page also starts over, because it does not list the removals since then.
+    // Reset even if the first page is a retry: a full report does not list removed replicas.
     if (begins) {
       this.#locations.removeWorker(beat.worker);
       state.life = ++this.#lives;
@@ -264,7 +269,7 @@ export class WorkerRegistry {
       : [...state.ending, ...state.stillRunning.keys()];
   }
 
-  /** Marks an operation as still running. One report in flight may omit it (invariant 3). */
+  /** Marks an operation as still running, even if the heartbeat already in flight omits it. */
   isStillRunning(worker: WorkerId, op: WritebackOpId): void {
     this.#reports.get(worker)?.stillRunning.set(op, 1);
   }

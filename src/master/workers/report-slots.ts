@@ -10,9 +10,11 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 
-/** Each page of a thousand block files occupies the event loop for a few milliseconds. */
+/**
+ * Maximum concurrent full reports. Each report page blocks the event loop for a few milliseconds.
+ */
 const maxConcurrent = 3;
-/** Longer than the five-second long poll after which a waiting worker asks again. */
+/** A worker that is silent for this long loses its place. Must exceed the heartbeat long poll. */
 const silentMs = 7000;
 
 export class ReportSlots {

@@ -30,7 +30,7 @@ const tasksPerWorker = 48;
 const urgentPerWorker = 8;
 /** Limits per worker and mount, so that a hung UFS cannot starve other mounts. */
 const perMount = { urgent: 4, others: 16 };
-/** Limits while the worker's circuit breaker for the mount is open. It probes the UFS itself. */
+/** Lower task limits that apply while a worker reports the mount's UFS as unreachable. */
 const perUnreachableMount = { urgent: 1, others: 1 };
 /** A task id combines the leader term, modulo `termsInIds`, with a per-term counter. */
 const tasksPerTerm = 2 ** 32;
@@ -45,7 +45,7 @@ export interface Placement {
   readonly prefer?: readonly WorkerId[];
   /** Marks a short task that a caller is waiting for. It has priority and needs no free slot. */
   readonly urgent: boolean;
-  /** Asks the worker to cancel, then awaits its result. A task never sent is rejected at once. */
+  /** Cancels the task. If it was already sent, `run` still waits for the worker's result. */
   readonly cancel?: AbortSignal;
 }
 
@@ -64,7 +64,7 @@ interface Assigned {
   readonly worker: WorkerId;
   readonly incarnation: string;
   readonly connection: number;
-  /** Delivery was inferred from a later heartbeat on the same connection that lists no tasks. */
+  /** True once the worker has polled again on the same connection, so it received the task. */
   confirmed: boolean;
   cancelled: boolean;
 }
@@ -323,7 +323,7 @@ export class TaskDispatcher {
     for (const { poll, tasks } of loads.values()) {
       if (tasks.length > 0) poll.answer(tasks);
     }
-    // Polls and results trigger the next round. Only an expiring preference needs a timer.
+    // Retry on a timer, because no event marks the end of a task's wait for a preferred worker.
     this.#cancelRetry?.();
     this.#cancelRetry =
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
@@ -380,7 +380,10 @@ function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | unde
   return best;
 }
 
-/** Whether a polling worker has the task. It polls only after its previous poll has ended. */
+/**
+ * Returns whether the worker received the task. If the poll has no task list, a new poll on the
+ * same connection proves that the previous response arrived.
+ */
 function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assigned): boolean {
   if (taskIds !== undefined) return taskIds.includes(taskId);
   assigned.confirmed ||= assigned.connection === connection;

@@ -10,7 +10,7 @@ const pollIntervalMs = 500;
 
 export interface BacklogOptions {
   readonly reader: PointReader;
-  /** See `WritebackQueue.isBacklogStuck`. Such a backlog does not shrink by waiting. */
+  /** Whether the backlog is caused by failing operations, in which case waiting would not help. */
   readonly isBacklogStuck?: (mount: MountId) => boolean;
 }
 

@@ -33,7 +33,7 @@ export async function prefetchBase(
   if (!isNeeded || ufs?.writeId !== writeId || cache === false) return;
   await dispatcher.run(
     { kind: "copyBlockFile", inode, writeId, size, from: [], ufs, medium: undefined },
-    // The upload prefers the same workers.
+    // Prefer workers that have parts of the file, since one of them is likely to upload it.
     { prefer: [...new Set(segments.flatMap(({ locations }) => locations))], urgent: false },
     signal,
   );

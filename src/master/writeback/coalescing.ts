@@ -19,7 +19,7 @@ import { inodeOf, touchesPath } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 const maxDelayFactor = 5;
-/** Delayed uploads occupy the queue's memory; further files are uploaded at once. */
+/** Limit on delayed uploads, which take up memory. Beyond it, files are uploaded without delay. */
 const maxDelayedFiles = 1024;
 const maxRememberedFiles = 20_000;
 
@@ -81,7 +81,7 @@ export class WritebackDelay {
   #queued(op: WritebackOp): void {
     const { action } = op;
     if (action.kind === "persist") {
-      // Uploads of hard links queue behind that of the primary link.
+      // Delay only the upload of the primary link. Uploads of other hard links wait for it anyway.
       if (action.primary) this.#changed(op, action);
       return;
     }
@@ -98,7 +98,7 @@ export class WritebackDelay {
     this.#end(inode);
     const last = this.#bursts.get(inode);
     const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
-    // Only a finished upload resets the age: one that was allowed to start may still be dropped.
+    // Reset `dirtyMs` only when an upload has finished, since a running one may be cancelled.
     const dirtyMs = last?.persistedVersion === persistedVersion ? last.dirtyMs : nowMs;
     this.#bursts.set(inode, { changedMs: nowMs, persistedVersion, dirtyMs });
     const isInBurst = last !== undefined && nowMs - last.changedMs < delayMs;

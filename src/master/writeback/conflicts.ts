@@ -19,7 +19,10 @@ import { type MasterParts, readBarrier } from "../handlers/context.ts";
 
 const pageLength = 1000;
 
-/** Scans the queue, which may be long, so that applying the command does not have to. */
+/**
+ * Builds the command that resolves a conflict. It lists the affected queued operations, so that the
+ * state machine does not have to scan a long queue.
+ */
 export async function conflictCommand(
   reader: StateReader,
   op: WritebackOp,
@@ -30,7 +33,7 @@ export async function conflictCommand(
   const affected: WritebackOpId[] = [];
   for await (const each of pendingWritebackOps(reader, op.mountId)) {
     if (each.id > scannedUpTo) break;
-    // Later operations may have overtaken a failed one, so its path may be out of date.
+    // Skip earlier failed operations: renames may have run since, making their paths outdated.
     if (each.id < op.id && each.failed !== undefined) continue;
     if (tracker.step(each) !== undefined) affected.push(each.id);
   }
@@ -38,8 +41,8 @@ export async function conflictCommand(
 }
 
 /**
- * Loads the outside version at a path into the namespace. This is best effort: the next sync of the
- * directory does the same.
+ * Syncs a path after a conflict, so that the version written directly to the UFS becomes visible.
+ * Errors are ignored, because the next sync of the directory has the same effect.
  */
 export function resync(
   { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
@@ -48,8 +51,8 @@ export function resync(
 ): void {
   const link = linkAt(reader, { mountId }, path);
   if (link === undefined || path === "" || isExchangePath(path)) return;
-  // Do not reload a name under a running recursive removal. If the UFS retains the removal's root,
-  // that root is reloaded instead.
+  // Do not bring a name back into a tree that is being deleted. If the tree survives in the UFS,
+  // its root is synced later.
   const above = new Set(ancestorsOf(reader, link.parent));
   const isBeingRemoved = (reader.read(treeOpIds, treeOpIdsKey) ?? []).some((id) => {
     const op = treeOpOf(reader, id);

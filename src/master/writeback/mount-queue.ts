@@ -22,7 +22,7 @@ const lookAhead = 256;
 const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysHeld = 4096;
-/** Scans of paused operations are spaced 1 ms apart for every this many of them. */
+/** Throttles scans of the paused operations: each 500 of them add 1 ms before the next scan. */
 const pausedPerRestMs = 500;
 /** This many batched file deletions count as one operation. */
 const deletesPerOp = 8;
@@ -67,7 +67,7 @@ export class MountQueue {
   readonly #retries = new Set<WritebackOpId>();
   /** Operations that failed permanently or keep failing. */
   readonly #stuck = new Set<PendingWriteback>();
-  /** Attribute changes that are still ordered against operations below their path. */
+  /** Attribute changes that `#detachAttributeChanges` has not processed yet. */
   readonly #attributeChanges = new Set<PendingWriteback>();
   readonly #paused = new Set<PendingWriteback>();
   /** Lower bound on the time at which the next pause ends. */
@@ -120,7 +120,7 @@ export class MountQueue {
     return { count: this.#stuck.size, examples };
   }
 
-  /** Whether operations may have become ready that the next round will find. */
+  /** Whether another scheduling round may find more ready operations. */
   get hasUnchecked(): boolean {
     return this.#order.hasUnchecked || (this.#isBlocked && this.#attributeChanges.size > 0);
   }
@@ -135,8 +135,8 @@ export class MountQueue {
   }
 
   /**
-   * Visits up to `max` stuck operations, round robin. Returns those that could leave the queue
-   * now if they were superseded.
+   * Takes the next `max` stuck operations, round-robin. Returns those that can be dropped if
+   * superseded: the paused ones, and the failed ones that block no others.
    */
   nextStuck(max: number): PendingWriteback[] {
     const batch: PendingWriteback[] = [];
@@ -272,7 +272,7 @@ export class MountQueue {
 
   /** Counts the operations that are in flight or ready. */
   #running(): number {
-    // This runs for every queued operation, so leave most checks to the scheduling rounds.
+    // Check only a few waiting operations, because this method is called on every enqueue.
     this.#takeFree(checksPerCount);
     const files = this.#startedFiles.size + this.#readyFiles.size;
     return this.#started.size + this.#ready.size + Math.ceil(files / deletesPerOp);
@@ -319,9 +319,9 @@ export class MountQueue {
   }
 
   /**
-   * A chmod or touch of a directory waits for everything below it, so that the time it sets lasts.
-   * That would chain all later operations in the directory to one stuck file. So while anything is
-   * stuck, attribute changes are ordered like a child that no other operation names.
+   * Stops attribute changes from waiting for operations below their path. A chmod or touch of a
+   * directory normally waits for them, so that they do not overwrite its mtime. But one stuck file
+   * would then block the change, and with it every later operation in that directory.
    */
   #detachAttributeChanges(): void {
     let left = lookAhead;
@@ -351,7 +351,7 @@ export class MountQueue {
   }
 }
 
-/** A waiting operation takes about 1.2 kB. Reading ahead must not run the leader out of memory. */
+/** Returns whether there is memory to load more operations, which take about 1.2 kB each. */
 function hasSpareHeap(): boolean {
   const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
   return usedBytes < 0.75 * limitBytes;

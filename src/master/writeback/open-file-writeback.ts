@@ -21,7 +21,7 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
 import { leasedInodes } from "../reads/listings.ts";
 
 const scanIntervalMs = 10_000;
-/** Minimum interval. Most files are closed sooner. */
+/** Minimum interval between write-backs of an open file. */
 const minIntervalMs = 60_000;
 const bytesPerSecond = 16 * 1024 ** 2;
 /** Approximate limit on hard links per log entry. Each queues one write-back operation. */

@@ -10,7 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
-/** In cluster time. */
+/** Maximum delay of a file's write-back, in cluster time. */
 const maxHoldMs = 60_000;
 const maxHeld = 256;
 
@@ -18,7 +18,7 @@ export class PersistHolds {
   /** Per file: the start of the hold and the version in the UFS. */
   readonly #holds = new Map<InodeId, { readonly sinceMs: number; readonly stored: number }>();
 
-  /** Returns whether content queued at `queuedMs` may keep waiting to replace version `stored`. */
+  /** Returns whether to keep delaying a write-back that would replace UFS version `stored`. */
   hold(inode: InodeId, stored: number, { queuedMs, nowMs }: Record<"queuedMs" | "nowMs", number>) {
     let hold = this.#holds.get(inode);
     if (hold?.stored !== stored) {

@@ -103,7 +103,9 @@ export interface WritebackQueueOptions {
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
   readonly recompute: (inode: InodeId) => Promise<unknown>;
-  /** Whether the operation is delayed, or a job needs the object it replaces. Asked again soon. */
+  /**
+   * Whether to postpone the operation, to coalesce writes or because a job needs the old object.
+   */
   readonly isAwaited: (op: WritebackOp) => boolean;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
@@ -206,7 +208,7 @@ export class WritebackQueue {
     return this.#queues.get(mount)?.writeback.stuck() ?? { count: 0, examples: [] };
   }
 
-  /** Tells whether a mount's backlog is due to stuck operations, while its UFS could take more. */
+  /** Returns whether a mount's backlog is caused by failing operations rather than a slow UFS. */
   isBacklogStuck(mount: MountId): boolean {
     const queue = this.#queues.get(mount);
     if (queue === undefined || queue.isUfsUnreachable || !queue.complete) return false;
@@ -366,7 +368,7 @@ export class WritebackQueue {
     while (queue.removals < removalsPerMount) {
       const started = writeback.startFiles(now, filesPerDeleteTask, barred);
       if (started.length === 0) return;
-      // The UFS may have to copy a file that is still open. Do not delay the batch for that.
+      // Delete open files separately, because the UFS may first have to copy them for readers.
       const isHeld = ({ op }: PendingWriteback) => isStillRead(this.#options, op);
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
       const files = started.filter(({ isBatchable }) => isBatchable);
@@ -475,7 +477,9 @@ export class WritebackQueue {
     }
   }
 
-  /** Commits what an upload will write before it starts: its result may never arrive. */
+  /**
+   * Logs an upload's size and mtime first, so a retry recognizes the object if the result is lost.
+   */
   async #recordUpload({ id: op }: WritebackOp, { action }: WritebackWork): Promise<void> {
     if (action.kind !== "persist") return;
     const upload = { size: action.layout.status.size, mtime: action.mtime };
@@ -486,7 +490,7 @@ export class WritebackQueue {
     );
   }
 
-  /** Applying the command changes the operation, which then runs again. */
+  /** Resolves a conflict with a change in the UFS. The adjusted operation is then retried. */
   async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
     const { op } = pending;
     const { reader, logger, resync } = this.#options;

@@ -31,7 +31,7 @@ const uploadsAtOnce = 4;
 /** How long to wait for reclamation or for stalled write-back before spilling. */
 const deferMs = 2 * earlyGraceMs;
 const maxDeferred = 100_000;
-/** Less than this would let a trickle of small files keep a writer waiting forever. */
+/** Blocked writers are told that space is coming only if at least this much is being freed. */
 const minProgressBytes = 1024 * 1024;
 const progressLifetimeMs = 2000;
 
@@ -50,7 +50,7 @@ export interface SpillerOptions {
 export class Spiller {
   readonly #options: SpillerOptions;
   readonly #walks = new Map<WorkerId, RangeWalk>();
-  /** When block files were first expected to be freed without spilling, by name. */
+  /** For each block file, when spilling was first postponed in the hope that it would be freed. */
   readonly #deferredAtMs = lru<string, number>(maxDeferred);
   /** Block files to spill, as of the latest step. */
   readonly #queues = new Map<MountId, BlockFileName[]>();
@@ -109,7 +109,7 @@ export class Spiller {
       const idle = uploadsAtOnce * workers.length - (this.#uploaderCounts.get(mount) ?? 0);
       for (let i = 0; i < idle; i++) void this.#drain(mount);
     }
-    // Heartbeat replies tell workers which replicas they may evict.
+    // Answer the heartbeats of full workers now, so that they learn which replicas to evict.
     for (const worker of workers) if (registry.isFull(worker)) registry.pollOf(worker)?.answer([]);
   }
 
@@ -129,7 +129,9 @@ export class Spiller {
     return found.values();
   }
 
-  /** `wait`: its space is about to become free. `keep`: nothing can be done about it now. */
+  /**
+   * Decides to spill a block file, to `wait` as it will soon be freed, or to `keep` it as it is.
+   */
   #planFor(id: BlockFileName, file: Inode, blockFile: BlockFile): "spill" | "wait" | "keep" {
     const { reader, staging } = this.#options;
     if (file.lease?.writeId === id.writeId) return "keep";
@@ -138,7 +140,7 @@ export class Spiller {
     if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteback(id, file, blockFile)) {
       return "wait";
     }
-    // Checkpoints persist the outputs of jobs when tiers are crowded.
+    // MUST_CACHE files never spill, and job outputs are persisted by checkpoints instead.
     if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return "keep";
     if (mountOf(reader, file.mountId)?.readOnly !== false) return "keep";
     return stagingOf(reader, id) === undefined ? "spill" : "keep";

@@ -1,10 +1,9 @@
 /**
- * Uploads and deletes staging objects through workers (see master/state/writeback/staging.ts).
- * Lives for one term.
+ * Uploads and deletes staging objects, which hold the block files spilled to a UFS (see
+ * master/state/writeback/staging.ts). Runs for one leader term.
  *
- * Invariant: an object is deleted only if no block file uses it and none can come to use it. Only
- * the leader that started an upload can finish it, and it tracks the upload until it knows the
- * outcome.
+ * Invariant: an object is deleted only if no block file uses it and no upload to it can still be
+ * committed. Only the leader that started an upload can commit it, and that leader tracks it.
  */
 import { randomUUID } from "node:crypto";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -29,7 +28,7 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 const sweepEveryMs = 500;
 const retryMs = 2000;
 const deletesAtOnce = 8;
-/** How long a failed upload counts against its mount, unless a later one succeeds. */
+/** How long `errorOf` reports a failed upload, unless a later upload to the mount succeeds. */
 const failureLifetimeMs = 60_000;
 
 export interface StagingObjectsOptions {
@@ -53,10 +52,12 @@ export class StagingObjects {
   readonly #walk: RangeWalk;
   /** Names of the block files that are being uploaded. */
   readonly #uploading = new Set<string>();
-  /** Each mount is cleaned separately, so that a dead UFS delays no other. */
+  /** Mounts whose unused objects are being deleted. They run concurrently, as a UFS may hang. */
   readonly #cleaning = new Set<MountId>();
   readonly #failures = new Map<MountId, { readonly message: string; readonly atMs: number }>();
-  /** Until then, workers may still complete uploads for the previous leader. */
+  /**
+   * No object is deleted before this time, as the previous leader's uploads may still be running.
+   */
   readonly #sweepFromMs: number;
 
   constructor(options: StagingObjectsOptions) {
@@ -110,7 +111,7 @@ export class StagingObjects {
       await this.#decide({ kind: "finishStaging", ...object, fingerprint: result.fingerprint });
       return undefined;
     }
-    // A block file that was reclaimed during its upload says nothing about the UFS.
+    // If the block file was deleted during the upload, the failure is not the fault of the UFS.
     if (blockFileOf(reader, inode, writeId) === undefined) return undefined;
     const message = result.kind === "failed" ? result.message : `unexpected "${result.kind}"`;
     this.#failures.set(mount.id, { message, atMs: clock.monotonicMs() });
@@ -146,7 +147,7 @@ export class StagingObjects {
     for (const [mount, objects] of unused) void this.#clean(mount, objects);
   }
 
-  /** Stops when a whole batch fails: a later sweep finds the rest again. Never rejects. */
+  /** Deletes unused objects. If a whole batch fails, leaves the rest to a later sweep. */
   async #clean(mount: MountId, objects: Unused[]): Promise<void> {
     const { clock, leaderTerm } = this.#options;
     this.#cleaning.add(mount);

@@ -117,7 +117,7 @@ export async function workOf(
   }
 }
 
-/** Keeps the task small for a file with very many hard links. */
+/** Maximum number of a file's other hard links to list in its upload task. */
 const maxReplicas = 8;
 
 function replicasOf(reader: StateReader, file: Inode) {
@@ -130,7 +130,10 @@ function replicasOf(reader: StateReader, file: Inode) {
   return replicas.length === 0 ? {} : { replicas };
 }
 
-/** Reads a new conflict copy's base from its original path, where a lower layer may retain it. */
+/**
+ * For the first upload of a conflict copy, reads the unchanged bytes from the file's original path.
+ * A lower layer of a union mount may still have the old object there.
+ */
 function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayout): FileLayout {
   const link = targetNameOf(op);
   const { ufs } = layout;
@@ -170,8 +173,8 @@ function anywhere(action: UfsAction): WritebackWork {
 }
 
 /**
- * Returns the hidden path that preserves a deleted file for its readers. This is required if a
- * client has it open or a job needs it, and is otherwise done only where it is cheap.
+ * Returns the hidden UFS path to which a deleted file is moved so that it stays readable. `must` is
+ * set if a client has it open or a job needs it. Otherwise the UFS moves it only if that is cheap.
  */
 function asideOf(
   { isNeeded }: TaskContext,

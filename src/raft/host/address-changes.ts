@@ -70,7 +70,9 @@ export class AddressChanges {
     if (possible.length > 0) await this.#move(possible);
   }
 
-  /** Returns the moves that do not conflict. Repeats, since rejecting one may block another. */
+  /**
+   * Filters out conflicting address changes, in a loop: a rejected member keeps its old address.
+   */
   #possible(moves: readonly Move[]): readonly Move[] {
     const { members, transport } = this.#options;
     const refused = new Set<string>();
@@ -81,7 +83,7 @@ export class AddressChanges {
         const reason = validateMove(members.active, move, all);
         if (reason === undefined) return true;
         refused.add(reason);
-        // Report only repeated conflicts: the other member may have moved and be about to connect.
+        // Log a conflict only if it persists: the address's current owner may be moving too.
         const { nodeId } = move;
         if (before.has(reason)) transport.logPeerProblem(members.nameOf(nodeId) ?? nodeId, reason);
         return false;
@@ -100,7 +102,7 @@ export class AddressChanges {
         logger.info({ member: names[i], ...place }, "a member has moved");
       }
     } catch (error) {
-      // The cause is transient, or is reported when an operator requests a membership change.
+      // Not a warning: a lasting error is shown at the operator's next membership change.
       logger.debug({ members: names, error: String(error) }, "address changes postponed");
     }
   }

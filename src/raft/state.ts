@@ -103,7 +103,6 @@ export class State {
   persistSequence = 0;
   readonly pendingPersists: PendingPersist[] = [];
 
-  // Role.
   role: Role = "follower";
   /** The leader of `term`, as far as known. */
   leader: NodeId | undefined;
@@ -117,14 +116,14 @@ export class State {
   /** The latest pre-vote ignored due to vote stickiness. Cleared by any message from the leader. */
   unansweredPreVote: Extract<Message, { kind: "requestVote" }> | undefined;
 
-  // Candidate.
+  // State used only by candidates.
   votes = new Map<NodeId, boolean>();
   campaignsForTransfer = false;
 
-  // Follower.
+  // State used only by followers.
   readonly forwardedReads: ForwardedReads;
 
-  // Leader.
+  // State used only by the leader.
   progress = new Map<NodeId, Progress>();
   heartbeatElapsed = 0;
   /** Index of the no-op that began this leader term. */
@@ -142,7 +141,7 @@ export class State {
   /** Payload bytes passed to the state machine but not yet applied. */
   applyingBytes = 0;
 
-  // Output.
+  // Output that `RaftCore.take` has not collected yet.
   send: Message[] = [];
   sendAfterPersist: Message[] = [];
   readResults: ReadResult[] = [];

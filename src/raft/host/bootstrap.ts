@@ -282,7 +282,7 @@ export class Bootstrapper {
     }
   }
 
-  /** Rejects an even number of masters, which tolerates no more failures than one fewer. */
+  /** Rejects an even number of masters. Four, for example, tolerate no more failures than three. */
   #checkCount(): void {
     const names = this.#options.peers.map((peer) => peer.name);
     if (names.length % 2 === 1) return;
@@ -363,7 +363,10 @@ export class Bootstrapper {
   }
 }
 
-/** Rejects another master's journal. A master that joined later is absent from its own list. */
+/**
+ * Throws if the journal belongs to a master with another name. This cannot be checked for a master
+ * that joined after bootstrap, because `members` does not include it.
+ */
 function checkOwn(name: string, members: readonly Binding[], nodeId: string): void {
   const owner = members.find((member) => member.nodeId === nodeId)?.name;
   if (owner === undefined || owner === name) return;

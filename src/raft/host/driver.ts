@@ -51,8 +51,8 @@ export interface DriverOptions {
   readonly send: (messages: readonly Message[]) => void;
   readonly sendSnapshot: (to: NodeId) => void;
   /**
-   * Returns the highest base index that still lets snapshot recipients catch up to `caughtUp`, or
-   * infinity if there are none.
+   * Returns how far the log may be compacted without dropping entries that snapshot recipients
+   * need. Ignores followers that have reached index `caughtUp`. Infinity means no limit.
    */
   readonly snapshotFloor: (caughtUp: number) => number;
   /** Spills entries to disk that snapshot recipients need but that do not fit in memory. */
@@ -249,7 +249,7 @@ export class Driver {
       );
       core.step({ kind: "stepDown" });
     } else if (core.role === "leader" && this.#persister.fullDiskAgeMs() > longestTimeoutMs) {
-      // The transfer succeeds only if a follower has written the whole log, so it has free space.
+      // Hand over to a follower that has written the whole log, and so must have had disk space.
       core.step({ kind: "transfer", to: undefined });
     }
     core.step({ kind: "tick", hold: isStalled });
@@ -288,8 +288,8 @@ export class Driver {
   }
 
   /**
-   * Compacts flushed entries, retaining a tail for slow followers. On a full disk the tail stays in
-   * memory only, which still avoids sending a snapshot that may not fit on the follower.
+   * Compacts flushed entries, retaining a tail for slow followers. If the disk is full, the tail is
+   * removed from the journal but stays in memory, so that followers still need no snapshot.
    */
   #compact(): void {
     const { journal, machine, retainedEntries, snapshotFloor, overflow } = this.#options;
@@ -362,7 +362,7 @@ function newReadBatch(): ReadBatch {
   const index = new Promise<Index>((...settle) => {
     [resolve, reject] = settle;
   });
-  // Every caller has it, and may leave before it fails.
+  // Avoid an unhandled rejection if no caller is waiting any more.
   index.catch(() => undefined);
   return { count: 0, index, resolve, reject };
 }

@@ -122,7 +122,9 @@ export function helloOf(
 
 const helloVersion = struct({ version: unsigned() });
 
-/** Returns the refusal of an encoded `hello` of another version, whose other fields may differ. */
+/**
+ * Refuses a `hello` of another format version. Decodes only the version, as the rest may differ.
+ */
 export function versionRefusal(encoded: Uint8Array): Refused | undefined {
   const { version } = decode(helloVersion, encoded, "hello");
   if (version === formatVersion) return undefined;

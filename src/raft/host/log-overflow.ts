@@ -29,7 +29,7 @@ const maxUnwritten = 16;
 const nobody = "" as NodeId;
 
 export interface LogOverflowOptions {
-  /** Created if missing. */
+  /** Directory for the overflow files. Created if missing. */
   readonly directory: string;
   /** Size limit, which may be exceeded by one part. */
   readonly maxBytes: number;

@@ -99,7 +99,7 @@ export class Members implements Roster {
   get wasMember(): boolean {
     const { voters, outgoing } = this.#active;
     const { self } = this.#options;
-    // A voter was previously a learner in a committed configuration.
+    // Every voter was first committed as a learner, so it has been a member.
     return this.#wasMember || voters.includes(self) || outgoing.includes(self);
   }
   get knownAt(): number | undefined {

@@ -61,7 +61,7 @@ export class Participant {
     const start = startingConfiguration(machine.configuration(), bindings, peers);
     await SnapshotReceiver.clear(options.snapshotDirectory);
     const log = await reconcileLog(journal, machine, logger);
-    // No await may follow: the caller needs the instance before its first cycle can elect it.
+    // Do not await after this: the caller must have the instance before it can win an election.
     return new Participant(options, start, log);
   }
 
@@ -103,7 +103,7 @@ export class Participant {
       lastIndex: () => driver.core.lastIndex,
       overflow: this.#overflow,
       self: nodeId!,
-      // On success, the follower's own report arrives before this can trigger a retry.
+      // Always report a failure. After a success, the follower's own report prevents the retry.
       onOver: (to) => driver.step({ kind: "snapshotDone", to, ok: false, index: zeroIndex }),
     });
     this.changes = new MemberChanges({
@@ -152,9 +152,9 @@ export class Participant {
   }
 
   /**
-   * Logs advice if this node has no leader and its peers do not recognize it. A node removed while
-   * offline gets no notice unless its log proves past membership, because peers cannot distinguish
-   * it from a node that is about to be added.
+   * Logs advice if this node has no leader and its peers do not recognize it. It may have been
+   * removed while offline. Peers cannot always tell it so, because it looks like a node that is
+   * about to be added.
    */
   #watchIdleness(): void {
     const { name, clock, transport } = this.#options;

@@ -88,7 +88,8 @@ export class Persister {
     if (this.#isStopped || index <= this.#compactedIndex) return;
     this.#compactedIndex = index;
     const held = this.#writtenIndex();
-    // After a snapshot, `index` may cover entries blocked by a full disk. Compact the rest first.
+    // If entries up to `index` are waiting for disk space, free some by compacting the written
+    // ones.
     for (const at of 0 < held && held < index ? [held as Index, index] : [index]) {
       const term = termAt(at);
       if (term !== undefined) this.#compactions.push({ index: at, term });

@@ -20,7 +20,7 @@ export const stallTimeoutMs = 30_000;
 export function installTimeoutMs(bytes: number): number {
   return 600_000 + (1000 * bytes) / slowestInstallBytesPerSecond;
 }
-/** A conservative estimate: about a tenth of the normal rate for rows. */
+/** The slowest expected snapshot installation: about a tenth of the normal rate. */
 const slowestInstallBytesPerSecond = 1024 * 1024;
 /** Keep-alive interval and inactivity timeout during installation. */
 export const installBeatMs = 1000;

@@ -34,7 +34,7 @@ import {
 
 /** Combined rate limit for all snapshot transfers while commands are arriving. */
 export const throttledBytesPerSecond = 6 * 1024 * 1024;
-/** Maximum scheduling delay that later chunks may compensate for by bursting. */
+/** A transfer that falls behind its rate limit may burst to make up at most this much time. */
 const burstMs = 50;
 /** Poll interval and minimum resend delay for overflow appends, which a busy follower may drop. */
 const pollMs = 5;
@@ -101,8 +101,8 @@ export class SnapshotSender {
   }
 
   /**
-   * Returns the highest base index that still lets snapshot recipients catch up to `caughtUp`, or
-   * infinity if there are none.
+   * Returns how far the log may be compacted without dropping entries that snapshot recipients
+   * need. Ignores followers that have reached index `caughtUp`. Infinity means no limit.
    */
   floor(caughtUp: number): number {
     const { baseIndex, overflow } = this.#options;
@@ -118,7 +118,7 @@ export class SnapshotSender {
       if (match === undefined || match >= caughtUp || isStuck) this.#catchingUp.delete(to);
       else needed.push(progress.match);
     }
-    // Ignore followers whose entries are already gone. They would block the overflow for others.
+    // Ignore followers whose next entry is already discarded. They need a new snapshot anyway.
     return Math.min(...needed.filter((index) => index >= baseIndex() || overflow.follows(index)));
   }
 
@@ -154,7 +154,7 @@ export class SnapshotSender {
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
     logger.info({ to, index: from }, "sending entries from the log overflow");
-    // A retry does not count as progress.
+    // Keep an existing `advancedMs`, so that retries do not hide a stuck follower.
     const known = this.#catchingUp.get(to);
     this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
     let tookMs = 0;
@@ -316,7 +316,7 @@ export class SnapshotSender {
   #expire(to: NodeId, held: Held): void {
     if (this.#held.get(to) !== held || this.#isStopped) return;
     const { clock } = this.#options;
-    // Only progress extends the expiry time.
+    // Release the snapshot `keepMs` after the transfer last made progress.
     const restMs = held.advancedMs + keepMs - clock.monotonicMs();
     held.cancelExpiry = clock.after(Math.max(0, restMs), () => void this.#drop(to));
   }

@@ -41,7 +41,7 @@ export type { Peer } from "./link.ts";
 const handshakeTimeoutMs = 2000;
 /** Limit on connections awaiting a handshake, and separately on non-member connections. */
 const maxStrangers = 64;
-/** Limit on remembered log messages, whose text remote callers control. */
+/** Limit on log messages remembered for deduplication, so that peers cannot exhaust memory. */
 const maxComplaints = 1000;
 /** Maximum length of a logged reason, in characters. */
 const longestReason = 1000;
@@ -327,7 +327,9 @@ export class Transport {
     socket.on("close", () => this.#sockets.delete(socket));
   }
 
-  /** Adds a connection to a bounded set, evicting the oldest. Real masters finish quickly. */
+  /**
+   * Adds a connection to a set, and closes the oldest one if there are more than `maxStrangers`.
+   */
   #bound(kind: Set<FramedSocket>, caller: FramedSocket, what: string): void {
     kind.add(caller);
     caller.onClose(() => kind.delete(caller));

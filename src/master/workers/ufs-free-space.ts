@@ -8,12 +8,12 @@ import type { TaskDispatcher } from "./task-dispatcher.ts";
 /** Shown for a UFS without a known limit, such as a bucket: 1 PiB. */
 const unlimitedBytes = 2 ** 50;
 const maxAgeMs = 2000;
-/** `df` must not hang with a dead UFS. */
+/** Timeout of a free space query, so that `df` does not hang if the UFS is down. */
 const timeoutMs = 1000;
 
 interface Measurement {
   freeBytes: number;
-  /** Infinite while a worker is being asked, so a dead UFS holds one of its threads at most. */
+  /** Infinity while a query is in flight, so that queries to a hung UFS do not pile up. */
   expiresAtMs: number;
   done: Promise<void>;
 }
@@ -33,7 +33,7 @@ export class UfsFreeSpace {
     this.#options = options;
   }
 
-  /** Returns the bytes that a mount's UFS can still take; the last known number if it is slow. */
+  /** Returns the free bytes of a mount's UFS, or the last known value if the query times out. */
   async bytesOf(mount: Mount): Promise<number> {
     const { clock, leaderTerm } = this.#options;
     const { uri } = mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;

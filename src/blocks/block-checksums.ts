@@ -11,7 +11,7 @@ export interface BlockInfo {
   readonly crcs: Uint32Array;
 }
 
-/** Builds a `BlockInfo` from bytes in order. */
+/** Computes a block's length and CRCs incrementally, as its bytes are added in order. */
 export class BlockChecksums {
   readonly #crcs: number[];
   #length: number;

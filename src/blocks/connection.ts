@@ -72,7 +72,7 @@ export class BlockConnection {
   #streams = 0;
   /** The connection, once it is ready for use. */
   #nats: NatsConnection | undefined;
-  /** The connection to subscribe on. Set before it is ready. */
+  /** The latest connection. It is set before `#nats`, so that subscriptions can attach early. */
   #newest: NatsConnection | undefined;
   /** The error message of the last connection attempt, if it failed. */
   #connectError: string | undefined;
@@ -273,8 +273,8 @@ export class BlockConnection {
         this.#connectError = undefined;
         this.#newest = nats;
         for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
-        // The flush confirms our subscriptions. The library never settles it if the connection
-        // closes.
+        // Wait until the server confirms our subscriptions. Also wait for `closed`, because `flush`
+        // never settles if the connection closes.
         await Promise.race([nats.flush(), nats.closed()]);
         if (nats.isClosed())
           throw new WeirError("Unavailable", "the server closed the connection immediately");

@@ -10,7 +10,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 
-/** Senders wait for at most this much credit; receivers top up a stream that has less. */
+/** A sender may wait for this much credit, so receivers must top up any stream that has less. */
 export const smallestChunkBytes = 32 * 1024;
 
 export interface CreditOptions {
@@ -66,7 +66,7 @@ export class CreditPool {
   }): Promise<CreditShare> {
     options.signal?.throwIfAborted();
     const behind = options.behind ?? 0;
-    // No queued stream can start now, so bypassing the queue is fair.
+    // If this stream fits, it may skip the queue: queued streams wait for other kinds of slots.
     if (this.#hasSpace(behind)) this.#count(behind, 1);
     else await this.#waitForSlot(behind, options);
     let held = 0;

@@ -35,7 +35,10 @@ export interface ReplicaRead {
   ended(outcome: End): void;
 }
 
-/** `late`: another source was faster. `failed`: the worker is unhealthy, not just the replica. */
+/**
+ * How a read ended. `late` means that another source responded first. `failed` means that the
+ * worker is unreachable or overloaded.
+ */
 export type End = "done" | "failed" | "late";
 
 export interface HedgedReadOptions {
@@ -141,7 +144,7 @@ export async function* hedgedRead(
     }
     notLate?.();
     for (const slower of asked) {
-      // A hedge that loses started later, so it does not count as slow.
+      // Only the first request counts as slow when it loses, because the second started later.
       slower.cancel(slower === preferred ? "late" : "done");
       places.push(slower.place);
     }

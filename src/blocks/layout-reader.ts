@@ -26,7 +26,7 @@ export interface Layout {
 export interface LayoutSegment {
   readonly fileOffset: number;
   readonly length: number;
-  /** Absent: a hole. */
+  /** Undefined if the segment is a hole, which reads as zeros. */
   readonly block?:
     | {
         readonly writeId: WriteId;
@@ -55,7 +55,7 @@ export interface LayoutSources {
   readonly signal: AbortSignal;
   /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
-  /** See `BlockRead`. */
+  /** Whether the worker moves the blocks that are read to its fastest tier. */
   readonly promote?: boolean | undefined;
 }
 
@@ -179,7 +179,7 @@ async function* readSegment(
         yield chunk;
       }
     }
-    // Corruption is local to a range, so retry corrupt replicas after making progress.
+    // A corrupt replica may be intact at later offsets, so retry it once the read has advanced.
     left = at > before ? damaged : [];
   }
   if (at >= range.to) return;

@@ -44,7 +44,7 @@ export async function connectToNats(access: NatsAccess, name: string): Promise<N
     servers: servers.map(({ host }) => host),
     name,
     ...(await identity(access, servers[0]!)),
-    // This rejects a server without TLS before any credentials are sent.
+    // With `tls` set, the library rejects a plaintext server before it sends any credentials.
     ...(hasTls ? { tls: await trust(access) } : {}),
     // The library's reconnect would replay pending messages into streams that have failed.
     reconnect: false,

@@ -16,7 +16,8 @@ import { WholeMessages } from "./whole-messages.ts";
 
 /** Like the NATS library's `connect`, using this transport. */
 export function connectInBulk(options: ConnectionOptions): Promise<NatsConnection> {
-  // The factory is process-wide. Other code may use or replace it; either transport works.
+  // The transport factory is global. That is safe, because this transport and the library's default
+  // are interchangeable.
   setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
   return NatsConnectionImpl.connect(options);
 }

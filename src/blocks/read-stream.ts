@@ -19,7 +19,10 @@ export interface ReadOptions {
   readonly closing: AbortSignal;
 }
 
-/** Grants below this fraction of the held credit are batched, unless the sender could stall. */
+/**
+ * To save messages, a grant is delayed until it reaches this fraction of the stream's credit,
+ * unless the sender would stall.
+ */
 const smallGrant = 1 / 4;
 
 /**

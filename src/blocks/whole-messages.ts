@@ -9,7 +9,7 @@
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
 
-/** Read size between large messages, and so the most that is copied of one. */
+/** Size of the shared read buffer. At most this many bytes of a large message are copied. */
 const readBytes = 64 * 1024;
 /** The largest `max_payload` that a server takes. */
 const maxPayloadBytes = 64 * 1024 * 1024;

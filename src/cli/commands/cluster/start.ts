@@ -109,7 +109,10 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
   context.setExitCode(outcome === "passed" ? 0 : outcome === "failed" ? 1 : 130);
 }
 
-/** Aborts on a second Ctrl-C, ignoring the duplicate of the first that npm forwards. */
+/**
+ * Returns a signal that aborts on a second Ctrl-C. Listening starts after one second, because npm
+ * forwards the first Ctrl-C, which therefore arrives twice.
+ */
 function secondInterrupt(context: CliContext): AbortSignal {
   const second = new AbortController();
   const listen = () =>

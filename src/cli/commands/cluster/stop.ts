@@ -21,7 +21,7 @@ export function registerStop(program: Command, context: CliContext): void {
     .description("Persist dirty data, then stop the cluster started in this directory")
     .option(
       "--timeout <duration>",
-      "How long to wait for write-back; the rest moves to disk (default: 60s)",
+      "How long to wait for write-back before saving unpersisted data to local disk (default: 60s)",
       (text) => Math.min(parseDuration(text), longestTimeoutMs),
     )
     .addHelpText(

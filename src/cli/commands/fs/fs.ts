@@ -85,7 +85,10 @@ function registerReading(command: FsCommand, context: CliContext): void {
     "ls --json /data",
   ])
     .option("-r, --recursive", "List subdirectories recursively")
-    .option("-l, --long", 'Fetch mode, owner and time where a bucket listing leaves them as "?"')
+    .option(
+      "-l, --long",
+      'Also fetch the mode, owner and time of S3 objects, which may otherwise show as "?"',
+    )
     .action((path: string | undefined, options: CommonOptions & ListFlags) =>
       withPaths(context, options, { verb: "list", subjects: [path ?? "/"] }, (client, output) =>
         listTo(output, client, parsePath(path ?? "/"), options),

@@ -27,7 +27,7 @@ export function registerOwners(
 ): void {
   const changing = (name: string, description: string, examples: readonly string[]) =>
     command(name, description, examples).option(
-      // Upper case as in chmod(1), where -r is a mode.
+      // The flag is -R as in chmod(1), where -r means "remove read permission".
       "-R, --recursive",
       "Change the whole tree; the masters continue if this command is interrupted",
     );

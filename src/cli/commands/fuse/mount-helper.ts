@@ -47,7 +47,7 @@ export function registerMountHelper(
   });
   command(
     "helper <spec> <dir>",
-    "Mount for mount(8); <spec> is a configuration file or master list",
+    "Entry point for `mount -t weir`; <spec> is a configuration file or a list of masters",
     [`helper ${machineConfig} /mnt/weir -o ro`, "helper master-1:19998,master-2:19998 /mnt/weir"],
   )
     .option("-s, --sloppy", "Ignore unknown mount options")

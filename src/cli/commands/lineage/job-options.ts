@@ -41,7 +41,7 @@ export function withJobOptions(command: Command): Command {
     )
     .option(
       "--mount-point <dir>",
-      "Show the job its files under this path, the workers' fuse.mountPoint",
+      "Directory in which the job sees its files; must equal the workers' fuse.mountPoint",
     )
     .option("--label <key=value>", "Label for filtering jobs (repeatable)", collectPairs)
     .option(

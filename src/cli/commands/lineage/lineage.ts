@@ -137,7 +137,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   ])
     .option(
       "--cascade",
-      "Persist its outputs first, and remove jobs that need outputs it never produced",
+      "Persist the job's outputs first, and also remove jobs that depend on its missing outputs",
     )
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {

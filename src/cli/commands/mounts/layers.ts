@@ -1,4 +1,4 @@
-/** Builds the layers of a union mount from flags. A layer's options are NAME.KEY=VALUE. */
+/** Builds the layers of a union mount from `--layer` and `--option LAYER.KEY=VALUE` flags. */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Layer, LayerChange } from "../../../client/admin/mount-options.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
@@ -30,7 +30,10 @@ export function splitOptions(options: Options): { own: Options; layered: Options
   };
 }
 
-/** Builds a new union's layers. @throws WeirError `InvalidArgument` for an unknown layer */
+/**
+ * Builds the layers of a new union mount.
+ * @throws WeirError `InvalidArgument` if a flag names an unknown layer
+ */
 export function layersFrom({ layers, readOnly }: LayerFlags, options: Options): Layer[] {
   const names = Object.keys(layers);
   for (const name of readOnly) requireKnown(name, names);
@@ -40,7 +43,7 @@ export function layersFrom({ layers, readOnly }: LayerFlags, options: Options): 
   }));
 }
 
-/** Returns a union's updated layers, or undefined if no flag changes them. */
+/** Returns the updated layers of a union mount, or undefined if no flag changes them. */
 export function layerChangesFrom(
   { layers: known = [] }: Pick<MountInfo, "layers">,
   flags: LayerChangeFlags,

@@ -62,10 +62,10 @@ export function registerMounts(
   )
     .option(
       "--layer <name=uri>",
-      "Add a union layer (repeatable, highest priority first); its options are NAME.KEY",
+      "Add a layer to a union mount (repeatable, highest priority first); configure it with --option NAME.KEY=VALUE",
       collectPairs,
     )
-    .option("--write <name>", "Layer that receives writes")
+    .option("--write <name>", "Layer of the union mount that receives writes")
     .option("--read-only-layer <name>", "Never modify this layer (repeatable)", collectNames)
     .option("--read-only", "Reject all changes under the mount")
     .option(

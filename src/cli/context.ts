@@ -15,7 +15,10 @@ export interface CliContext {
     isTTY?: boolean;
   };
   readonly stderr: { write(text: string): unknown };
-  /** Makes SIGINT, SIGTERM and SIGHUP (or `signals`) abort the result instead of exiting. */
+  /**
+   * Returns an `AbortSignal` that fires on SIGINT, SIGTERM or SIGHUP (or on `signals`). Those
+   * signals then no longer end the process.
+   */
   interruption(signals?: readonly NodeJS.Signals[]): AbortSignal;
   connect(config: Config): Promise<WeirClient>;
   /** Runs `src/PART/main` in this process, with these arguments. */

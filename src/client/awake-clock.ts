@@ -3,7 +3,10 @@ import type { Clock } from "../lib/clock.ts";
 
 const tickMs = 500;
 
-/** Pauses during SIGSTOP or system sleep, so that a resumed process has time to reconnect. */
+/**
+ * A clock that does not advance while the process is suspended (SIGSTOP or system sleep). Retry
+ * deadlines therefore leave a resumed process time to reconnect.
+ */
 export class AwakeClock implements Clock {
   readonly #clock: Clock;
   #tickedMs: number;
@@ -18,7 +21,7 @@ export class AwakeClock implements Clock {
 
   monotonicMs(): number {
     const nowMs = this.#clock.monotonicMs();
-    // After a pause, callers may run before the overdue tick.
+    // Also subtract a suspension that has just ended and that `#tick` has not yet recorded.
     return nowMs - this.#pausedMs - this.#lateMs(nowMs);
   }
 

@@ -7,7 +7,7 @@ import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { argumentsOf } from "../start/programs.ts";
 
-/** A last resort: the process exits much sooner if the cluster is unreachable. */
+/** Limits the wait for a hung mount process. One that cannot reach the cluster exits sooner. */
 const readyTimeoutMs = 180_000;
 const maxLogBytes = 256 * 1024;
 
@@ -15,7 +15,7 @@ const maxLogBytes = 256 * 1024;
 export interface MountReady {
   readonly mountPoint: string;
   readonly transport: string;
-  /** The serving process. */
+  /** The process that handles the mount's FUSE requests. */
   readonly pid: number;
   readonly supervisorPid: number;
 }

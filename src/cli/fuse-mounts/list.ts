@@ -28,7 +28,7 @@ export interface FuseMountStatus {
 export async function listFuseMounts(): Promise<FuseMountStatus[]> {
   const mounts = mountTable().filter(isWeirMount);
   const served = await servedMounts(mounts);
-  // A dead mount that was mounted over is removed with the one above it.
+  // Omit dead mounts that are hidden by a newer mount on the same directory.
   const visible = mounts.filter(
     (mount) =>
       served.has(mount.device) ||
@@ -43,7 +43,7 @@ async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseM
   if (pid === undefined) {
     // The process may be alive but invisible to this user or pid namespace.
     if (await isDeadMount(directory)) return { directory, source, state: "dead", hint: cleaning };
-    // If the supervisor was just replacing the process, that check has waited for the new one.
+    // Look again: the supervisor may have started a new process while `isDeadMount` was waiting.
     const successor = (await servedMounts([mounted])).get(device);
     if (successor !== undefined) return inspect(mounted, successor);
     return { directory, source, state: "unresponsive", hint: `${cleaning} --lazy` };

@@ -40,7 +40,7 @@ export async function unmountAndWait(
     if (countAt(directory) < before) break;
   }
   if (countAt(directory) >= before) throw await inUse(directory);
-  // Dead mounts stack up when one is mounted over.
+  // Unmounting may have uncovered an older dead mount on the same directory. Remove it too.
   if (state === "dead" && countAt(directory) > 0 && (await isDeadMount(directory))) {
     await unmountAndWait(mount, { lazy });
   }

@@ -17,7 +17,7 @@ import { stopS3 } from "./s3-server.ts";
 const supervisorName = "supervisor";
 const graceMs = 3000;
 
-/** Stops and removes leftovers, and returns a message for each action. */
+/** Cleans up after a killed `weir start`, and returns a message for each action taken. */
 export async function clearLeftovers(layout: Layout): Promise<string[]> {
   const done: string[] = [];
   const left = readPidFiles(layout.run).filter(({ name }) => name !== supervisorName);

@@ -223,7 +223,7 @@ async function prepare(from: {
         name: "nats-server",
         program: from.nats,
         args: ["-a", "127.0.0.1", "-p", String(ports.nats)],
-        // The heap is small relative to the traffic, so Go's default would collect constantly.
+        // Make nats-server collect garbage less often; its heap is small for its traffic.
         environment: { GOGC: "400" },
         ready: /Server is ready/,
       },
@@ -235,7 +235,7 @@ async function prepare(from: {
     ),
     workers: workerNames.map((name) =>
       child("worker", name, [], {
-        // Each hung UFS call occupies a thread.
+        // Enlarge the thread pool, because each hung UFS call occupies a thread.
         UV_THREADPOOL_SIZE: "32",
         // Make glibc return large buffers to the system as soon as they are freed.
         MALLOC_MMAP_THRESHOLD_: "131072",
@@ -256,7 +256,10 @@ function writeAtomically(path: string, text: string): void {
   renameSync(`${path}.new`, path);
 }
 
-/** A dead mount stays until it is mounted over: programs must not reach the directory below it. */
+/**
+ * Creates the mount point if needed. A dead mount is left in place and mounted over, so that
+ * programs cannot write to the local directory under it in the meantime.
+ */
 async function prepareMountPoint(layout: Layout): Promise<void> {
   if (mountAt(layout.mountPoint) === undefined) mkdirSync(layout.mountPoint, { recursive: true });
 }
@@ -302,7 +305,8 @@ async function takeDown(
   await Promise.all(parts.masters.map((child) => child.stop(graceMs)));
   recordStop(layout, report);
   await Promise.all([parts.nats.stop(1000), stopS3(layout)]);
-  // A first start that ended before all masters ran has stored nothing, and cannot be resumed.
+  // If the very first start failed before the masters formed a cluster, delete its state. It holds
+  // no user data, and the next start could not use it.
   const neverBootstrapped =
     parts.isNew && mastersWithData(layout, parts.config).length <= 1 && shutdown === undefined;
   if (layout.ephemeral || neverBootstrapped) {

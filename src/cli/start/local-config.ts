@@ -33,7 +33,10 @@ const largestBlockBytes = 64 * mebibyte;
 /** A memory tier smaller than this is omitted. */
 const minMemoryTierBytes = 16 * mebibyte;
 
-/** Chooses sizes. Workers share up to half of free tmpfs and get up to a quarter of disk each. */
+/**
+ * Chooses default block and tier sizes. The memory tiers together use at most half of the free
+ * tmpfs space, and each disk tier at most a quarter of the free disk space.
+ */
 export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   const wanted = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
   const memoryQuotaBytes = wanted < minMemoryTierBytes ? 0 : wanted;

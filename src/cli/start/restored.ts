@@ -36,7 +36,7 @@ export function restoredDataDir(layout: Layout, config: Config, name: string): s
   return join(layout.state, name);
 }
 
-/** Returns the empty masters if exactly one master has data, otherwise none. */
+/** Returns the masters that must join after a restore, which leaves only one master with data. */
 export function mastersToAdd(layout: Layout, config: Config): readonly string[] {
   const seeded = mastersWithData(layout, config);
   if (seeded.length !== 1) return [];

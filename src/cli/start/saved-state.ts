@@ -26,7 +26,7 @@ export function savedConfig(layout: Layout): Config | undefined {
   );
 }
 
-/** @throws WeirError `ConfigInvalid` if `next` changes a value that the first start fixed */
+/** @throws WeirError `ConfigInvalid` if `next` changes the block size or the root UFS */
 export function requireCompatible(saved: Config, next: Config): void {
   const fixed = [
     ["worker.blockSizeBytes", saved.worker.blockSizeBytes, next.worker.blockSizeBytes],
@@ -42,7 +42,7 @@ export function requireCompatible(saved: Config, next: Config): void {
   }
 }
 
-/** Records how the cluster stopped, for `changeTiers`; undefined while it runs. */
+/** Records where the last shutdown left dirty data. An undefined `report` clears the record. */
 export function recordStop(layout: Layout, report: ShutdownReport | undefined): void {
   rmSync(lastStopPath(layout), { force: true });
   if (report?.isSafe !== true) return;

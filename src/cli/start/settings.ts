@@ -36,8 +36,8 @@ export function readSettings(layout: Layout): Settings {
     : {};
   const valid = loadConfig({ file: { path, text: stringify(settings) }, flags });
 
-  // Two clusters must not share a root or tier directories. These belong to another cluster if the
-  // file lists its masters, or if this one is ephemeral.
+  // Ignore the file's root UFS and tier directories if they belong to another cluster. That is the
+  // case if the file lists its own masters, or if the cluster being started is ephemeral.
   const ownsPaths = settings.masters === undefined && !layout.ephemeral;
   const master = { ...settings.master };
   if (!ownsPaths) {

@@ -21,9 +21,9 @@ import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, unmount } from "./mounts.ts";
 
-/** Long enough for a leader election, or for the restart of a worker. */
+/** How long shutdown waits without progress. Allows for a leader election or a worker restart. */
 const stallMs = 8000;
-/** A worker may have to copy its whole memory tier to a slow disk. */
+/** Time allowed for a worker to exit. It may have to copy its whole memory tier to a slow disk. */
 const workerGraceMs = 600_000;
 
 export interface ShutdownOptions {
@@ -69,7 +69,7 @@ export async function stopDataPath(
   }
   const exits = await Promise.all(workers.map((worker) => worker.stop(workerGraceMs, "SIGUSR2")));
   if (options !== undefined && isDrained) {
-    // Other clients could write until the workers stopped.
+    // Check again, because other clients may have written more data before the workers stopped.
     left = await persistAll(cluster, { ...options, skipWriteback: AbortSignal.abort() });
   }
   const messages = leftText(left);
@@ -99,8 +99,8 @@ export async function stopDataPath(
 async function stopMount(mount: SupervisedChild, { layout, config }: Running): Promise<string[]> {
   const { mountPoint } = layout;
   const wasServing = mount.readiness() !== undefined;
-  // Running programs would write to the local directory for the rest of the shutdown. Removing it
-  // fails while it is a mount point.
+  // Remove the mount point as soon as it is unmounted, so that running programs cannot write to the
+  // local directory. Until then, each attempt fails harmlessly.
   const removing = setInterval(removeIfEmpty, 1, mountPoint);
   const isClean = await mount.stop(wasServing ? mountGraceMs(config) : 3000);
   clearInterval(removing);
@@ -122,7 +122,7 @@ function strayFilesText({ mountPoint }: Layout): string[] {
   ];
 }
 
-/** Longer than the limit that the mount sets itself for publishing its open files. */
+/** Returns the time allowed for the mount to exit, which exceeds its own flush timeout. */
 function mountGraceMs(config: Config): number {
   return config.client.operationTimeoutMs + 15_000;
 }

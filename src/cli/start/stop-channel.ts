@@ -15,7 +15,7 @@ export interface StopMessage {
   readonly report?: ShutdownReport;
 }
 
-/** Never throws: a full disk must not prevent a stop. */
+/** One end of the channel. I/O errors are ignored, so that a full disk cannot prevent a stop. */
 export class StopChannel {
   readonly #path: string;
   #descriptor: number | undefined;

@@ -17,7 +17,7 @@ export interface MasterView {
   readonly role: "leader" | "follower" | "candidate" | "learner" | "unreachable";
   readonly term: number | undefined;
   readonly appliedIndex: number | undefined;
-  /** Equal on all masters of one version at an equal `hashIndex`. */
+  /** Hash of the metadata at log index `hashIndex`. Masters of the same version must agree. */
   readonly stateHash: string | undefined;
   readonly hashIndex: number | undefined;
   readonly error: ErrorCode | undefined;
@@ -120,7 +120,7 @@ export async function viewThrough(
       error: failed ? response.code : undefined,
     };
   });
-  // A deposed leader that has not noticed yet has the lower term.
+  // If two masters claim to be the leader, the one with the higher term is current.
   const leading = masters
     .map((master, index) => ({ master, index }))
     .filter(({ master }) => master.role === "leader")

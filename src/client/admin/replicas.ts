@@ -9,7 +9,7 @@ import { inPages } from "../read/layouts.ts";
 import type { Paths } from "../paths.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 
-/** A mount learns of a last close shortly after close(2) has returned. */
+/** How long to retry a file that appears open: FUSE reports a close after close(2) returns. */
 const lastCloseWaitMs = 2000;
 
 export interface FileLocations {

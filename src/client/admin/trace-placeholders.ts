@@ -9,8 +9,9 @@ import type { Paths } from "../paths.ts";
 const maxPlaceholders = 5000;
 
 /**
- * Returns the job's `trace.placeholders` as of now; undefined for a job that was not traced.
- * @throws WeirError `InvalidArgument` if the job could not be shown its directories as they are
+ * Returns the current entries of the directories that a traced job lists, except the job's own
+ * files. Returns undefined if the job was not traced.
+ * @throws WeirError `InvalidArgument` if there are too many, or an input is no longer among them
  */
 export async function placeholdersOf(
   paths: Paths,

@@ -15,7 +15,8 @@ export class TreeOps {
 
   /** Starts a recursive change and returns its initial state. */
   async start(path: string, change: TreeChange): Promise<TreeOpInfo> {
-    // As in chown(1), do not follow a symbolic link: its owner could gain any target.
+    // As in chown(1), an ownership change does not follow a symbolic link. Otherwise a user could
+    // take over any directory by linking to it.
     const isOwned = change.uid !== undefined || change.gid !== undefined;
     const { inode } = await this.#paths.stat(path, { follow: !isOwned });
     const { id } = await this.#paths.execute(

@@ -39,7 +39,7 @@ export interface TreeSyncProgress {
 
 export interface TreeSyncOptions {
   readonly recursive?: boolean | undefined;
-  /** `enough`: directories that are loaded are not listed again. */
+  /** Whether directories that are already loaded are skipped (`enough`) or listed again. */
   readonly known?: "enough" | "stale" | undefined;
   readonly onProgress?: ((progress: TreeSyncProgress) => void) | undefined;
   readonly signal?: AbortSignal | undefined;

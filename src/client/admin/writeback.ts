@@ -52,9 +52,9 @@ export class Writeback {
   }
 
   /**
-   * Returns a closed file to its version in the UFS, and keeps Weir's as `NAME.partial-N`. Resolves
-   * to false if that still waits for earlier write-back after 5 s; it then happens later.
-   * @throws WeirError `NotPermitted`; `InvalidArgument` if it is open or has no such version
+   * Reverts a closed file to its version in the UFS, keeping the newer content as `NAME.partial-N`.
+   * Returns false if the revert has not finished after 5 s; it then completes in the background.
+   * @throws WeirError `NotPermitted`; `InvalidArgument` if the file is open or not in the UFS
    */
   async revert(path: string): Promise<boolean> {
     const { inode } = await this.#paths.stat(path);

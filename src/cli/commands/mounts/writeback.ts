@@ -67,7 +67,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
   registerDecision(command, context, {
     name: "discard [id...]",
     description:
-      "Discard failed operations; a rejected rename gets the name weir-renamed-N instead",
+      "Discard failed operations; if the UFS rejected a rename's new name, weir-renamed-N is used instead",
     examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",
@@ -90,10 +90,11 @@ export function registerConflicts(command: CommandFactory, context: CliContext):
       );
     }),
   );
-  command("conflicts", "List conflict copies, partial files and changes that missed the UFS", [
+  command(
     "conflicts",
-    "conflicts --dismiss",
-  ])
+    "List conflict copies, partial files and changes that were not applied to the UFS",
+    ["conflicts", "conflicts --dismiss"],
+  )
     .option("--dismiss", "Stop reporting the listed conflicts; conflict copies are kept")
     .action((options: CommonOptions & { dismiss?: true }) =>
       withClient(context, options, async (client, output) => {

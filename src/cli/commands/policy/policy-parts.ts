@@ -73,7 +73,10 @@ function givenFields<T extends object>(
   ) as { [K in keyof T]: Exclude<T[K], "none"> };
 }
 
-/** Applies whole values and partial updates, and returns the path's resulting own policy. */
+/**
+ * Replaces the policy values in `whole` and updates the individual fields in `parts`. Returns the
+ * path's resulting policy, without inherited values.
+ */
 export async function setPolicy(
   { policies }: Pick<WeirClient, "policies">,
   path: string,

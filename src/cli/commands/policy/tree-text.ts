@@ -86,7 +86,7 @@ export function progressText(progress: Progress & Partial<LiveProgress>): string
 
 function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[] {
   const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = progress;
-  // The scan count adds nothing here: a change applies to every entry, and a removal scans few.
+  // Omit the number of scanned entries: it does not show the progress of these operations.
   if (work?.kind === "change" || work?.kind === "remove") return [`${countText(done)} done`];
   const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {

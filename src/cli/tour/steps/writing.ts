@@ -49,7 +49,7 @@ async function writeByMount(tour: TourContext, sample: string, mount: string): P
     "tar",
     ...[sample, join(home, "unpacked")],
   ]);
-  // tar sets only the mtime, which libfuse 2 silently ignores. cp sets both timestamps.
+  // Skip timestamps for the tar copy: tar sets the mtime alone, and libfuse 2 ignores such calls.
   const checks = [
     { copy: "copy", format: listingWithTimes },
     { copy: "unpacked", format: listing },

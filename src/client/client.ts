@@ -80,7 +80,10 @@ export class WeirClient {
     return new WeirClient(await openConnection(options));
   }
 
-  /** Returns a view that acts as `caller` (undefined: the superuser). Closing one closes all. */
+  /**
+   * Returns a client that acts as `caller`, or as the superuser if that is undefined. Both clients
+   * share one connection, so closing either closes both.
+   */
   as(caller: Caller | undefined): WeirClient {
     return new WeirClient(connectionAs(caller, this.#connection));
   }

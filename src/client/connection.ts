@@ -38,7 +38,7 @@ export interface Connection {
   readonly close: () => Promise<void>;
 }
 
-/** Connects lazily, so an unreachable cluster fails the first call. */
+/** Sets up a connection. It connects lazily, so an unreachable cluster fails the first request. */
 export async function openConnection(options: ClientOptions): Promise<Connection> {
   const { config, logger, name, caller = processCaller() } = options;
   const clock = systemClock;
@@ -87,14 +87,14 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   return { config, masters, session, inodes, caller, close };
 }
 
-/** Returns a view of the connection that acts as `caller`. Closing one closes all. */
+/** Returns a view of the connection that acts as `caller`. Closing it also closes the original. */
 export function connectionAs(caller: Caller | undefined, connection: Connection): Connection {
   const masters = connection.masters.as(caller);
   const session = connection.session.through(masters);
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };
 }
 
-/** Notifies the cache first, because open files consult it. */
+/** Forwards change feed events to the cache and then to the open files, which read the cache. */
 function toBoth(cache: MetadataCache, inodes: InodeClient): ChangeListener {
   return {
     onChange: (change) => {

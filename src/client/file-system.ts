@@ -62,10 +62,11 @@ export interface OpenOptions {
   /** Every write goes to the end of the file, whatever its offset. */
   readonly append?: boolean | undefined;
   readonly truncate?: boolean | undefined;
-  /** Continues a draft that this client's session already has: see `FileHandle.draft`. */
+  /** Continues a draft (an unfinished create or overwrite) that this client's session has begun. */
   readonly draft?: FileStatus["draft"];
   /**
-   * Opened by name: if the inode has been unlinked since, fail with `NotFound` before truncating.
+   * Set when opening by name. If the inode has been unlinked since the lookup, the open fails with
+   * `NotFound` and truncates nothing.
    */
   readonly named?: boolean | undefined;
   /** Required `permission` bits. Default: derived from `read`, `write` and `truncate`. */
@@ -131,9 +132,12 @@ export interface FileHandle {
   readonly state?: HandleState | undefined;
   /** Attributes of the version being read, including this client's uncommitted writes. */
   readonly status: FileStatus;
-  /** Same as `status.size`, but does not expose timestamps that the next commit must preserve. */
+  /**
+   * The file size. Prefer it to `status.size`: reading `status` exposes the timestamps of
+   * uncommitted writes, which the next commit must then keep.
+   */
   readonly size: number;
-  /** Set while write-back of a created or emptied file waits for this handle. */
+  /** Set while this handle is creating or overwriting the file. Write-back waits until it ends. */
   readonly draft?: FileStatus["draft"];
   /**
    * Returns bytes [offset, offset + length), fewer at end of file. The caller owns the array.
@@ -174,9 +178,9 @@ export interface FileHandle {
    */
   seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined>;
   /**
-   * Publishes earlier writes to other clients and ends the write lease. An overwrite replaces the
-   * UFS object only at `sync` or `close`; with a write-through type also here, if the handle has
-   * written and `isLastClose` does not return false.
+   * Publishes earlier writes to other clients and releases the write lease. An overwrite normally
+   * replaces the UFS object only at `sync` or `close`. For a write-through file that this handle
+   * wrote, `flush` replaces it too, unless `isLastClose` returns false.
    */
   flush(isLastClose?: () => Promise<boolean>): Promise<void>;
   /**
@@ -187,8 +191,8 @@ export interface FileHandle {
   /** Flushes, and releases the handle even on failure. @throws WeirError as `write` */
   close(): Promise<void>;
   /**
-   * Closes without completing an overwrite: the name gets the content of the UFS back. The bytes
-   * written so far are kept under another name, unless `discard` is set.
+   * Closes the handle and cancels its overwrite, so that the file reverts to its content in the
+   * UFS. The bytes written so far are kept under another name, unless `discard` is set.
    */
   abandon(options?: { readonly discard?: boolean }): Promise<void>;
 }
@@ -283,7 +287,7 @@ export interface Capacity {
   readonly inodes: number;
   readonly capacityBytes: number;
   readonly usedBytes: number;
-  /** Absent: not limited. */
+  /** Undefined if the number of inodes is unlimited. */
   readonly freeInodes?: number | undefined;
 }
 

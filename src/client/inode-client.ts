@@ -59,7 +59,7 @@ export class InodeClient implements FileSystem {
     });
   }
 
-  /** Returns a view that acts as `caller`. Closing one closes all. */
+  /** Returns a view of this client that acts as `caller`. Closing it also closes the original. */
   as(caller: Caller | undefined): InodeClient {
     const masters = this.#options.masters.as(caller);
     const session = this.#options.session.through(masters);

@@ -22,7 +22,7 @@ import type { ResponseFreshness } from "./metadata/cache.ts";
 /** Maximum span of outstanding sequence numbers. The masters keep 4,096 results. */
 const maxOutstanding = 2048;
 
-/** Sequences reserved for each process that runs a session. */
+/** A process that resumes a session starts this many sequence numbers after its predecessor. */
 const sequencesPerProcess = 2 ** 38;
 
 /** Lets another process continue a session. */
@@ -282,7 +282,8 @@ export class Session {
       if (lowest !== undefined && open.nextSequence - lowest >= maxOutstanding) {
         await new Promise<void>((resolve) => this.#shared.waiters.push(resolve));
       } else if (this.#clock.monotonicMs() - open.lastHeardMs > open.timeoutMs / 2) {
-        // After a long pause, check for expiry first, or the command's outcome could be unknown.
+        // The session may have expired during the silence. Check before sending a command, whose
+        // outcome could otherwise be unknown.
         await this.#keepAlive(open);
       } else if (open === this.#shared.open) {
         return open;

@@ -48,7 +48,7 @@ export interface SharedParts {
   readonly files: Map<InodeId, SharedFile>;
   /** Background tasks, awaited when the client closes. */
   readonly background: Set<Promise<void>>;
-  /** Write ids of failed writers whose lease may still be ours. */
+  /** Write ids of failed writers. They must not be reused, even if we still hold their leases. */
   readonly spent: Set<WriteId>;
   readonly budget: ReadBudget;
   readonly writeBudget: WriteBudget;

@@ -1,6 +1,6 @@
 /** The timeout after which a client fails over from one worker or shared disk to another. */
 
-/** A healthy worker sends keep-alives twice a second, far more often than this. */
+/** Upper limit of the attempt timeout. A healthy worker sends keep-alives twice a second. */
 const longestMs = 10_000;
 
 /** Returns the timeout of one attempt, leaving time to try other workers. */

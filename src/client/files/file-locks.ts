@@ -64,7 +64,7 @@ export class FileLocks {
     const { lockOwners } = this.#shared;
     const { session } = this.#options;
     await this.#awaitRollback(inode, wanted);
-    // This may downgrade an exclusive lock and admit readers.
+    // Commit pending writes first: a shared lock may replace our exclusive one and admit readers.
     if (!wanted.isExclusive) await this.#publish(inode);
     for (;;) {
       const id = await session.ensure();
@@ -159,7 +159,7 @@ export class FileLocks {
     try {
       const command = { kind: "lock", inode, ...lock, waits } as const;
       const done = await this.#options.session.execute(command, locking(inode), { session: id });
-      // A concurrent close may have removed the owner.
+      // Register the owner again, in case a concurrent close removed it during the request.
       lockOwners.add(inode, lock, id);
       const { id: wait, status } = done;
       if (wait === undefined) return this.#seen(status!, done);
@@ -196,7 +196,7 @@ export class FileLocks {
         const { requestedAtMs } = cache.mark();
         const request = { inode, lock, wait };
         const looking = this.#metadata.read(masterApi.testLock, request).catch((error: unknown) => {
-          // The wait survives a master outage.
+          // Keep waiting through a master outage, because the lock request stays queued.
           if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
           return undefined;
         });
@@ -259,8 +259,8 @@ export class FileLocks {
   }
 
   /**
-   * Resets an owner's locks on the masters to this client's record of the range, and cancels its
-   * wait. Retries in the background while the session lives.
+   * Undoes a failed request: restores the owner's locks in `range` on the masters to those that
+   * this client has recorded, and cancels `wait`. Retries in the background until the session ends.
    */
   #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
     const { session } = this.#options;

@@ -116,7 +116,7 @@ export class SharedFile {
 export class OpenFile implements FileHandle {
   readonly #host: FileHost;
   readonly #file: SharedFile;
-  /** Not shared with other handles: also the token by which this one holds a draft. */
+  /** Unique to this handle, so the object also identifies the handle in `draft.holders`. */
   readonly #options: OpenOptions;
   readonly #reader: FileReader;
   #failure: WeirError | undefined;
@@ -124,7 +124,7 @@ export class OpenFile implements FileHandle {
   #wrote = false;
   /** The latest version whose write-back this handle has awaited, successfully or not. */
   #awaitedVersion = 0;
-  /** A longer version found to be a rewrite of this handle's version, not an append. */
+  /** A newer, longer version that turned out to be a rewrite. This handle does not switch to it. */
   #foreignVersion = 0;
   /** The last version reported through `onRead`. */
   #reportedVersion = 0;
@@ -152,7 +152,10 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  /** Returns the version being read, if any. A handle without its full layout moves to `latest`. */
+  /**
+   * Returns the version that this handle reads, or undefined if it is write-only. Returns `latest`
+   * if the handle's layout is incomplete, because fetching the rest will switch versions.
+   */
   versionRead(latest: number): number | undefined {
     if (!this.#options.read) return undefined;
     const { status, isLocated } = this.#reader;
@@ -186,7 +189,8 @@ export class OpenFile implements FileHandle {
     const operation = `Cannot use inode ${String(file.inode)} through this descriptor`;
     const isResumed = this.#host.isSessionResumed();
     const current = isResumed ? this.#reader.status.draft : undefined;
-    // An abandoned overwrite has its old content back: further writes would land in that.
+    // Fail the handle if its uncommitted writes were lost or its overwrite was rolled back. After a
+    // rollback, further writes would corrupt the restored content.
     if (isDirty || (draft === "overwrite" && current === undefined)) {
       this.lose(new WeirError("Lost", `${operation}: it has lost writes or locks; open it again`));
     } else if (hasLocked && !isResumed) {
@@ -241,7 +245,7 @@ export class OpenFile implements FileHandle {
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
     } catch (error) {
-      // Whatever the cause, the new content has a gap now and must not replace the old.
+      // A failed write leaves a gap, so abort the overwrite to keep the old content in the UFS.
       if (this.draft === "overwrite") writer.lose(toWeirError(error, "Cannot write"));
       throw this.#failure ?? error;
     }
@@ -289,7 +293,8 @@ export class OpenFile implements FileHandle {
   }
 
   async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
-    // A write-through file must be in the UFS when close(2) returns, which is before `close`.
+    // A write-through file must be in the UFS when close(2) returns. The kernel waits only for
+    // `flush`, not for `close`, so the last flush has to complete the overwrite.
     const mayComplete =
       this.draft === "overwrite" &&
       this.#wrote &&
@@ -304,7 +309,7 @@ export class OpenFile implements FileHandle {
     await this.#publish({ release: false, sync: true, endDraft: "complete" });
     const { writer, inode } = this.#file;
     const { synced } = this.#host.writes;
-    // Without the lease others may have written since.
+    // Our status is current only while we hold the write lease. Otherwise ask the masters.
     const isOurs = writer?.busy === true;
     if (isOurs && writer.isSynced) return;
     const { size, persistence, version } = isOurs ? this.#reader.status : await this.#latest();
@@ -343,7 +348,7 @@ export class OpenFile implements FileHandle {
     if (this.#failure !== undefined && this.draft !== undefined) writer?.lose(this.#failure);
     const wasHolder = writer?.draft.holders.delete(this.#options) === true;
     const isLast = wasHolder && writer.draft.holders.size === 0;
-    // Other holders go on writing, so their content must not be discarded under them.
+    // If other handles still write to the draft, mark it as interrupted instead of discarding it.
     const otherwise = wasHolder && outcome !== "complete" ? "interrupted" : undefined;
     try {
       await this.#publish({ release: true, sync: false, endDraft: isLast ? outcome : otherwise });
@@ -360,7 +365,7 @@ export class OpenFile implements FileHandle {
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
   }
 
-  /** As `FileReader.relocate`. */
+  /** Refreshes the cached layout after the file's data has moved to other block files. */
   relocate(now: FileStatus): Promise<void> {
     return this.#reader.relocate(now);
   }
@@ -391,9 +396,9 @@ export class OpenFile implements FileHandle {
   }
 
   /**
-   * Extends a short read of `got` bytes with data appended by other clients; the kernel rereads the
-   * whole last page. If those bytes differ in the new version, the file was rewritten and the
-   * handle keeps its version.
+   * Completes a read that hit end of file after `got` bytes, if another client has appended since.
+   * If the same bytes differ in the new version, the file was rewritten, not appended to, and the
+   * handle stays on its old version.
    */
   async #readAppended(target: Uint8Array, offset: number, got: number): Promise<number> {
     const { shown } = this.#file;

@@ -120,7 +120,7 @@ export class OpenFiles {
     }
     const file = this.#file(inode);
     const handle = new OpenFile(this.#host, file, status, options);
-    // The change feed reported the unlink before this handle existed.
+    // The file is already unlinked, so no change event will come. Ask to retain it now.
     if (status.nlink === 0) this.#held.changed(file);
     return handle;
   }
@@ -166,7 +166,10 @@ export class OpenFiles {
     );
   }
 
-  /** Releases the lease to avoid deadlock: an append waits for the file's job, which needs it. */
+  /**
+   * Releases the write lease before an append to a job's output. The append may wait for the job to
+   * run, and the job needs the lease, so keeping it would deadlock.
+   */
   async #releaseLeaseForJob(handle: FileHandle): Promise<void> {
     try {
       await handle.flush();
@@ -180,7 +183,7 @@ export class OpenFiles {
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
     const needed = options.access ?? accessOf(options);
     const isSuperuser = this.#metadata.caller === undefined;
-    // Even the superuser cannot write to a read-only mount.
+    // The superuser skips the access check, except for writes, which a read-only mount rejects.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
     const writer = this.#files.get(inode)?.writer;
     if (writer !== undefined && writer.busy) {

@@ -19,13 +19,16 @@ import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
 import type { PostOpAttributesListener } from "../session.ts";
 
-/** A safety limit in case a change is ever missed. */
+/** Maximum age of an entry while the change feed is connected, in case a change is ever missed. */
 const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
 /** The freshness of a response. */
 export interface ResponseFreshness {
-  /** A read reflects all changes up to this log index; a command, earlier entries and itself. */
+  /**
+   * Log index of the response. A read reflects the whole log entry at this index. A command result
+   * does not reflect later commands in the same entry.
+   */
   readonly index: number;
   /** Monotonic time of the request. The response reflects everything acknowledged before it. */
   readonly requestedAtMs: number;
@@ -36,7 +39,7 @@ interface CacheEntry<T> {
   /** The value reflects changes up to this log index. */
   readonly index: number;
   readonly requestedAtMs: number;
-  /** For a negative entry, which has no index: the count of changes seen before the request. */
+  /** Negative entries only: the cache's change counter when the request was sent. */
   readonly heard?: number;
 }
 
@@ -161,7 +164,7 @@ export class MetadataCache implements ChangeListener {
     const isNews = index > this.#changed.of(status.inode).index;
     this.invalidateStatus(status.inode, index);
     if (status.attributesPending === true) return;
-    // A status that is still cached reflects the whole log entry.
+    // Do not replace a status that survived the invalidation: it is at least as new as this one.
     if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
     this.#statuses.set(status.inode, { value: status, index: index - 1, requestedAtMs });
   }

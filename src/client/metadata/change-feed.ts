@@ -32,7 +32,8 @@ export interface ChangeListener {
   /** The feed is connected, or lost. */
   onLive(live: boolean, index: number): void;
   /**
-   * All changes acknowledged before monotonic `atMs` were delivered or precede `onLive`'s index.
+   * Confirms that the feed is up to date as of monotonic time `atMs`: every change after the index
+   * given to `onLive` that was acknowledged by then has been delivered.
    */
   onConfirmed(atMs: number): void;
 }

@@ -36,7 +36,7 @@ export async function lowerHeights(parts: Parts, top: FileStatus): Promise<boole
     );
     return isLowered || id === 1;
   } catch (error) {
-    // After any other error the height is unchanged, so a retry would fail again.
+    // Only a concurrent change makes a retry worthwhile. Other errors would recur.
     return isLowered || hasCode(error, "Stale", "NotFound");
   }
 }

@@ -21,7 +21,7 @@ import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 
-/** Attempts of a rename rejected as too deep. The tree may change while it is measured. */
+/** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
 
 export interface NewInode extends Ownership {
@@ -76,7 +76,7 @@ export class InodeCommands {
       `Cannot create "${name}" in directory ${String(parent)}`,
     );
     const { status, writeId, ...at } = await created.catch((error: unknown) => {
-      // The caller looks the name up next, possibly before the change feed reports it.
+      // Drop any negative cache entry now, because the caller will look the name up next.
       if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
       throw error;
     });
@@ -153,13 +153,14 @@ export class InodeCommands {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
         if (!mayBeTooDeep || !mayRetry || attempt === maxRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
-        // Always retry once: another client may have corrected the heights.
+        // Recompute the subtree heights. Retry once even if they were right, because another client
+        // may just have corrected them.
         mayRetry = await this.#wereTooHigh(moved).catch(() => false);
       }
     }
   }
 
-  /** The file may replace another in the UFS, so its writes and a pending close come first. */
+  /** Commits the source file's pending writes, because the rename may replace a file in the UFS. */
   async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
     if (this.#files.size === 0) return;
     const source = await this.#metadata.lookup(parent, name).catch(() => undefined);

@@ -46,7 +46,7 @@ export class InodeMetadata {
     if (known !== undefined && (this.caller === undefined || (await this.#maySearch(parent)))) {
       if (known === "absent") throw notFound(parent, name);
       const cached = this.#cache.status(known);
-      // An open may have revealed the unlink before the change feed did.
+      // A link count of 0 shows that the cached name is stale, even before the feed reports it.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
     const mark = this.#cache.mark();

@@ -31,15 +31,19 @@ import { ReadAhead, type ReadBudget } from "./read-ahead.ts";
 import { ReadRun } from "./sequential-run.ts";
 import type { Workers } from "../workers.ts";
 
-/** Maximum layout windows to prefetch. The reader of a larger file may switch versions. */
+/**
+ * Maximum number of layout windows fetched in advance. Windows beyond that are fetched on demand,
+ * which moves the reader to the file's latest version.
+ */
 const maxWindows = 256;
-/** Concurrent layout requests share one quorum round at the leader. */
+/** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
 const windowsAtOnce = 8;
 /** After this many sequential bytes, loading whole blocks is worthwhile. */
 const runBytes = 128 * 1024;
 /**
- * Prefetch distance, as a multiple of the sequential run or a fraction of a block, and its limit in
- * blocks. A remote UFS needs several connections for full throughput.
+ * Prefetching reaches ahead by `aheadOfRun` times the bytes read sequentially, at least by
+ * `aheadOfBlock` blocks and at most by `maxAhead` blocks. Loading several blocks at once gets full
+ * throughput from a remote UFS.
  */
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
@@ -124,7 +128,7 @@ export class FileReader {
     return this.#locating.done;
   }
 
-  /** Refreshes windows whose data has moved. This is only possible while the version is current. */
+  /** Refetches the layout of data that moved to other block files, if this version is current. */
   relocate(now: FileStatus): Promise<void> {
     const run = this.#relocating.then(async () => {
       for (const [window, layout] of this.#windows) {
@@ -144,7 +148,7 @@ export class FileReader {
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    // This delays an open, so rule out most files by their first block.
+    // An open is waiting, so check the first block before fetching the whole layout.
     if (size > maxWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
     await this.locateAll();
     let end = 0;
@@ -319,7 +323,7 @@ export class FileReader {
     const end = start + target.length;
     const open = local.opened(blockFile);
     if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
-    // The block was uncached at open. Skip a lease request that would fail for every small file.
+    // No worker had this block at open. If it is small, skip the lease request, which would fail.
     const isNew = segment.locations.length === 0 && !this.#hasRead;
     if (isNew && block.length < runBytes) return false;
     const { promote } = layout;

@@ -17,7 +17,7 @@ import type { MetadataCache } from "../metadata/cache.ts";
 /** Bytes of a file whose layout is fetched at once. */
 export const layoutWindowBytes = 256 * 1024 ** 2;
 const capacity = 10_000;
-/** Restarts of a paged fetch after version changes, before requesting the layout unpaged. */
+/** A paged fetch restarts if the file changes. After this many restarts, paging is turned off. */
 const maxRestarts = 5;
 
 interface Known {
@@ -45,7 +45,7 @@ interface LayoutsOptions {
 
 /** A block file that contains unpersisted data. */
 export interface DirtyBlockFile {
-  /** Its holders, and workers with a cached replica. */
+  /** The workers that have a replica of it, whether dirty or only cached. */
   readonly holders: ReadonlySet<WorkerId>;
   /** End offset of the last byte that the file references in it. */
   readonly end: number;
@@ -114,7 +114,7 @@ export class Layouts {
       this.#clock.monotonicMs() + Math.max(this.#recoveryWaitMs, this.#operationTimeoutMs);
     for (;;) {
       const leftMs = Math.max(0, endMs - this.#clock.monotonicMs());
-      // Short enough for the next leader to answer within the same call.
+      // Wait only a third of the RPC deadline, which leaves time to retry after a leader change.
       const attemptTimeoutMs = Math.ceil(Math.min(leftMs, this.#operationTimeoutMs / 3));
       try {
         const range = { offset: window * layoutWindowBytes, length: layoutWindowBytes };

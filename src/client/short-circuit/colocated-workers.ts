@@ -82,7 +82,7 @@ export class ColocatedWorkers {
   readonly #options: ColocatedWorkersOptions;
   /** Keyed by worker address. */
   readonly #proofs = new Map<string, Proof>();
-  /** Keyed by directory. Retained across proofs, because hung calls outlive a connection. */
+  /** I/O guards by directory. They survive reconnects, so that hung disk calls stay counted. */
   readonly #disks = new Map<string, DiskCalls>();
   #closed = false;
 
@@ -121,7 +121,7 @@ export class ColocatedWorkers {
     return address !== undefined && this.#proofs.get(address)?.link !== undefined;
   }
 
-  /** Returns whether the proof for `shared` is still valid. */
+  /** Returns whether `shared` still belongs to the current connection, so its leases are valid. */
   async isHeld(shared: ColocatedWorker): Promise<boolean> {
     return (await this.#proofs.get(shared.connection.address)?.proof) === shared;
   }

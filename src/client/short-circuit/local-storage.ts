@@ -32,7 +32,10 @@ import {
 } from "./colocated-workers.ts";
 
 const openFiles = 256;
-/** Interval of the idle check. Two intervals must be shorter than a writer's wait for space. */
+/**
+ * How often to close unused block files and release their leases. A release can take two intervals,
+ * and must happen before a writer that needs the space times out.
+ */
 const idleCheckMs = 2000;
 
 /** A block that can be loaded from the UFS. */
@@ -220,7 +223,7 @@ export class LocalStorage {
     return (await this.sharing.prove(worker)) !== undefined;
   }
 
-  /** Like `shares`, but uses only earlier proofs. */
+  /** Like `shares`, but returns the cached result without contacting the worker. */
   sharesNow(worker: WorkerId): boolean {
     return this.sharing.isProven(worker);
   }
@@ -361,7 +364,10 @@ export class LocalStorage {
     });
   }
 
-  /** Returns leases to a worker that refuses writes: one long read may lease a whole tier. */
+  /**
+   * Releases our leases if the worker is full, so that it can evict those files. One long read
+   * could otherwise pin a whole tier.
+   */
   async #yieldIfFull(shared: ColocatedWorker): Promise<void> {
     const asking = shared.connection.call(workerApi.status, {}, { deadlineMs: callTimeoutMs });
     if ((await asking.catch(() => undefined))?.isFull !== true) return;

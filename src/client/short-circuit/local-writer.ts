@@ -22,7 +22,7 @@ import type { ColocatedWorker } from "./colocated-workers.ts";
 
 /** Maximum space to reserve ahead. Also limited to the amount already written. */
 const maxAheadBytes = 16 * 1024 * 1024;
-/** Long enough to sync or move a whole block file. Worker liveness is checked separately. */
+/** Timeout of a worker call, which may have to sync or move a whole block file. */
 const attemptTimeoutMs = 300_000;
 
 /** The worker's response to `beginBlockFile`. */

@@ -18,7 +18,7 @@ const syncWriteLimitBytes = 256 * 1024;
 
 export interface Place {
   readonly path: string;
-  /** `st_ino` */
+  /** The file's inode number on the local file system (`st_ino`). */
   readonly fileId: number;
 }
 

@@ -182,7 +182,10 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   Internal: -5,
 };
 
-/** CLI exit status, following sysexits(3) where possible. 1 is reserved for negative results. */
+/**
+ * CLI exit status, following sysexits(3) where possible. 1 is reserved for checks that fail, such
+ * as `weir fs test`.
+ */
 export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   NotFound: 2,
   AlreadyExists: 3,

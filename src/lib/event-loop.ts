@@ -9,7 +9,7 @@ export async function ownLoopIteration(): Promise<void> {
   await last;
 }
 
-/** Keeps an iteration at a few milliseconds, given 20 to 40 µs per resumed waiter. */
+/** Each callback costs 20 to 40 µs, so this many block the event loop for only a few ms. */
 const callsPerIteration = 200;
 
 /**

@@ -9,23 +9,23 @@
 declare const brand: unique symbol;
 type Branded<Name extends string> = number & { readonly [brand]: Name };
 
-/** A file, directory or link; a counter in the state. The root is 1. */
+/** Identifies a file, directory or link. Allocated from a counter; the root is 1. */
 export type InodeId = Branded<"InodeId">;
-/** A client session: the position of the command that opened it. */
+/** Identifies a client session by the log position of the command that opened it. */
 export type SessionId = Branded<"SessionId">;
 /** Identifies a write and its block file: the position of the command that began the write. */
 export type WriteId = Branded<"WriteId">;
-/** A registered worker; a counter in the state, bound to the worker's uuid. */
+/** Identifies a worker. Allocated from a counter when the worker's UUID first registers. */
 export type WorkerId = Branded<"WorkerId">;
-/** An entry of the mount table; a counter in the state. The root mount is 1. */
+/** Identifies a UFS mount. Allocated from a counter; the root mount is 1. */
 export type MountId = Branded<"MountId">;
-/** A recorded lineage; a counter in the state. */
+/** Identifies a lineage record. Allocated from a counter. */
 export type LineageId = Branded<"LineageId">;
-/** A pending write-back operation; a counter in the state, in command order. */
+/** Identifies a write-back operation. Allocated from a counter, in command order. */
 export type WritebackOpId = Branded<"WritebackOpId">;
-/** An operation on a whole tree, done in the background; a counter in the state. */
+/** Identifies a background operation on a directory tree. Allocated from a counter. */
 export type TreeOpId = Branded<"TreeOpId">;
-/** A data policy; a counter in the state. */
+/** Identifies a data policy. Allocated from a counter. */
 export type DataPolicyId = Branded<"DataPolicyId">;
 /** A command's log position: entry index × 1,024 + index within the entry (0 … 1,023). */
 export type Position = Branded<"Position">;

@@ -34,7 +34,10 @@ export interface OpeningOptions {
   readonly resumeAt: number;
   /** Aborts only the open, not later writes. */
   readonly signal: AbortSignal;
-  /** The full content, if known. The open may write it (check `length`), even if the open fails. */
+  /**
+   * The block file's full content, if known. It may be sent with the open request, in which case
+   * the writer's `length` includes it. Workers may have stored it even if the open fails.
+   */
   readonly whole?: WholeContent | undefined;
 }
 

@@ -29,23 +29,23 @@ const othersPauseMs = 200;
 const wholeBytes = 64 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
-/** Minimum size for sealing a mostly overwritten block file. Each costs a command and a row. */
+/** A mostly overwritten block file is not sealed below this size, to limit metadata overhead. */
 const minSealBytes = 64 * 1024 * 1024;
-/** Size limit for a randomly written block file, whose share of garbage is unknown. */
+/** A randomly written block file is sealed at this size, because much of it may be obsolete. */
 const maxScatteredBytes = 256 * 1024 * 1024;
 
 interface BlockFile {
   readonly writer: BlockFileWriter;
   readonly chain: readonly WorkerId[];
-  /** Log position of its byte 0. */
+  /** Position in the write log of the block file's first byte. */
   readonly base: number;
-  /** A commit that references it was or may yet be applied, so flushed data must be retained. */
+  /** Whether a commit may reference this block file. If so, its flushed data must be kept. */
   named: boolean;
   /** Some of its committed data may not be on disk. */
   unsynced: boolean;
   /** Workers that confirmed having it on a disk tier, where it stays while it is dirty. */
   onDisk?: readonly WorkerId[];
-  /** Some of its bytes have a different offset in the file than in the block file. */
+  /** Whether it has non-sequential writes, so that its offsets differ from the file's offsets. */
   isScattered: boolean;
 }
 
@@ -88,7 +88,7 @@ export class BlockFileUpload {
   /** The current write id's block file is sealed; the next block file needs a new id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
-  /** No block file with committed bytes was sealed for its length, or for lack of space. */
+  /** True until a block file with committed data hits the tier size limit or runs out of space. */
   #isFirst = true;
 
   constructor({ inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly }: UploadParts) {
@@ -107,7 +107,8 @@ export class BlockFileUpload {
   }
 
   /**
-   * Returns whether the writer must wait. Uploads pause during a commit, so the limit is higher.
+   * Returns whether too much data is unsent, so that the writer must wait. The limit is higher
+   * during a commit, which pauses uploads.
    */
   isBehind({ isCommitting }: { readonly isCommitting: boolean }): boolean {
     return this.unsentBytes > (isCommitting ? maxUnsentBytes : this.#flowControl.unsentLimitBytes);
@@ -148,7 +149,7 @@ export class BlockFileUpload {
       const extents = await this.#extentsOf(pieces);
       try {
         const blockFile = this.#blockFile!;
-        // Before the commit, which may replace bytes that an earlier fsync made durable.
+        // Put the data on disk before committing: it may replace bytes that were already fsynced.
         const isDurable = flush.sync && (await this.#makeDurable(blockFile));
         const result = await this.#runCommit((holders) => commit(extents, holders));
         blockFile.unsynced = !isDurable;
@@ -231,7 +232,7 @@ export class BlockFileUpload {
     if (!isStrict && clock.monotonicMs() > endMs - operationTimeoutMs / 2) return;
     const dropped = chain.filter((each) => !writer.workers.includes(each));
     if (await targets.isAnyFull(dropped)) {
-      // Tiers are full all the time under back-pressure, which must not cost a replica.
+      // Full tiers are normal under heavy writes. Wait for space instead of dropping a replica.
       const isComing = isStrict || (await targets.spaceOutlook(this.#inode)).space === "coming";
       if (isComing || spaceWait?.isLeaderInformed !== true) {
         throw new WeirError("NoSpace", `Cannot write inode ${this.#inode}: a worker is full`);
@@ -382,7 +383,8 @@ export class BlockFileUpload {
       // A call aborted at the deadline reports only `Cancelled`.
       const isLate = abort.signal.aborted;
       await this.#targets.examine(chain);
-      // Only the first worker can fail an open. It may pass the probe yet be cut off from NATS.
+      // Avoid the chain's first worker even if it passed the RPC probe: it may be cut off from
+      // NATS.
       if (isLate || isSilence(error)) this.#targets.avoid(chain.slice(0, 1));
       throw isLate ? deadlineExceeded(this.#inode) : error;
     } finally {
@@ -418,7 +420,7 @@ export class BlockFileUpload {
     if (old !== undefined) {
       this.#hasUnsyncedSealed ||= old.unsynced;
       await this.#targets.examine(old.chain);
-      // A worker with a hung disk still passes the probe.
+      // After a timeout, avoid the first worker anyway: the probe does not detect a hung disk.
       if (failure.code === "DeadlineExceeded") this.#targets.avoid(old.chain.slice(0, 1));
     }
     await this.#lease.renew();
@@ -435,7 +437,7 @@ export class BlockFileUpload {
       this.#hasUnsyncedSealed ||= old.unsynced;
       this.#isFirst &&= !old.named;
     }
-    // A writer blocked by back-pressure is not idle.
+    // Reset the lease's idle timer, so that the lease is not released while we wait for space.
     this.#lease.used();
     if (old !== undefined || this.#isWriteIdSpent) await this.#lease.renew();
     await wait.pause(error);

@@ -15,7 +15,7 @@ const maxStreamedBlockFileBytes = 1024 ** 3;
 export class WriteBudget {
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
-  /** Both limits are derived from the smallest worker. */
+  /** This limit and the next are derived from the worker with the least space. */
   #tierBytes = Number.POSITIVE_INFINITY;
   #uncommittedBytes: number;
 
@@ -64,7 +64,7 @@ export class WriteBudget {
   }
 }
 
-/** A block file must fit in a single tier. */
+/** Returns the capacity of a worker's largest tier, which limits the size of a block file. */
 function largestTierOf({ tiers }: WorkerInfo): number {
   return Math.max(...tiers.map(({ quotaBytes }) => quotaBytes));
 }

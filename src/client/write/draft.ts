@@ -48,7 +48,7 @@ export class Draft {
     this.holders.add(holder);
   }
 
-  /** Follows the result of a command: a new file's draft may end, or become an overwrite. */
+  /** Updates the draft from a command's result, which may end it or turn it into an overwrite. */
   update({ draft: kind }: Pick<FileStatus, "draft">): void {
     if (this.#open === undefined) return;
     this.#open = kind && { session: this.#open.session, kind };
@@ -98,8 +98,8 @@ function isTransient(error: unknown): boolean {
 }
 
 /**
- * Whether replacing a file's content starts with a truncation. An empty file needs one if a job has
- * yet to produce it, or to take an overwrite over from a writer that may be dead.
+ * Returns whether a file must be truncated before its content is replaced. Even an empty file must
+ * be if it is a job's output, or if another (possibly dead) writer was overwriting it.
  */
 export function needsEmptying({ size, lineageId, draft }: FileStatus): boolean {
   return size > 0 || lineageId !== undefined || draft === "overwrite";

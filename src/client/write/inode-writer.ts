@@ -30,7 +30,7 @@ const chunkBytes = 1024 * 1024;
 const commitAheadPart = 2 / 3;
 /** Maximum age of uncommitted data, so that files that are never flushed still become visible. */
 const uncommittedLimitMs = 5000;
-/** Maximum pieces per commit. Each costs a row or two, and applying them blocks the masters. */
+/** Maximum number of written ranges per commit. Applying a larger one would stall the masters. */
 const pendingPiecesLimit = 500;
 /** How long a file counts as contended after a lease recall. */
 const recalledMs = 10_000;
@@ -44,9 +44,9 @@ export interface FlushOptions {
 }
 
 export interface TruncateOptions {
-  /** Takes the write lease in the same entry. */
+  /** Also acquires the write lease, atomically with the truncation. */
   readonly lease?: boolean;
-  /** Token of the handle that truncates. Emptying the file starts a draft that it holds. */
+  /** Identifies the truncating handle, which becomes the holder of the draft if `size` is 0. */
   readonly holder?: object | undefined;
 }
 
@@ -68,9 +68,9 @@ export class InodeWriter {
   /** The replication policy returned with the last lease. */
   #policy: Pick<FileStatus, "writeReplicas" | "strictWriteReplicas">;
   #size: number;
-  /** An mtime set after the last write. Sent once, with the commit that would overwrite it. */
+  /** An mtime set explicitly after the last write. The next commit sends it to preserve it. */
   #mtime: Timestamp | undefined;
-  /** A commit that ends the lease is in flight: writes wait for the next one. */
+  /** True while a commit that releases the lease is in flight. New writes wait for a new lease. */
   #ending = false;
   /** The file was truncated to zero, so its old content needs no recovery. */
   #isEmptied = false;
@@ -236,7 +236,7 @@ export class InodeWriter {
     this.#lease.used();
     const wallMs = Math.floor(this.#targets.clock.wallMs());
     const now = { sec: Math.floor(wallMs / 1000), nsec: (wallMs % 1000) * 1_000_000 };
-    // The masters' clock may be ahead of ours.
+    // Keep the time from moving backwards if the masters' clock is ahead of ours.
     this.#writtenAt = laterOf(this.#status.ctime, now);
     this.#isSeen = false;
     if (this.#upload.unsentBytes >= chunkBytes) this.#pump();
@@ -290,7 +290,8 @@ export class InodeWriter {
   /** Changes the size, after publishing earlier writes. */
   async truncate(size: number, options: TruncateOptions = {}): Promise<void> {
     const holder = size === 0 ? options.holder : undefined;
-    // Before waiting: a handle that closes meanwhile must not complete the emptied file.
+    // Register the holder before any await. Otherwise another handle's close could end the draft,
+    // and the emptied file would be written back.
     if (holder !== undefined) this.draft.holders.add(holder);
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
@@ -350,7 +351,7 @@ export class InodeWriter {
       // Concurrent writes are ordered after the truncation.
       this.#size = Math.max(fresh.size, this.#pending.end);
       if (fresh.size === 0) this.synced(fresh.version);
-      // Do not claim the version: if the size was unchanged, another client may have created it.
+      // Do not record this version as ours: the command may have changed nothing.
       this.#targets.onCommitted(fresh, at, fresh.version);
     });
   }
@@ -447,7 +448,7 @@ export class InodeWriter {
     this.#lease.abort();
     this.#targets.onFailure(this.#inode, error);
     if (this.draft.kind === undefined) return;
-    // A copy of the partial content would go on occupying the space that has run out.
+    // When out of space, discard the partial content instead of keeping it under another name.
     const outcome = isOutOfSpace(error) ? "discarded" : "interrupted";
     this.#abortingDraft = this.#endDraft(outcome).catch(() => undefined);
     this.#targets.inBackground(this.#abortingDraft);
@@ -520,7 +521,8 @@ export class InodeWriter {
     this.#ending = options.release;
     try {
       const { release } = options;
-      // Commits survive a power loss. One whose data did not would damage a file that was fsynced.
+      // Once a file has been fsynced, sync the data of every later commit too. Otherwise a power
+      // loss could leave committed metadata that points to lost data.
       const staysDurable = this.#targets.synced.hasAny(this.#inode) && !isMemoryOnly(this.#status);
       const sync = options.sync || staysDurable;
       const { status, ...at } = nothing
@@ -566,7 +568,7 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      // The program may call `stat` while a background commit is in flight.
+      // Keep the write time that `stat` has reported, or may report during a background commit.
       seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
     const operation = `Cannot commit inode ${String(this.#inode)}`;

@@ -67,7 +67,7 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
   }
 }
 
-/** As `WriteTargets.moveToDisk`. Never rejects. */
+/** Asks a block file's holders to move it to disk, and returns those that did. Never rejects. */
 export async function moveToDisk(
   { inode, writeId }: BlockFileId,
   blockFile: DirtyBlockFile,

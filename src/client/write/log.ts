@@ -60,8 +60,8 @@ export class WriteLog {
     while (taken < data.length) {
       let chunk = this.#chunks[this.#chunks.length - 1];
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
-        // Between borrowed buffers there may be only a small remainder of a write split by the
-        // kernel.
+        // Allocate little for the first chunk, and after a borrowed buffer: what follows one is
+        // often just the short tail of a write that the kernel split.
         const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
         const min = Math.max(firstAllocationBytes, data.length - taken);
         const allocation = mayStaySmall ? Math.min(chunkBytes, min) : chunkBytes;

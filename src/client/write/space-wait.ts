@@ -10,12 +10,12 @@ const minWaitMs = 5000;
 const firstPauseMs = 100;
 const maxPauseMs = 800;
 
-/** The wait for one transfer. It has no time limit while space is being freed. */
+/** Paces the retries of an upload to full workers, for as long as space is being freed. */
 export class SpaceWait {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
   #pauses = 0;
-  /** When the leader last reported free space as coming, and as at least possible. */
+  /** When the leader last reported that space will be freed, and that it might be. */
   #comingAtMs: number | undefined;
   #possibleAtMs: number | undefined;
 

@@ -57,7 +57,7 @@ export async function untilPersisted(
       await sleepOn(clock, pauseMs, never);
       continue;
     }
-    // A later version is queued when its writer is done.
+    // "none" means rejected only for the wanted version; a later one may not be queued yet.
     if (status.persistence === "none" && status.version === wanted) {
       const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
       throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });

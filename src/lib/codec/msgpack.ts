@@ -125,7 +125,7 @@ export class Writer {
   float(value: number): void {
     if (this.#at > this.#limit) this.#grow(0);
     if (value >>> 0 === value) this.number(value);
-    // msgpack has separate encodings for small negative integers.
+    // Leave negative 32-bit integers to the fallback, which has their compact encodings.
     else if (typeof value !== "number" || value >> 0 === value) throw unfit;
     else this.#double(value);
   }

@@ -9,7 +9,7 @@ import { toWeirError, WeirError } from "../errors.ts";
 export type ClusterSecret = KeyObject;
 
 const minBytes = 32;
-/** A larger file was probably specified by mistake. */
+/** Maximum size of the secret. A larger file was probably specified by mistake. */
 const maxBytes = 4096;
 
 /**

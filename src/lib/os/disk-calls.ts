@@ -22,7 +22,10 @@ export const defaultDiskLimits: DiskLimits = { callMs: 30_000, maxAtOnce: 3 };
 
 /** Timeout multiplier for syncs, which may have to flush all dirty pages. */
 const syncFactor = 10;
-/** Grace period as a fraction of the timeout, in case this process stalled and not the disk. */
+/**
+ * A late call gets this fraction of the timeout as extra time, in case the delay was caused by this
+ * process stalling rather than by the disk.
+ */
 const graceFraction = 0.1;
 
 interface Call {

@@ -17,7 +17,7 @@ export function runMountTool(
   args: readonly string[],
 ): Promise<number | undefined> {
   return new Promise((resolve) => {
-    // The `timeout` option's timer would keep this process alive if the program is missing.
+    // Use a signal: spawn's `timeout` option keeps this process alive if the program is missing.
     const signal = timeoutSignal(timeoutMs);
     spawn(program, args, { stdio: coveringDevices(), signal, killSignal: "SIGKILL" })
       .on("error", ({ code }: NodeJS.ErrnoException) => resolve(code === "ENOENT" ? undefined : 1))
@@ -25,7 +25,10 @@ export function runMountTool(
   });
 }
 
-/** Node cannot close a descriptor in the child, so this replaces it with a pipe. */
+/**
+ * Returns a `stdio` option that hides /dev/fuse from a child process. Node cannot close a
+ * descriptor in the child, so each one is replaced with a pipe.
+ */
 function coveringDevices(): StdioOptions {
   const devices = descriptorsOfDevice();
   const length = Math.max(2, ...devices) + 1;

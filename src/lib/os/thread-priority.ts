@@ -6,7 +6,10 @@
 import { readdir } from "node:fs/promises";
 import { constants, getPriority, setPriority } from "node:os";
 
-/** Gives a third of the event loop's CPU share. Much less would cause priority inversion. */
+/**
+ * Nice increment that gives a background thread about a third of the main thread's CPU share. A
+ * much larger one would stall the main thread whenever it waits for such a thread.
+ */
 const lowerBy = 5;
 
 /**

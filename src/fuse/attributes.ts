@@ -32,9 +32,9 @@ const typeBits: Readonly<Record<FileKind, number>> = {
 const nodeKinds = ["file", "fifo", "socket", "charDevice", "blockDevice"] as const;
 const typeMask = 0o170000;
 const diskBlockBytes = 4096;
-/** Shorter link targets are stored in the inode. */
+/** Symlink targets shorter than this occupy no blocks, as on ext4. */
 const inlineTargetBytes = 60;
-/** Assumes a name of typical length. */
+/** Estimated size of one directory entry, used to compute a directory's `st_blocks`. */
 const directoryEntryBytes = 24;
 /** Preferred I/O size (`st_blksize`): the largest request of libfuse 2. */
 export const preferredBytes = 128 * 1024;

@@ -24,7 +24,7 @@ const inodes = {
   stats: (Number.MAX_SAFE_INTEGER - 1) as InodeId,
   accesslog: Number.MAX_SAFE_INTEGER as InodeId,
 };
-/** An overestimate, because with libfuse 2 the kernel never reads beyond the reported size. */
+/** Reported size of `.weir/stats`. It is generous, because reads stop there under libfuse 2. */
 const statsBytes = 64 * 1024;
 
 /** Returns whether the inode is a control file. Their content must not be cached. */

@@ -17,7 +17,7 @@ import type { Place } from "./operations.ts";
 
 /** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
-/** Tolerance for the counter, because concurrent renames arrive in any order. */
+/** How far a name's counter may differ from the highest seen, since renames arrive out of order. */
 const maxAtOnce = 64;
 
 interface Hidden {

@@ -84,7 +84,7 @@ export async function mountNative(
     options.mountPoint,
     counted(handlersOf(operations, logger), activity),
     {
-      // Operations have their own deadlines. A timeout here would free a buffer still in use.
+      // Disable the binding's timeout, which would free a buffer that an operation is still using.
       timeout: false,
       defaultPermissions: true,
       autoCache: true,

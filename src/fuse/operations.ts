@@ -43,7 +43,7 @@ const xattrFlags = { create: 1, replace: 2 };
 /** fallocate(2): FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE. */
 const keepsSize = 1;
 const emptiesRange = 2 | 16;
-/** Limits per copy_file_range(2) call, which may copy less than requested, and per step. */
+/** Maximum bytes copied by one copy_file_range(2) call, and the chunk size used for copying. */
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
 /** Attempts to open a name that other clients keep creating and removing. */
@@ -118,7 +118,7 @@ export class PosixOperations {
     return entries;
   }
 
-  /** `named`: see `OpenOptions`. */
+  /** Opens a file and returns its handle. With `named`, an unlinked file fails with `NotFound`. */
   async open(inode: InodeId, flags: number, { named = false } = {}): Promise<number> {
     const access = flags & flagBits.accessMode;
     const write = access !== flagBits.readOnly;
@@ -173,7 +173,8 @@ export class PosixOperations {
   async openAt(names: readonly string[], flags: number): Promise<number> {
     for (let attempt = 1; ; attempt++) {
       const { inode } = await this.walk(names);
-      // The file had the name during this call, which is all that a local disk guarantees.
+      // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
+      // does.
       if (attempt === maxAttempts) return this.open(inode, flags);
       try {
         return await this.open(inode, flags, { named: true });
@@ -482,7 +483,7 @@ export class PosixOperations {
     return this.setAttributes(inode, { atime: timestamp(atimeMs), mtime: timestamp(mtimeMs) });
   }
 
-  /** access(2) for write: the kernel checks permission bits by itself. */
+  /** Rejects write access on a read-only mount. The kernel checks the permission bits itself. */
   checkAccess(mode: number): void {
     const wantsWrite = (mode & 2) !== 0;
     if (wantsWrite) this.#refuseReadOnly("write");
@@ -508,7 +509,9 @@ export class PosixOperations {
     return { blockBytes, blocks, freeBlocks, inodes: used + freeInodes, freeInodes };
   }
 
-  /** Closes all remaining handles without completing overwrites. Returns the errors. */
+  /**
+   * Closes all remaining handles and returns the errors. Unfinished overwrites are not published.
+   */
   async releaseAll(): Promise<unknown[]> {
     const handles = [...this.#open.handles.values()];
     this.#open.handles.clear();

@@ -40,7 +40,7 @@ export class SavedState {
     };
   }
 
-  /** Returns a table of one row. */
+  /** Returns an accessor for a single saved value. */
   value<T>(name: string): { readonly inherited: T | undefined; set(value: T): void } {
     const table = this.table<T>(name);
     return { inherited: table.inherited.get(0), set: (value) => table.set(0, value) };

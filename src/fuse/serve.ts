@@ -64,7 +64,8 @@ async function main(): Promise<void> {
   const sessionFile = new SessionFile(config.fuse.mountPoint);
   let connection: RunningMount["connection"] = undefined;
   onSession = (ticket) => {
-    // Handles that lost locks with the last session must be saved as failed before it is forgotten.
+    // Save handle state before the new session. Otherwise a successor process would not know that
+    // some handles lost their locks with the old session.
     connection?.save();
     const { session } = ticket;
     const clientName = session === inherited?.session ? inherited.clientName : name;
@@ -105,7 +106,7 @@ async function main(): Promise<void> {
     await ending.finally(() => client.close());
     sessionFile.remove();
   };
-  // Open files are published first, which may take as long as any write.
+  // Stopping flushes the open files, so its time limit must exceed the timeout of a write.
   const limitMs = config.client.operationTimeoutMs + 5000;
   const end = stopOnSignals({ stop, limitMs, logger, operation });
   const endBadly = (thrown: unknown) => {
@@ -133,7 +134,8 @@ async function main(): Promise<void> {
 }
 
 /**
- * Publishes all writes and exits, leaving the handles and the session open. Returns if it cannot.
+ * Hands the mount to a successor: publishes all writes and exits without closing the handles or the
+ * session. Returns only if the handover failed.
  */
 async function handOver({ connection }: RunningMount, client: WeirClient): Promise<void> {
   let requests: string[];

@@ -51,7 +51,9 @@ export interface RunningMount {
   readonly connection: KernelConnection | undefined;
   readonly mountPoint: string;
   readonly transport: Transport;
-  /** `major:minor` in the kernel's table; undefined where it was unmounted at once. */
+  /**
+   * The mount's `major:minor` device number. Undefined if it was unmounted right after mounting.
+   */
   readonly device: string | undefined;
   /** Resolves when another process has unmounted the file system everywhere. */
   readonly gone: Promise<void>;
@@ -123,7 +125,7 @@ export async function startFuse(
       stopping = true;
       clearInterval(watch);
       activity.close();
-      // Another file system may be there by now.
+      // Unmount only if the mount point still holds this mount and not another file system.
       if (device !== undefined && (await mountedAt(mountPoint))?.device === device) {
         await unmount(mountPoint, { lazy: false }).catch(async (error: unknown) => {
           if (!hasCode(error, "Busy")) throw error;

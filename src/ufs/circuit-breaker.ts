@@ -72,7 +72,6 @@ export class CircuitBreaker {
     this.#cancelProbe?.();
   }
 
-  /** Records a failed call. */
   recordFailure(error: WeirError): void {
     if (!unreachableCodes.has(error.code)) {
       this.recordResponse();

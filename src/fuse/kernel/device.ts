@@ -58,7 +58,10 @@ export class Device {
     }
   }
 
-  /** Returns `max_read`. Two spliced replies are cheaper than one that is too large to splice. */
+  /**
+   * Returns the `max_read` mount option. It is halved if a full-size reply would not fit in the
+   * splice pipe, because two spliced replies are cheaper than one copied reply.
+   */
   maxReadBytes(): number {
     const fromFiles = this.#splicer?.prepare() ?? 0;
     return fromFiles < maxBytes && fromFiles >= maxBytes / 2 ? maxBytes / 2 : maxBytes;

@@ -24,7 +24,7 @@ export class DirectoryStream {
   /** Entries [#start, #start + #entries.length). */
   #entries: DirectoryEntry[] = [];
   #start = 0;
-  /** The names before the positions 1000, 2000 … */
+  /** Every 1000th name. After a backward seek, the listing restarts from one of these. */
   readonly #marks: string[] = [];
   #source: AsyncIterator<DirectoryEntry> | undefined;
   /** The name before `#start`. */
@@ -46,7 +46,8 @@ export class DirectoryStream {
 
   /** Returns an entry, or undefined at the end. Position 0 rewinds. Calls must not overlap. */
   async at(position: number): Promise<DirectoryEntry | undefined> {
-    // Counting from the start would skip names if earlier ones were removed, as `rm -r` does.
+    // Resume after the name that the previous serving process saved. Counting from the start would
+    // skip entries if earlier ones have been removed, as during `rm -r`.
     const before = this.#inherited?.names[position - 1 - this.#inherited.from];
     this.#inherited = undefined;
     if (before !== undefined) [this.#start, this.#before] = [position, before];

@@ -1,4 +1,4 @@
-/** The fate of requests that are in flight when the serving process of a mount changes. */
+/** Handles requests that are in flight when the process serving a mount is replaced. */
 import { constants } from "node:fs";
 import type { SavedState } from "../saved-state.ts";
 import type { Body } from "./protocol/requests.ts";
@@ -17,7 +17,10 @@ export function emptyBacklog(): Backlog {
   return { requests: [], closes: [], failedHandles: [] };
 }
 
-/** Writes are absent: a handle with a write in flight at the crash fails every call anyway. */
+/**
+ * Requests that must not run twice. Writes need no entry: if a write was in flight during a crash,
+ * every later call on its handle fails anyway.
+ */
 const notIdempotent: ReadonlySet<Body["kind"]> = new Set([
   ...(["mkdir", "mknod", "symlink", "link"] as const),
   ...(["unlink", "rmdir", "rename", "removexattr"] as const),
@@ -34,7 +37,7 @@ export function isIdempotent(body: Body): boolean {
   return !notIdempotent.has(body.kind);
 }
 
-/** The kernel numbers requests in steps of 2. A mark is saved each time ids advance this far. */
+/** The current request id is saved whenever it has grown by this much. Ids grow in steps of 2. */
 const markDistance = 4096;
 
 interface Mark {

@@ -35,7 +35,10 @@ export class PendingRequests {
     return [...this.#waiting.keys()];
   }
 
-  /** Tracks a request. Any signal calls `interrupt`; the request still needs a reply. */
+  /**
+   * Tracks a request. `interrupt` is called if the calling thread receives a signal. An interrupted
+   * request still needs a reply.
+   */
   add(unique: number, pid: number, interrupt?: () => void): void {
     this.#waiting.set(unique, { pid, interrupt });
   }

@@ -26,7 +26,9 @@ export class KernelLocks {
   /** Saves `#owners` and `#closing`, so that a successor process can release the locks. */
   readonly #saved: SavedTable<Pick<LockBody, "handle" | "owner">[], InodeId>;
 
-  /** `onLocked` gets the status that the holder must see, and completes before the grant. */
+  /**
+   * `onLocked` is awaited with the file's current status before each lock is reported as granted.
+   */
   constructor(
     operations: PosixOperations,
     onLocked: (handle: number, status: FileStatus) => Promise<void>,

@@ -19,7 +19,7 @@ import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
 
 const mountTimeoutMs = 10_000;
-/** How soon a handle counts as clean after its writes were published in the background. */
+/** Interval for saving the state of open handles, which background commits can change. */
 const saveEveryMs = 500;
 
 /** State that a serving process receives from its supervisor. */
@@ -30,7 +30,7 @@ export interface Supervision {
   readonly backlog: Backlog;
 }
 
-/** Fixed when the file system is mounted. */
+/** Connection properties that are fixed at mount time and saved for later serving processes. */
 interface SavedConnection {
   readonly device: string | undefined;
   readonly areLocksShared: boolean;
@@ -144,7 +144,7 @@ export async function mountKernel(
     device.listen(server);
     logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
-  // Set only now, because after a failed start the caller may try another transport.
+  // Install the caller's `onGone` only after success: a failed mount may try another transport.
   onGone = options.onGone;
   const save = () => service.saved.refreshAll();
   const saving = setInterval(save, saveEveryMs).unref();

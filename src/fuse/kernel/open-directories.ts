@@ -48,7 +48,10 @@ export class OpenDirectories {
     return this.#nextHandle++;
   }
 
-  /** Saves that the kernel gets the entries [from, to). It may consume only some of them. */
+  /**
+   * Records that entries [from, to) were sent to the kernel, so that a successor process can resume
+   * the listing at any of them.
+   */
   listed(handle: number, from: number, to: number): void {
     const open = this.#byHandle.get(handle);
     if (open === undefined || to <= from) return;

@@ -23,9 +23,12 @@ interface OpenFile {
   readonly inode: InodeId;
   /** Returns the version that the handle reads, or undefined if it is write-only. */
   readonly version: () => number | undefined;
-  /** Write mode: page cache, or direct I/O under invariant 2 (`beside`) or 3 (`past`). */
+  /**
+   * How the handle writes: through the page cache, directly because another handle reads a
+   * different version (`beside`), or directly because an empty file is being filled (`past`).
+   */
   readonly writes: "cached" | "beside" | "past" | undefined;
-  /** The handle writes under invariant 3, and the file has not been opened again since. */
+  /** The handle is filling an empty file with direct I/O, and nobody has opened the file since. */
   isAlone: boolean;
 }
 
@@ -39,14 +42,18 @@ export interface Use {
 export class PageCache {
   readonly #cached = lru<InodeId, number>(maxFiles);
   /**
-   * Files written under invariant 3 and not reopened. A needless drop could race with an append.
+   * Files that were written with direct I/O only and so have no cached pages. Their next open skips
+   * cache invalidation, which could race with an append.
    */
   readonly #pageless = lru<InodeId, true>(maxFiles);
   readonly #files = new Map<number, OpenFile>();
   /** Inode → its handles. */
   readonly #open = new Map<InodeId, Set<number>>();
   readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
-  /** Enables invariant 3. Before Linux 6.6, direct I/O prevents mmap and leaves stale pages. */
+  /**
+   * Lets the sole writer of an empty file use direct I/O. Requires Linux 6.6: on older kernels,
+   * direct I/O prevents mmap and leaves stale pages.
+   */
   allowsDirectWrites = false;
 
   /** `isOwn` returns whether this mount wrote all versions in (from, to]. */
@@ -93,7 +100,7 @@ export class PageCache {
     return isKept ? openFlag.keepCache : 0;
   }
 
-  /** Continues a handle of the previous serving process. */
+  /** Registers a handle inherited from the previous serving process. */
   restore(handle: number, inode: InodeId, use: Use & { readonly isDirect: boolean }): void {
     const way = use.isDirect ? "past" : "cached";
     const writes = use.writes === true ? way : undefined;

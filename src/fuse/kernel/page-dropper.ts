@@ -17,7 +17,7 @@ const script = 'while read -r path; do if true <"$path"; then echo 1; else echo 
 export class PageDropper {
   readonly #device: string | undefined;
   #shell: ChildProcess | undefined;
-  /** Callbacks waiting for one output line each, in order. */
+  /** Callbacks of pending `drop` calls, in order. The shell prints one result line for each. */
   #waiting: ((isDone: boolean) => void)[] = [];
 
   /** `device` is the mount's `major:minor` in the kernel's mount table. */

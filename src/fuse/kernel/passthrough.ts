@@ -76,7 +76,7 @@ export class Passthrough {
     }
   }
 
-  /** Continues a handle of the previous serving process. The kernel has kept its file open. */
+  /** Registers a handle inherited from the previous process. Its backing file is still open. */
   restore(
     handle: number,
     { id, node, version }: { id: number; node: Node; version: number },
@@ -125,7 +125,8 @@ export class Passthrough {
     const isFormer = node.generation !== this.generationOf(node.inode);
     if (existing !== undefined || isFormer) local?.release();
     if (isFormer) {
-      // An old node is reached through a cached name, or a /proc link that a retry cannot update.
+      // The open uses an outdated node id. If that may come from the kernel's name cache, ESTALE
+      // forces a new lookup. Otherwise it comes from a /proc/PID/fd link and must be served as is.
       if (this.#changedWithin(node.inode, this.#options.nameMs)) throw stale(node.inode);
       if (existing === undefined) return "direct";
       if (!isReader) throw stale(node.inode);
@@ -148,7 +149,10 @@ export class Passthrough {
     return this.#join(backing, handle);
   }
 
-  /** Starts a new generation if the current node uses passthrough, so that any open succeeds. */
+  /**
+   * Gives the inode a new node id if the current one uses passthrough, so that the next open does
+   * not fail with ESTALE.
+   */
   retireBackedNode(inode: InodeId): void {
     const node = { inode, generation: this.generationOf(inode) };
     if (this.#backings.has(keyOf(node))) this.#nextGeneration(node);

@@ -35,7 +35,10 @@ export interface SavedHandle {
   readonly hasLocked?: boolean;
 }
 
-/** Returns the files with a draft that can be continued, because no holder has lost a write. */
+/**
+ * Returns the files whose unfinished overwrite (draft) can be resumed after a restart, because none
+ * of its handles has lost a write.
+ */
 export function intactDrafts(state: SavedState, failedHandles: readonly number[]): InodeId[] {
   const isIntact = new Map<InodeId, boolean>();
   for (const [handle, saved] of state.table<SavedHandle>("handles").inherited) {
@@ -126,7 +129,7 @@ export class SavedHandles {
     if (!isDeepStrictEqual(state, open.saved.state)) this.#update(handle, { state });
   }
 
-  /** Catches up with commits and failures that happened in the background. */
+  /** Saves handle state that background commits or failures have changed. */
   refreshAll(): void {
     for (const [handle, { saved }] of this.#open) {
       const mayWrite = (saved.flags & (constants.O_WRONLY | constants.O_RDWR)) !== 0;

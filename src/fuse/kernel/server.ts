@@ -63,7 +63,7 @@ export interface KernelServerOptions {
 export class KernelServer implements DeviceListener {
   readonly #options: KernelServerOptions;
   readonly #unanswered: PendingRequests;
-  /** Includes requests that were answered early because their caller was killed. */
+  /** Requests still executing, including those already answered because their caller was killed. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
   /** During a handover: the requests left to the next process, in base64. */
@@ -132,7 +132,8 @@ export class KernelServer implements DeviceListener {
     const parked: string[] = (this.#parked = []);
     try {
       for (const { waiting } of this.#inFlight.values()) waiting?.abort();
-      // Granting a lock drops cached pages, which takes further requests (page-dropper.ts).
+      // Finish lock requests before pausing the device. Granting a lock invalidates cached pages,
+      // which causes further FUSE requests (page-dropper.ts).
       await finish(({ kind }) => kind === "setlk");
       device.pause();
       await finish(({ copy }) => copy === undefined);
@@ -196,7 +197,8 @@ export class KernelServer implements DeviceListener {
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
       if (isInterrupted && isAwaited && !request.isInterrupted) {
-        // A handover ended the wait, not a signal. It may have been called off since.
+        // A handover cancelled this lock wait. Pass the request to the next process, or run it
+        // again here if the handover was aborted.
         if (this.#parked === undefined) queueMicrotask(() => this.replay([copy!]));
         else this.#parked.push(copy!);
         return;

@@ -165,7 +165,7 @@ export class Service {
     for (const inode of stale) this.#dropPages(inode);
   }
 
-  /** Returns whether the kernel's pages of the file are still valid. */
+  /** Registers an inherited handle. Returns whether the file's cached pages are still valid. */
   #restored(handle: number, saved: SavedHandle): boolean {
     const { node, flags, version, isDirect, backing: id } = saved;
     if (id !== undefined) this.#passthrough?.restore(handle, { id, node, version });
@@ -354,7 +354,10 @@ export class Service {
     return isWhereKernelHasIt ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
-  /** COPY_FILE_RANGE has no flags for clearing setuid or for syncing, so both are inferred. */
+  /**
+   * Serves COPY_FILE_RANGE. Unlike WRITE, the request does not say whether to clear setuid or to
+   * sync, so the caller's uid and the handle's open flags decide.
+   */
   async #copy(header: Header, body: BodyOf<"copyFileRange">): Promise<KernelResponse> {
     await this.#privileges.beforeWrite(body.to.handle, header.uid !== 0);
     const count = await this.#own.copyRange(body.from, body.to, body.length);
@@ -468,7 +471,7 @@ export class Service {
     const { node, pid } = header;
     // An open file may be reopened even after it was unlinked.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
-    // The file had the name during this open(2) call, which is all that a local disk guarantees.
+    // A retried open has just looked the file up, so it may succeed even if it is now unlinked.
     const wasNamed = this.#openRetries.isRetry(pid, node);
     try {
       // O_APPEND is decided per write: fcntl(2) can change it, and mmap writes share the handle.

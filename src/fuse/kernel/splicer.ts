@@ -12,9 +12,9 @@ import type { CLibrary } from "./libc.ts";
 /** O_CLOEXEC, F_SETPIPE_SZ. */
 const closesOnExec = 0o2000000;
 const setPipeBytes = 1031;
-/** The first size fits a 1 MiB reply but needs CAP_SYS_RESOURCE, which containers may lack. */
+/** Pipe sizes to try. A 1 MiB reply needs the larger one, which requires CAP_SYS_RESOURCE. */
 const pipeSizes = [2 * 1024 * 1024, 1024 * 1024];
-/** Pipe capacity counts pages (up to 64 KiB). The header and an unaligned start cost one each. */
+/** Pipe space reserved for overhead: one page (up to 64 KiB) each for the header and alignment. */
 const spareBytes = 2 * 64 * 1024;
 
 /** Consecutive failures after which splicing is disabled. A sandbox may forbid the calls. */

@@ -43,7 +43,10 @@ export class HeldDevice {
     for (const unique of possiblyUnanswered(state)) this.#send(unique, errnoOf.Unavailable);
   }
 
-  /** Fails queued requests with EIO and notes the consequences. Returns false once unmounted. */
+  /**
+   * Fails queued requests with EIO, and records closes and failed writes in `backlog` for the next
+   * serving process. Returns false if the file system has been unmounted.
+   */
   refuseQueued(backlog: Backlog): boolean {
     const buffer = (this.#buffer ??= Buffer.allocUnsafe(maxBytes + 4096));
     for (let count = 0; count < maxRefusalsPerTurn; count++) {

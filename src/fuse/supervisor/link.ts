@@ -38,7 +38,7 @@ export function onHandOver(listener: () => void): void {
   });
 }
 
-/** Sends a line of saved state. The socket blocks, so the line survives this process. */
+/** Sends a line of saved state to the supervisor synchronously, so that a crash cannot lose it. */
 export function saveLine(line: string): void {
   try {
     writeFileSync(inheritedDescriptor.state, line);

@@ -2,7 +2,7 @@
 import type { Backlog } from "../kernel/handover.ts";
 import type { SavedEntries } from "../saved-state.ts";
 
-/** Version of these messages and of the saved state. A supervisor outlives upgrades. */
+/** Format version of the messages and saved state. An old supervisor may start upgraded code. */
 export const handoverVersion = 1;
 
 /** Descriptors that a serving process inherits. */

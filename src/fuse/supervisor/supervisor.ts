@@ -206,8 +206,8 @@ export class Supervisor {
   }
 
   /**
-   * libfuse cannot take over a connection, and must unmount before it mounts again. Exiting now
-   * would have a service manager do that under running programs.
+   * Exits once the dead libfuse mount has been unmounted. Exiting earlier would make a service
+   * manager remount it, which briefly exposes the local directory to running programs.
    */
   #awaitUnmount({ mountPoint, device }: Serving): void {
     const hint = "run `weir fuse umount`, then mount again";

@@ -33,7 +33,7 @@ export function seal(reply: Buffer, unique: number, errno = 0): void {
   reply.writeUInt32LE(reply.length, outHeader.length);
   reply.writeInt32LE(errno, outHeader.error);
   writeU64(reply, outHeader.unique, Math.abs(unique));
-  // FUSE_UNIQUE_RESEND; see `Header.unique`.
+  // A negative id denotes a resent request, whose reply must set the FUSE_UNIQUE_RESEND bit.
   if (unique < 0) reply[outHeader.unique + 7] = 0x80;
 }
 
@@ -55,7 +55,10 @@ export function bytesReply(bytes: Uint8Array): Buffer {
   return reply;
 }
 
-/** File attributes are not cached: OPEN cannot update the size, and a stale one cuts off reads. */
+/**
+ * Returns how long the kernel may cache attributes. For regular files this is 0, because OPEN
+ * cannot refresh the size and a stale size would truncate reads.
+ */
 function attributesMsOf({ kind }: FileStatus, { attributesMs }: Lifetimes): number {
   return kind === "file" ? 0 : attributesMs;
 }

@@ -27,7 +27,9 @@ import {
 
 /** The id, target inode and caller of a request. */
 export interface Header {
-  /** Request id, negated if the kernel resent it, since a number cannot hold flag bit 63. */
+  /**
+   * Request id. The kernel marks a resent request with bit 63, represented here by a minus sign.
+   */
   readonly unique: number;
   readonly opcode: number;
   readonly node: InodeId;

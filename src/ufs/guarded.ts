@@ -156,7 +156,7 @@ export class GuardedUfs implements UnderFileSystem {
       const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
       const written = ufs.write(path, watch.over(source), { ...options, signal, aside });
       reportIfStillRunning(options, written, controller.signal);
-      // Do not race with the caller's signal: a cancelled write must clean up before it rejects.
+      // If the caller cancels, still wait for the write, so that it can clean up before we reject.
       const fingerprint = await raced(written, controller.signal);
       this.health.recordResponse();
       return fingerprint;
@@ -220,7 +220,7 @@ export class GuardedUfs implements UnderFileSystem {
     const operation = cannot(this, "change attributes of", path);
     const run = (ufs: UnderFileSystem, signal: AbortSignal) =>
       ufs.setAttributes(path, attributes, { ...control, signal });
-    // A bucket copies the whole object for this, so no fixed timeout fits.
+    // S3 changes attributes by copying the whole object, which can outlast any fixed timeout.
     return this.uri.startsWith("s3:")
       ? this.#changeTree(operation, control, run)
       : this.#change(operation, control, run);

@@ -28,7 +28,7 @@ import type {
 
 /** Size limit for a listing page or index file, which is held in memory. */
 const maxListingBytes = 64 * 1024 ** 2;
-/** TTL of the cached index, and of the cached names that serve later pages of a listing. */
+/** How long the index file and the most recent directory listing are cached. */
 const listingMs = 60_000;
 const bodyAttempts = 4;
 
@@ -191,7 +191,7 @@ class HttpFiles implements Readable {
     const target = redirectOf(response, url);
     if (target !== undefined && isDirectory(target)) return directory;
     if (response.status === 404 || response.status === 410) return undefined;
-    // An empty file has no first byte.
+    // Status 416 (range not satisfiable) for byte 0 means that the file is empty.
     const size = response.status === 416 ? 0 : sizeIn(response, operation);
     const modified = Date.parse(response.headers["last-modified"] ?? "");
     return {
@@ -278,7 +278,10 @@ function sizeIn({ status, headers }: HttpResponse, operation: string): number {
   throw new WeirError("NotSupported", `${operation}: the server does not report the file size`);
 }
 
-/** Returns the file size and the body bytes before `offset`, or undefined past end of file. */
+/**
+ * Returns the file size and how many bytes of the response body to skip to reach `offset`. Returns
+ * undefined if `offset` is past the end of the file.
+ */
 function rangeOf(
   response: HttpResponse,
   offset: number,

@@ -85,7 +85,8 @@ export async function replaceFile(
   options: WriteOptions & { readonly inPlace?: boolean },
   operation: string,
 ): Promise<string> {
-  // A staging file is already hidden, and needs a known name for cleanup after a crash.
+  // A staging file is written directly under its final name: it is already hidden, and cleanup
+  // after a crash must be able to find it.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
   const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
   const handle = await open(hidden, flags, 0o600);
@@ -124,7 +125,8 @@ export async function replaceFile(
     await publish(hidden, { anchor, name }, options, operation);
     placed = true;
     await syncDirectory(anchor);
-    // Publishing changes ctime. An outside write since then must not become part of our version.
+    // Moving the file into place changed its ctime, so stat it again. If another program has
+    // already modified it, return the earlier fingerprint, so that the change is detected.
     const now = await handle.stat({ bigint: true });
     return fingerprintOf(statMatchesFingerprint(fingerprintOf(written), now) ? now : written);
   } catch (thrown) {

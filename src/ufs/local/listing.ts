@@ -17,14 +17,17 @@ import type { Anchor } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { isReplaced } from "./replaced.ts";
 
-/** Number of names per window, about 10 MB. */
+/** Maximum number of names that one directory scan keeps in memory (about 10 MB). */
 const defaultWindowLength = 200_000;
 const maxCachedWindows = 16;
 /** Number of names sorted at once, which blocks the event loop for a few milliseconds. */
 const runLength = 16_384;
 /** Number of names requested from the OS at once. */
 const readLength = 1024;
-/** Timestamp granularity of some file systems. A second change within it is undetectable. */
+/**
+ * Coarsest expected timestamp resolution. Listings of a directory modified more recently than this
+ * are not cached, because a further change might leave its timestamps the same.
+ */
 const timeStepMs = 1000;
 /** A temporary file this old is assumed to belong to a crashed process. */
 const abandonedAfterMs = 24 * 3600 * 1000;

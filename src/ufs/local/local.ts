@@ -244,7 +244,7 @@ export class LocalFileSystem implements UnderFileSystem {
       this.#directories.changing(source.parent, operation, (sourceAnchor) =>
         this.#directories.changing(target.parent, operation, async (targetAnchor) => {
           const check = async () => {
-            // rename(2) itself refuses to replace anything but an empty directory with a directory.
+            // Directories need no check: rename(2) lets them replace only an empty directory.
             if (options.of === "directory") return;
             await requireExpectedEntry(sourceAnchor, source.name, options.source, operation);
             await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);

@@ -138,7 +138,7 @@ export async function fitsBelowWatermark(changes: LocalChanges, path: string): P
   }
 }
 
-/** Retains a file. Returns false if that is impossible; readers then find the file missing. */
+/** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
 async function putAside(changes: LocalChanges, path: string, put: PutAway): Promise<boolean> {
   const { parent, name } = splitPath(path);
   return tryIfPermitted(async () => {

@@ -23,7 +23,10 @@ export function isReplaced(path: Buffer): boolean {
   return path.subarray(path.lastIndexOf("/") + 1).includes(replacedPrefix);
 }
 
-/** Retains `name` if it has fingerprint `wanted`. A retry leaves the retained version alone. */
+/**
+ * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `wanted`. On
+ * a retry after the overwrite the fingerprint differs, so the earlier link is preserved.
+ */
 export async function keepReplaced(
   anchor: Anchor,
   name: string,

@@ -1,7 +1,7 @@
 /**
  * Extended attributes of local files, which include POSIX ACLs. A write replaces the file with a
- * new one, so they must be copied. One attribute holds the properties of a file that came from a
- * bucket, for its way back. Needs Linux and the optional package koffi; does nothing otherwise.
+ * new one, so they must be copied. A file copied from S3 keeps its object properties in one
+ * attribute, so that copying it back restores them. Does nothing without Linux and koffi.
  */
 import type { FileHandle } from "node:fs/promises";
 import { promisify } from "node:util";
@@ -79,7 +79,7 @@ function parseObject(value: Buffer | undefined): PortableProperties {
   try {
     return value === undefined ? {} : objectSchema.parse(JSON.parse(value.toString()));
   } catch {
-    // Anyone who can write the file can set the attribute.
+    // Ignore an invalid value: anyone who can write the file can set this attribute.
     return {};
   }
 }

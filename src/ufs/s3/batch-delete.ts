@@ -50,7 +50,7 @@ export async function removeObjects(
   return requireNoBatchError(results);
 }
 
-/** Deletes objects with their hidden companions, and returns those that were fully deleted. */
+/** Deletes objects and Weir's related hidden objects. Returns those that were fully deleted. */
 async function removeExpected(
   bucket: Bucket,
   objects: readonly ObjectToRemove[],
@@ -58,7 +58,7 @@ async function removeExpected(
   operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
-  // Each object has up to four keys.
+  // Deleting an object takes up to four keys: its own and those of three hidden objects.
   const atOnce = Math.floor(pageLimit / 4);
   for (let from = 0; from < objects.length; from += atOnce) {
     const page = objects.slice(from, from + atOnce);

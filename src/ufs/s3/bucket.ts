@@ -65,7 +65,9 @@ export class Bucket {
   readonly #name: string;
   readonly #nowMs: () => number;
   readonly #fence = new Fence();
-  /** A server may support conditions on uploads and refuse them on copies. */
+  /**
+   * Copies have a separate fence, since a server may support conditional uploads but not copies.
+   */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
   readonly #uploadMemory = uploadMemory.ofBucket();

@@ -83,7 +83,7 @@ export async function clientOf(
     },
   };
   const client = withoutVersionWarning(() => new sdk.S3Client(config));
-  // The first middleware of a step is the outermost.
+  // Order matters: middleware that is added first wraps middleware that is added later.
   reloadRejectedCredentials(client);
   recognizeMissingKeys(sdk, client);
   learnRegion(client);
@@ -93,7 +93,7 @@ export async function clientOf(
   return client;
 }
 
-/** The client passes its configuration on to the SDK's default chain of credential providers. */
+/** Returns the client settings for anonymous access or for the SDK's default credential chain. */
 function credentialSourceOf(
   profile: string | undefined,
   { anonymous }: BucketOptions,

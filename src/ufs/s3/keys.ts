@@ -15,7 +15,10 @@ import type { UfsAttributes, UfsTimestamp } from "../types.ts";
 export const defaultFileMode = 0o644;
 export const defaultDirectoryMode = 0o755;
 
-/** Links are padded to this unusual size, so listings need a HEAD only for objects of this size. */
+/**
+ * Size of every object that represents a symbolic link. A listing finds links by sending HEAD
+ * requests only for objects of this unusual size.
+ */
 export const linkBytes = 1777;
 
 /** Appends a component to a directory key. "" is the root of the bucket. */
@@ -109,7 +112,7 @@ export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAtt
   const mode = /^[0-7]{1,7}$/.exec(metadata["weir-mode"] ?? "");
   const mtime = /^(-?\d{1,15})\.(\d{9})$/.exec(metadata["weir-mtime"] ?? "");
   return {
-    // Anyone who can write to the bucket can claim any mode: no setuid, setgid or file type.
+    // Keep only the permission and sticky bits: anyone with write access can forge this metadata.
     mode: mode === null ? undefined : Number.parseInt(mode[0], 8) & 0o1777,
     uid: idOf(metadata["weir-uid"]),
     gid: idOf(metadata["weir-gid"]),

@@ -9,7 +9,7 @@ import { decodeListed } from "./keys.ts";
 import type { BucketOptions } from "./options.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
-/** Reloading may run a program or call a token service. */
+/** Minimum interval between credential reloads, which may run a program or call a token service. */
 const reloadIntervalMs = 1000;
 
 interface HttpRequest {
@@ -38,7 +38,8 @@ export function reloadRejectedCredentials(client: S3Client): void {
       try {
         return await next(args);
       } catch (thrown) {
-        // An expired token gets 400, and the answer to a HEAD has no error code.
+        // Go by HTTP status, because HEAD responses have no error code. An expired token causes a
+        // 400.
         if (![400, 401, 403].includes(httpStatusOf(thrown) ?? 0)) throw thrown;
         if (used === (await current()) && performance.now() - reloadedMs >= reloadIntervalMs) {
           reloadedMs = performance.now();
@@ -55,8 +56,8 @@ export function reloadRejectedCredentials(client: S3Client): void {
 }
 
 /**
- * Credentials that may list only a prefix get 403 for a missing key. A listing tells that apart
- * from an object that exists and is forbidden, which must never be taken for missing.
+ * Converts 403 to `NoSuchKey` if a listing shows that the key does not exist. S3 returns 403 for
+ * missing keys when the credentials may list only a prefix of the bucket.
  */
 export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
   client.middlewareStack.add(
@@ -105,7 +106,7 @@ export function payForRequests(client: S3Client): void {
   );
 }
 
-/** The SDK signs header values as UTF-8, but Node sends one byte for each character. */
+/** Sends non-ASCII metadata as UTF-8, as the SDK signed it. Node would otherwise send latin1. */
 export function sendMetadataAsUtf8(client: S3Client): void {
   client.middlewareStack.add(
     (next) => (args) => {

@@ -78,7 +78,7 @@ export class MultipartUploads {
       await forget();
       return done;
     } catch (thrown) {
-      // Ignore the signal, which may be aborted. If the abort fails, leave the record for a sweep.
+      // Abort the upload even after cancellation. If that fails, keep its record for later cleanup.
       if (await this.#abort(upload)) await forget();
       throw thrown;
     }

@@ -39,7 +39,7 @@ export function bucketOptionsOf(
   const error =
     credentialsError(options) ??
     encryptionError(sse, sseKmsKeyId) ??
-    // Other servers let their operators name classes, so only the server can check those.
+    // A custom endpoint may define its own storage classes, so the AWS list does not apply.
     storageClassError(storageClass, options["endpoint"] === undefined ? awsClasses : undefined);
   if (error !== undefined) throw refuse(error);
   return {

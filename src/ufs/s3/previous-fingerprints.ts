@@ -25,7 +25,7 @@ import type { OperationControl } from "../types.ts";
 /** Metadata keys for the previous fingerprints (oldest first) and for the current one. */
 const [formerName, nowName] = ["weir-former", "weir-now"];
 const tokenName = "weir-copy-token";
-/** Bounded because S3 limits metadata to 2 KiB. */
+/** Maximum number of previous fingerprints per object. S3 limits metadata to 2 KiB. */
 const maxFormer = 24;
 
 /** An object's key and its HEAD response. */
@@ -159,7 +159,7 @@ export async function dropNotesBelow(
   if (at !== undefined) await bucket.deleteBelow(at, control, operation);
 }
 
-/** Joins the fingerprints. Always keeps the first, which Weir uses until the next listing. */
+/** Serializes up to `maxFormer` fingerprints. Keeps the oldest, which the masters may still use. */
 function textOf([first, ...later]: readonly string[]): string {
   return [first, ...later.slice(1 - maxFormer)].join(" ");
 }

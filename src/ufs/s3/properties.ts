@@ -92,17 +92,17 @@ export function fromPortable(portable: PortableProperties): ObjectProperties {
   };
 }
 
-/** Returns the directives for a CopyObject that is to have the properties. */
+/** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(head: HeadObjectCommandOutput, properties: ObjectProperties) {
   const isUnchanged = isDeepStrictEqual({ ...properties, ...headersOf(head) }, properties);
   return {
-    // Ceph copies tags only with the metadata. This is the only way to preserve unreadable tags.
+    // Use COPY to preserve tags that we cannot read: Ceph drops them if the metadata is replaced.
     MetadataDirective: properties.tagsUnknown === true && isUnchanged ? "COPY" : "REPLACE",
     TaggingDirective: properties.Tagging === undefined ? undefined : "REPLACE",
   } as const;
 }
 
-/** Whether Weir created the object under this key and nobody has given it properties since. */
+/** Returns whether an object has only the default properties that Weir gives a new object. */
 function isPlain(key: string, properties: ObjectProperties): boolean {
   const { ContentType, GrantFullControl, ...others } = pick(properties, [
     ...headerFields,
@@ -295,7 +295,7 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
       (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`,
     );
   }
-  // Weir must be able to read back what it writes.
+  // Do not carry over an archive storage class, because the new object would be unreadable.
   if (StorageClass !== undefined && !archiveClasses.includes(StorageClass)) {
     properties.StorageClass = StorageClass;
   }

@@ -40,7 +40,7 @@ export async function removeObject(
     }
     if (keeps) {
       await retainHiddenCopy(bucket, { key, head }, aside, what, operation);
-      // The copy takes time, and the server may ignore the condition on the delete.
+      // Check again: the object may have changed during the copy, and some servers ignore If-Match.
       const now = await bucket.head(key, operation);
       if (now !== undefined && objectFingerprint(now) !== objectFingerprint(head))
         return { aside: true, isChanged: true };
@@ -52,7 +52,8 @@ export async function removeObject(
     each === undefined
       ? undefined
       : bucket.delete(each, operation, each === key ? print : undefined);
-  // Delete a copy before its note, or a retry would mistake it for an outside write.
+  // If the object matched by a previous fingerprint, delete it before the note that records that
+  // fingerprint. Otherwise a retry would mistake it for an object written outside Weir.
   const hasReplica = print !== fingerprint;
   if (hasReplica) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.

@@ -58,7 +58,8 @@ export async function renameObject(
     await bucket.delete(replaced!, operation);
   }
   if (head !== undefined) {
-    // After a crash the target may already be the copy. Do not overwrite the retained object then.
+    // An interrupted attempt may already have replaced the target. In that case, keep the hidden
+    // copy that it made of the original target.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
       await retainHiddenCopy(bucket, { key: target, head: present }, aside, control, operation);
@@ -165,7 +166,7 @@ class DirectoryRename {
     }
   }
 
-  /** An object that has changed since it was listed stays for the next pass. */
+  /** Deletes copied source objects, except those that have changed since they were listed. */
   async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
     const known = objects.map((each) => ({ key: each.key, fingerprint: listedFingerprint(each) }));
     const refusals = await this.#bucket.deleteMany(known, this.#control, this.#operation);
@@ -199,7 +200,7 @@ class DirectoryRename {
       mayBeThere ? bucket.head(target, operation) : undefined,
     ]);
     if (head === undefined) return;
-    // An earlier attempt may have ended between the copy and its tags.
+    // Compare properties too: an earlier attempt may have copied the object but not its tags.
     const fitsBelowWatermark =
       present !== undefined &&
       hasReplica(present, head) &&
@@ -216,7 +217,7 @@ class DirectoryRename {
     const note = (now: string | undefined) =>
       noteFormer(bucket, target, { former: [...noted, print], now }, control, operation);
     if (fitsBelowWatermark) {
-      // An earlier attempt may have ended between the copy and its note.
+      // An earlier attempt may have copied the object without recording its previous fingerprints.
       await note(print);
       if (!takes) return;
       requirePermit(control, operation);

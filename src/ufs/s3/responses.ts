@@ -134,7 +134,7 @@ export function hiddenCopyMetadata(
     : { ...head.Metadata, [originKey]: objectFingerprint(head) };
 }
 
-/** Returns metadata for a copy of the object that keeps its mtime, which may be the upload time. */
+/** Returns metadata that preserves an object's mtime in a copy. LastModified is the default. */
 export function withMtime(
   head: HeadObjectCommandOutput,
   metadata = head.Metadata,

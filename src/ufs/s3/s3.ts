@@ -201,7 +201,7 @@ class S3FileSystem implements UnderFileSystem {
     const { attributes, storageClass } = this.#bucket.options;
     // A mount that ignores attributes preserves the stored mode and owner for other mounts.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
-    // Staging objects are short-lived, and other classes charge for a minimum duration.
+    // Short-lived staging objects use the default storage class: others bill a minimum duration.
     const isStaging = isStagingPath(key.slice(below(this.#root).length));
     return {
       ...old,

@@ -296,11 +296,13 @@ export class UnionLayers {
     control: OperationControl,
   ): Promise<void> {
     await this.makeParents(path, control, target);
-    // A file in a higher layer would have been visible, so one found there now is an outside write.
+    // Look for a hidden file in the target layer. A higher-priority layer has none unless a
+    // whiteout hides it, so there the copy requires that the path does not exist.
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
     const isMasked = isUpward && source === this.write && (await this.hasWhiteout(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
-    // Weir leaves superseded versions in the other layers, but never in the write layer.
+    // A hidden file that is newer, or is in the write layer, was written outside Weir. Save it
+    // under another name instead of overwriting it.
     const visible = { layer: source, stat };
     const expected =
       hidden !== undefined && (target === this.write || isNewer(hidden, stat))
@@ -344,7 +346,7 @@ export class UnionLayers {
       if (found?.stat.kind !== "file" || found.layer === this.write) return undefined;
       return await propertiesIn(found.layer, path);
     } catch (thrown) {
-      // A write needs only the write layer.
+      // An unreachable layer must not fail the write, so continue without its properties.
       if (isUnreachable(thrown)) return undefined;
       throw thrown;
     }
@@ -361,8 +363,8 @@ export class UnionLayers {
   }
 
   /**
-   * Writes the provenance that an interrupted copy left missing. A file counts as a copy if its
-   * size, mtime and content match those in another layer.
+   * Records which file a copy came from, if the copy was interrupted before it could do so. A file
+   * counts as a copy if its size, mtime and content match a file in another layer.
    */
   async repairProvenance(
     path: string,
@@ -407,7 +409,7 @@ export class UnionLayers {
     return await isCopyOf(layer.ufs, path, { former: wanted, now });
   }
 
-  /** Returns the write layer's fingerprint for a version or its copy, if it ever had either. */
+  /** Translates a union fingerprint to that of the same content in the write layer, if known. */
   async fingerprintInWriteLayer(path: string, known: string): Promise<string | undefined> {
     const { layer, own } = parseUnionFingerprint(known);
     return layer === this.write.name ? own : await fingerprintOfCopy(this.write.ufs, path, known);
@@ -454,8 +456,8 @@ export class UnionLayers {
 }
 
 /**
- * Returns the properties for a copy in another layer. A read-only layer is often someone else's
- * bucket, and its grants would publish the edited copy of a public data set.
+ * Returns the properties for a copy in another layer. Omits the ACL grants of a read-only layer: if
+ * that is a public data set, they would make the user's edited copy public too.
  */
 async function propertiesIn(
   { ufs }: UnionLayer,

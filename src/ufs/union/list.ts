@@ -20,7 +20,10 @@ export interface MergedNames {
   readonly upTo: string | undefined;
 }
 
-/** Returns up to `limit` names, plus escaped ones, each from the first layer `counts` accepts. */
+/**
+ * Returns one merged page of about `limit` names. Each entry comes from the highest-priority layer
+ * that has the name and for which `counts` returns true.
+ */
 export async function mergedNames(
   layers: readonly UnionLayer[],
   path: string,

@@ -169,8 +169,8 @@ export class UnionFileSystem implements UnderFileSystem {
     // Retain the write layer's copy of the old version, because it may be the only one left.
     const keeps =
       options.keeps && (await this.#layers.fingerprintInWriteLayer(path, options.keeps));
-    // The write layer enforces its own condition, but knows nothing of the other layers.
-    // A layer that has just failed to answer is not asked again: each try costs a timeout.
+    // The write layer cannot detect changes in other layers, so check the precondition again after
+    // reading the source. Skip this if a layer is unreachable, to avoid another timeout.
     const check = async () =>
       requireVisibleVersion(
         options.expected,
@@ -381,7 +381,7 @@ export class UnionFileSystem implements UnderFileSystem {
       return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
-      // A read-only layer cannot retain an unlinked file.
+      // Open handles need a hidden copy, which a read-only layer cannot store. Copy it up first.
       await layers.copyUp(path, found, control);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }

@@ -103,7 +103,7 @@ interface Provenance {
   readonly former: readonly string[];
   /** The file's current fingerprint in its layer. */
   readonly now: string;
-  /** Size and mtime that identify the file during an mtime change, which alters its fingerprint. */
+  /** Expected size and mtime after a pending mtime change, which will invalidate `now`. */
   readonly next?: SizeAndMtime | undefined;
 }
 

@@ -73,7 +73,8 @@ export class WorkerBlockService implements BlockService {
       source ??= await this.#stagedSource(request, signal);
       if (source === undefined) throw error;
     }
-    // An older layout may know only a part of the block, which must not be cached as the whole.
+    // Do not cache data from a staging object that we had to look up. The reader's layout is
+    // outdated, so its block length may be too short.
     const cache = request.cache && source === request.ufs;
     const rest = { ...request, offset: at, length: end - at, cache };
     for await (const piece of this.#loader.read(rest, source, signal, demand)) {
@@ -83,7 +84,7 @@ export class WorkerBlockService implements BlockService {
     this.#promote(request);
   }
 
-  /** Serves readers whose layout dates from before the block file was spilled. */
+  /** Finds the UFS staging object of a block file that was spilled after the read was planned. */
   async #stagedSource(
     { blockFile, blockIndex }: BlockRead,
     signal: AbortSignal,

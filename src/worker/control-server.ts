@@ -35,7 +35,7 @@ export interface ControlOptions {
 export function serveControl(server: RpcServer, options: ControlOptions): void {
   const { blockStore, loader, leases, client } = options;
   const directories = blockStore.tiers.flatMap((tier) => tier.directories);
-  /** The shared directories of each connection, by connection id. */
+  /** Connection id → the tier directories that the client has proved it can access. */
   const proved = new Map<number, Set<TierDirectory>>();
 
   const forget = (connection: { id: number; onClose(callback: () => void): void }): void => {
@@ -65,7 +65,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (blockFile === undefined || proved.get(connection.id)?.has(blockFile.directory) !== true) {
       return { address: undefined };
     }
-    // A lease would keep it from being evicted for the writers that are waiting.
+    // While the tiers are full, do not lease clean block files: writers need to evict them.
     if (blockStore.isFull && !blockFile.kept) return { address: undefined };
     // A hung disk would block the client's I/O threads too.
     if (blockFile.directory.hangs) return { address: undefined };

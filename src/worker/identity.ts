@@ -19,12 +19,13 @@ import type { Tier } from "./tiers/tiers.ts";
 interface Copy {
   readonly uuid: string;
   readonly host: string;
-  /** The path of the first directory. */
+  /** Path of the tier directory that holds the primary `uuid` file. */
   readonly home: string;
 }
 
 /**
- * Loads or creates the worker's UUID. Uses a backup if the home is failed, empty or foreign.
+ * Loads or creates the worker's UUID. Uses a backup from another tier directory if the home
+ * directory has failed, has no UUID, or came from another worker.
  * @throws WeirError if no directory has a UUID and none is writable
  */
 export async function workerUuid(tiers: readonly Tier[], host: string): Promise<string> {

@@ -25,7 +25,7 @@ async function main(): Promise<void> {
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
   const starting = startWorker(config, logger, { threads });
   const skipWriteback = new AbortController();
-  // Also during the start: the memory tiers may hold dirty data of an earlier process.
+  // Handle signals during startup too: memory tiers may still hold dirty data from the last run.
   const end = stopOnSignals({
     prepare: async () => (await starting).prepareStop(skipWriteback.signal),
     stop: async () => (await starting).stop(),

@@ -67,14 +67,14 @@ export interface RunningWorker {
   stop(): Promise<void>;
 }
 
-/** Concurrent non-job tasks, such as listings and write-back. The leader shares them by mount. */
+/** Maximum number of concurrent tasks other than jobs, such as listings and write-back. */
 const ufsTaskSlots = 32;
 /** How long the start waits for NATS. */
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
-/** Short: the reader is waiting, and may have other replicas to try. */
+/** Timeout for looking up a staging object. It is short because a reader is waiting. */
 const stagedObjectDeadlineMs = 2000;
 /** The default size of libuv's thread pool. */
 const threadsByDefault = 4;
@@ -275,7 +275,7 @@ export async function startWorker(
     void new Balancer(disks).run(stopping.signal);
     void collectSpentBuffers(systemClock, stopping.signal);
     void scrub({ ...disks, bytesPerSecond: own.scrubBytesPerSecond }, stopping.signal);
-    // Be reachable before reporting readiness. Local reads and tasks work even without NATS.
+    // Wait briefly for the NATS subscriptions. Continue on timeout: local I/O needs no NATS.
     await connection.subscribed(natsWaitMs).catch(() => undefined);
     return worker;
   };

@@ -13,10 +13,13 @@ import type { BlockFile } from "./storage/block-file.ts";
 import { saveBlockFiles } from "./tiers/saved-memory.ts";
 
 const stallMs = 3000;
-/** A service manager may send SIGKILL before the timeout, so slow write-back is not relied on. */
+/**
+ * If write-back takes longer than this, dirty data is also moved from memory to disk, in case the
+ * service manager kills the worker before write-back ends.
+ */
 const moveAfterMs = 2000;
 const handOffTimeoutMs = 10_000;
-/** Concurrent fsyncs share a commit of the file system's journal. */
+/** Number of block files synced at once. Concurrent fsyncs can share one journal commit. */
 const syncConcurrency = 8;
 
 interface ShutdownParts {
@@ -85,7 +88,7 @@ async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promi
   await blockStore.scanned;
   const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;
   const dirty = [...blockStore.blockFiles].filter(isDirty);
-  // Memory first: the system writes back the others even if this process is killed.
+  // Start with memory tiers. The kernel flushes disk tiers even if this process is killed.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
   const sync = async (blockFile: BlockFile) => {
     if (!isDirty(blockFile) || blockFile.directory.hangs) return;

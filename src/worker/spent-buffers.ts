@@ -13,7 +13,7 @@ const smallHeapBytes = 128 * 1024 * 1024;
 /** Maximum fraction of time spent in forced collections. */
 const maxPart = 1 / 20;
 
-/** Runs until the signal ends it. */
+/** Forces a garbage collection whenever buffers use too much memory, until `signal` aborts. */
 export async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Promise<void> {
   setFlagsFromString("--expose-gc");
   const collect = runInNewContext("gc") as () => void;

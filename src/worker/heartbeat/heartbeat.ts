@@ -100,7 +100,6 @@ export class WorkerHeartbeat {
   start(): void {
     for (const master of this.#options.masters.each) this.#startReporting(master);
     this.#loops.push(this.#deliver());
-    // Shutdown does not wait for this.
     void this.#correctQuotas();
   }
 
@@ -175,7 +174,9 @@ export class WorkerHeartbeat {
     this.#loops.push(this.#reportTo(master, reporting, signal));
   }
 
-  /** Starts reporting to new masters. Stops for removed ones unless they are configured. */
+  /**
+   * Starts reporting to new masters, and stops for removed ones that are not in the config file.
+   */
   #updateMasters({ masters: addresses, ownAddress, leader }: HeartbeatReply, by: Reporting): void {
     const { masters, logger } = this.#options;
     if (addresses === undefined) return;
@@ -245,7 +246,7 @@ export class WorkerHeartbeat {
         else if (reply.resync) reporter.reset();
         else reporter.acknowledged();
         if (reply.term >= this.#tasks.term) this.#updateMasters(reply, reporting);
-        // Otherwise task results would first wait for a paused former leader to time out.
+        // Remember the leader, so that task results are not sent to an unresponsive former leader.
         if (reply.leader && reply.term >= this.#tasks.term)
           this.#options.masters.noteLeader(master);
         await this.#handleReply(reply, startedMs);

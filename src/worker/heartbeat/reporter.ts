@@ -21,7 +21,7 @@ export class Reporter {
   #pending = { told: 0 };
   /** Round-robin cursor over the dirty replicas. */
   #dirty: Iterator<BlockFileReport, undefined> | undefined;
-  /** The master has granted a slot for the full report. */
+  /** The master has allowed this worker to send a multi-page full report. */
   #hasSlot = false;
 
   constructor(blockStore: Reported) {
@@ -38,7 +38,10 @@ export class Reporter {
     complete: boolean;
     changed: BlockFileReport[];
     removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[];
-    /** See `heartbeat`. After `wanted`, call only `slotAnswered`. */
+    /**
+     * `wanted` asks the master for permission to send a multi-page full report; pass the response
+     * to `slotAnswered`. `held` means that such a report is in progress.
+     */
     slot: "wanted" | "held" | undefined;
   } {
     const log = this.#blockStore.changes;
@@ -58,7 +61,7 @@ export class Reporter {
       return { sequence: 0, ...nothing, slot: "wanted" };
     }
     const last = changes[changes.length - 1];
-    // The last page covers the whole log.
+    // Once the last page is acknowledged, the master is up to date with the whole change log.
     this.#pending = {
       told: more && last !== undefined ? last.sequence : log.sequence,
     };

@@ -18,7 +18,7 @@ export interface FailingDisksOptions {
   readonly logger: Logger;
 }
 
-/** Runs until the signal ends it. */
+/** Periodically moves block files off failing disks, until `signal` aborts. */
 export async function emptyFailingDisks(
   options: FailingDisksOptions,
   signal: AbortSignal,

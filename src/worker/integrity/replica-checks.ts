@@ -132,7 +132,7 @@ export class ReplicaChecks {
       return;
     }
     const { file, path } = opened;
-    // A move verifies the whole file, so the check can stop.
+    // Stop if the block file is dropped or moved. A move verifies all checksums itself.
     const isOver = () => blockFile.dropped || blockFile.path !== path;
     try {
       for (const [index, block] of [...blockFile.blocks]) {

@@ -20,7 +20,7 @@ export interface ScrubberOptions {
   readonly logger: Logger;
 }
 
-/** Runs until the signal ends it. */
+/** Verifies the checksums of all replicas at most once a day, until `signal` aborts. */
 export async function scrub(options: ScrubberOptions, signal: AbortSignal): Promise<void> {
   const { blockStore, bytesPerSecond, clock, logger } = options;
   if (bytesPerSecond === 0) return;

@@ -33,7 +33,7 @@ export interface JobOptions extends JobTreeOptions {
   /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
-  /** For outputs that no tier can hold; without it they fail with `NoSpace`. */
+  /** Uploads an output that fits in no tier to the UFS. If unset, such outputs get `NoSpace`. */
   readonly stageOutput?: StageOutput;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
@@ -80,7 +80,10 @@ export async function runJob(
   }
 }
 
-/** Allows only the configured mount point, or a job could shadow programs that root runs. */
+/**
+ * Rejects any mount point but the configured one. Otherwise a job could mount its own files over
+ * system programs that root runs.
+ */
 function requireMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void {
   if (mount === undefined || mount.point === jobMountPoint) return;
   const reason =
@@ -182,7 +185,7 @@ async function storeOutput(
   }
 }
 
-/** Adds chunks to a hash, and yields copies of them that an upload may keep. */
+/** Adds each chunk to `hash` and yields a copy, because the source reuses its buffer. */
 async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGenerator<Uint8Array> {
   for await (const chunk of chunks) {
     hash.update(chunk);

@@ -1,6 +1,6 @@
 /**
- * Deletes scratch directories. Each deletion spawns a process (remove-trees.ts), so directories of
- * short attempts, which cannot have filled the disk, are deleted later in batches.
+ * Deletes the scratch directories of finished jobs. Each deletion spawns a process, so short jobs,
+ * which cannot have written much, are cleaned up later in batches.
  */
 import type { Logger } from "../../lib/logger.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";

@@ -14,7 +14,8 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import { requireNoLinks } from "./staging-paths.ts";
 
 /**
- * The mtime of inputs. Programs such as gzip and tar write it into outputs, which must not vary.
+ * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
+ * must be reproducible.
  */
 export const inputTime = new Date("2000-01-01T00:00:00Z");
 const resolveTimeoutMs = 30_000;
@@ -26,7 +27,8 @@ export interface JobTreeOptions {
 }
 
 /**
- * `hasChecksums`: the outputs will be compared with those of an earlier run.
+ * Runs a job and checks that it changed only its recorded files. `hasChecksums` means that the
+ * outputs will be compared with those of an earlier run.
  * @throws WeirError `JobFailed` if the job's files are not the recorded ones; as `JobRunner.run`
  */
 export async function runInTree(
@@ -63,7 +65,7 @@ export async function runInTree(
   return outcome;
 }
 
-/** Asks the leader for `JobTreeOptions.existsInNamespace`. */
+/** Asks the leader whether a path exists in Weir. */
 export async function existsInNamespace(masters: MasterConnection, text: string): Promise<boolean> {
   const path = Buffer.from(text).toString("latin1");
   const request = { path, consistency: "linearizable", follow: false } as const;

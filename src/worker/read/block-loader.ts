@@ -146,7 +146,7 @@ export class BlockLoader {
       const late = once(attemptTimeout, "abort").then(() => "late" as const);
       const begun = await Promise.race([beginning, late]);
       if (begun === "late") {
-        // The block file may have to move first. Meanwhile the client streams the block.
+        // The load has not started in time, perhaps due to a tier move. The client streams instead.
         void beginning.then((each) => each?.release());
         return undefined;
       }
@@ -331,7 +331,7 @@ export class BlockLoader {
     }
   }
 
-  /** Reads from the UFS. If the file was unlinked meanwhile, tries the moved-aside object. */
+  /** Reads from the UFS. If the file was deleted, tries the hidden copy kept for open handles. */
   async *#fromUfs(
     inode: InodeId,
     source: Source,
@@ -356,7 +356,7 @@ export class BlockLoader {
       try {
         yield* this.#counted(readAt(aside));
       } catch (other) {
-        // If there is no moved-aside object either, report the original error.
+        // If there is no hidden copy either, report the original error.
         throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
       }
     }

@@ -9,7 +9,10 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 
-/** About 60,000 extents. Prefetching gets the pages before a busy file changes version. */
+/**
+ * Number of layout pages to prefetch (about 60,000 extents). Fetching early makes it less likely
+ * that the file changes before its last page arrives.
+ */
 const maxAhead = 16;
 
 /** Asks the masters for the layout of bytes [offset, offset + length), of `max` extents at most. */

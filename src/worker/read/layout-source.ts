@@ -19,7 +19,7 @@ export interface LayoutSourceOptions {
 
 /** Maximum chunk size for local reads. */
 const pieceBytes = 4 * 1024 * 1024;
-/** Checksum units cached for small reads, since a unit must be read whole to be verified. */
+/** Number of 64 KiB checksum units to cache. Even a tiny read must verify a whole unit. */
 const unitsHeld = 64;
 /** Small chunks are coalesced up to this size. */
 const gatheredBytes = 256 * 1024;

@@ -58,11 +58,11 @@ export class BlockFile {
   kept: boolean;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
-  /** Not synced before a reboot and not verified since, so every read must check checksums. */
+  /** The data was unsynced at the last reboot and has not been checked for corruption since. */
   isUnverified = false;
   /** An fsync failed. The kernel may have dropped the dirty pages, so a retry proves nothing. */
   hasFailedSync = false;
-  /** Only this process can write the file. Otherwise a former client might still append to it. */
+  /** True if no short-circuit client can still have the data file open for writing. */
   isOwn = false;
   /** Bytes charged to the tier, including reservations for blocks in flight. */
   bytes = 0;
@@ -193,7 +193,7 @@ export interface DecodedSidecar {
 export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
     blockSizeBytes: blockFile.blockSizeBytes,
-    // A leading spread would make V8 create a new hidden class on every call.
+    // The spread is not first because V8 would then create a new hidden class on every call.
     ...blockFile.id,
     loaded: blockFile.loaded,
     kept: blockFile.kept,

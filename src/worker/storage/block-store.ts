@@ -107,7 +107,7 @@ export class BlockStore {
     const scan = await BlockFileScan.begin({ ...options, found });
     blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
-      // A stopped scan stays set, so that `isScanned` remains false.
+      // If the scan was stopped early, leave `#scan` set, so that `isScanned` remains false.
       if (!(await scan.run())) return;
       if (scan.isWhole) blockStore.#scan = undefined;
       await limitMemory(tiers, { isUsageKnown: true, logger });
@@ -313,7 +313,8 @@ export class BlockStore {
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
     const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
-    // A time-based revision outranks any old file on a disk that was hung at startup.
+    // Derive the first revision from the clock, so that this file supersedes any older file of the
+    // same name that reappears when a hung disk recovers.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
     this.#add(blockFile, 0);
@@ -463,7 +464,7 @@ export class BlockStore {
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
     const length = isDense ? blockFile.prefixLength : undefined;
-    // A leading spread would make V8 create a new hidden class on every call.
+    // The spread is not first because V8 would then create a new hidden class on every call.
     const entry = { blocks, kept, length, ...blockFile.id };
     return isEndangered ? { ...entry, isEndangered } : entry;
   }

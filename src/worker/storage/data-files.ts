@@ -49,7 +49,7 @@ export async function writeSidecar(
       await removeFile(directory, beside);
       blockFile.syncedRevision = revision;
     }
-    // A concurrent drop would have missed this file.
+    // If the block file was dropped during the write, delete the sidecar that was just written.
     if (blockFile.dropped) await removeFile(directory, file);
   };
   blockFile.sidecarWrites = blockFile.sidecarWrites.then(write, write);

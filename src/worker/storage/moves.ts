@@ -1,7 +1,8 @@
 /**
- * Moves block files between directories. Both are charged until the old file is deleted.
+ * Moves block files between tier directories. The file uses space in both directories until the old
+ * copy is deleted.
  *
- * Invariant: a sidecar always exists in at least one place. After a crash the later one wins.
+ * Invariant: at least one copy has a sidecar. After a crash, the higher revision is preferred.
  */
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";

@@ -195,8 +195,9 @@ function lengthOf(blocks: BlockTable): number {
 }
 
 /**
- * Chooses between two files left by an interrupted move: the later one or, for corrupt dirty data,
- * the more intact one. The other is deleted, or quarantined if the winner is incomplete.
+ * Chooses between the two copies that an interrupted move left. Prefers the later one, unless it is
+ * dirty and corrupt and the earlier one has more intact data. The other copy is deleted, or
+ * quarantined if the chosen one is incomplete.
  */
 export async function resolveDuplicate(one: Found, other: Found, logger: Logger): Promise<Found> {
   const [later, earlier] =

@@ -47,7 +47,7 @@ const enoughMs = 100;
 
 export function readFiles({ path, keys, withTwo }: FilesRequest): FilesReply {
   const endMs = performance.now() + enoughMs;
-  // Untouched pages use no physical memory.
+  // Over-allocating is cheap, because untouched pages use no physical memory.
   const memory = Buffer.allocUnsafeSlow(2 * enoughBytes);
   const values = new Float64Array(valuesEach * keys.length);
   let used = 0;

@@ -17,14 +17,14 @@ export class SidecarThread {
 
   constructor() {
     this.#worker = startThread("worker/storage/sidecar-reader", { name: "sidecars" });
-    // A hung disk could block the thread forever.
+    // Do not keep the process alive for this thread, which a hung disk could block forever.
     this.#worker.unref();
     this.#worker.on("message", (reply: FilesReply) => this.#waiting.shift()?.resolve(reply));
     this.#worker.on("error", (cause: unknown) => this.#fail(String(cause), cause));
     this.#worker.once("exit", () => this.#fail("its thread has ended"));
   }
 
-  /** Rejects when the thread ends. */
+  /** Reads a batch of sidecars. Rejects if the thread exits first. */
   async read(request: FilesRequest): Promise<FilesReply> {
     if (this.#failure !== undefined) throw this.#failure;
     return await new Promise((resolve, reject) => {

@@ -27,7 +27,7 @@ import type { TierDirectory } from "../tiers/directory.ts";
 export interface LentFile {
   readonly directory: TierDirectory;
   readonly path: string;
-  /** `st_ino` */
+  /** Inode number of the data file (`st_ino`). */
   readonly fileId: number;
   /** Space is reserved for bytes [0, end). */
   readonly end: number;
@@ -36,7 +36,8 @@ export interface LentFile {
 /** A block file that a co-located client writes directly and sequentially. */
 export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
   /**
-   * Reserves `min` bytes in total, or `max` if evicting cache suffices. May move the file.
+   * Reserves space for a file of `max` bytes if its current tier allows that, else for `min` bytes,
+   * moving the file if necessary.
    * @throws WeirError `NoSpace`
    */
   makeSpace(ends: { readonly min: number; readonly max: number }): Promise<LentFile>;
@@ -375,7 +376,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   async #moveToDisk(): Promise<void> {
-    // A client that holds reserved space may be writing to the present file.
+    // Do not move the file while a short-circuit client may be writing to its reserved space.
     if (this.#blockFile.directory.persistent || this.#lentBytes > 0) return;
     if (await this.#blockStore.placement.moveToDisk(this.#blockFile)) await this.#reopen();
   }
@@ -435,7 +436,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     const releasedBytes = this.#length + this.#lentBytes - state.length;
     if (releasedBytes === 0) return;
     if (state.length < this.#length) {
-      // Replace a synced sidecar durably, or after a power failure it would list truncated data.
+      // If the old sidecar was synced, sync the new one too. Otherwise a power failure could bring
+      // back a sidecar that lists the truncated data.
       const sync = blockFile.syncedRevision > 0;
       if (sync) await syncData(blockFile, this.#file);
       blockFile.rollBackTo(state.blocks);

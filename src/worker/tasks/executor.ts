@@ -26,7 +26,7 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly logger: Logger;
 }
 
-/** Cancellation and fencing for one task attempt. `outlives` registers calls that outlast it. */
+/** Cancellation and fencing for one attempt of a task. */
 export interface Attempt {
   readonly signal: AbortSignal;
   /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */

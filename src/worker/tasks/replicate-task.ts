@@ -30,7 +30,7 @@ export async function copyBlockFile(
   options: CopyOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // Record the pin before the next poll, so that the replica starts in the right medium.
+  // Record the pin now, so that the new replica is created in the medium it is pinned to.
   if (task.medium !== undefined) options.blockStore.space.pinned.set(task.inode, task.medium);
   if (task.ufs === undefined) await copyDirty(task, options, signal);
   else await cache(task, task.ufs, options, signal);
@@ -90,7 +90,7 @@ async function cache(
   const blockFile = { inode, writeId };
   const { blockSizeBytes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
-  // A partial written replica cannot be completed with loaded blocks.
+  // Drop an incomplete replica that a client wrote: UFS blocks cannot be added to such a file.
   const isPart = found?.loaded === false && found.prefixLength < size;
   const mustDrop = isPart && !found.kept && found.writers === 0;
   if (mustDrop) blockStore.drop(found);

@@ -92,7 +92,7 @@ export class WorkerTasks {
     return [...this.#running.keys()];
   }
 
-  /** Write-back operations that are still running although hung or from an earlier term. */
+  /** Unfinished write-back operations that are hung or were started by an earlier leader. */
   get ending(): WritebackOpId[] {
     return [...this.#writeback]
       .filter(([, { running, hangs }]) => hangs || running.term < this.#term)
@@ -104,7 +104,10 @@ export class WorkerTasks {
     if (term > this.#term) this.#supersede(term);
   }
 
-  /** Applies the response to a heartbeat sent at monotonic `sentMs`. False if its term is stale. */
+  /**
+   * Starts and cancels tasks as a heartbeat response directs. `sentMs` is the monotonic time at
+   * which the heartbeat was sent. Returns false if the response is from an old leader term.
+   */
   take(orders: Orders, sentMs: number): boolean {
     if (orders.term < this.#term) return false;
     this.follow(orders.term);

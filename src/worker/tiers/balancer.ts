@@ -31,7 +31,7 @@ export class Balancer {
     this.#options = options;
   }
 
-  /** Runs until the signal ends it. */
+  /** Rebalances the tiers periodically, until `signal` aborts. */
   async run(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
     // Tier usage is unknown until the startup scan ends.
@@ -65,7 +65,7 @@ export class Balancer {
       if (blockFile.writers > 0 || !this.#mayMove(blockFile)) continue;
       const beganMs = clock.monotonicMs();
       await this.#awaitMove(blockFile, blockStore.placement.promote(blockFile, { isAsked }));
-      // Leave half of the disk time to readers.
+      // Pause for as long as the move took, so that readers get at least half of the disk's time.
       await sleepOn(clock, clock.monotonicMs() - beganMs, signal);
     }
   }

@@ -38,7 +38,7 @@ export class Capacity {
   /** Pinned files, each with its required medium if any. */
   readonly pinned = new Map<InodeId, Medium | undefined>();
   readonly #options: CapacityOptions;
-  /** Size and backoff deadline of each tier's last failed request, for dirty and clean data. */
+  /** Per tier, the size of the last failed allocation and when eviction may be tried again. */
   readonly #backoff = {
     kept: new Map<Tier, { bytes: number; untilMs: number }>(),
     cached: new Map<Tier, { bytes: number; untilMs: number }>(),

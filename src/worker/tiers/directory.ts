@@ -163,7 +163,7 @@ export class TierDirectory {
 
   /** Records an I/O error. A few read errors are tolerated, but a write error fails the disk. */
   noteError(error: unknown, operation: "read" | "write"): void {
-    // Until the next measurement, only deletions free space.
+    // After ENOSPC, treat the directory as full until free space is measured again.
     if (isFullDisk(error)) this.#spaceBytes = this.usedBytes;
     if (!isDiskError(error)) return;
     if (operation === "read" && ++this.#readErrors < maxReadErrors) return;

@@ -8,7 +8,7 @@ export async function refreshFreeSpace(tiers: readonly Tier[]): Promise<void> {
   await Promise.all(tiers.flatMap(({ directories }) => directories.map((each) => each.look())));
 }
 
-/** Runs until the signal ends it. */
+/** Measures the free space of all tiers periodically, until `signal` aborts. */
 export async function watchFreeSpace(
   { tiers, clock }: { readonly tiers: readonly Tier[]; readonly clock: Clock },
   signal: AbortSignal,

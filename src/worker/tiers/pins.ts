@@ -36,7 +36,7 @@ export class Pins {
     return this.#misplaced;
   }
 
-  /** Runs until the signal ends it. */
+  /** Periodically fetches pins and moves pinned replicas to their medium, until `signal` aborts. */
   async watch(signal: AbortSignal): Promise<void> {
     const { logger } = this.#options;
     while (!signal.aborted) {

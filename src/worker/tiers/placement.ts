@@ -111,7 +111,7 @@ export class Placement {
     return this.#moveTo(tier, blockFile);
   }
 
-  /** Salvages a dirty replica from a failing disk. False if it has writers or nothing has space. */
+  /** Moves a dirty replica off a failing disk. Returns false if it has writers or fits nowhere. */
   async rescue(blockFile: BlockFile): Promise<boolean> {
     if (blockFile.writers > 0 || blockFile.dropped) return false;
     const { tiers, space } = this.#options;
@@ -188,7 +188,10 @@ export class Placement {
     return this.#options.space.pinned.get(id.inode) === tier.medium;
   }
 
-  /** Displaces clearly colder (or `anyColder`) block files, if that frees enough space. */
+  /**
+   * Makes space in `tier` for `blockFile` by demoting or evicting much colder block files, or any
+   * colder ones if `anyColder` is set. Does nothing if that would not free enough.
+   */
   async #clear(tier: Tier, blockFile: BlockFile, anyColder: boolean): Promise<void> {
     const { space } = this.#options;
     const evictionScore = blockFile.tier.blockFiles.rankOf(blockFile)!;

@@ -20,7 +20,7 @@ export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Pr
   await syncPath(stateDir);
 }
 
-/** Saves block files that are no longer written to. */
+/** Copies block files from memory to `stateDir`. They must have no writers. */
 export async function saveBlockFiles(
   blockFiles: readonly BlockFile[],
   stateDir: string,
@@ -28,7 +28,7 @@ export async function saveBlockFiles(
   await makePrivate(stateDir);
   const target = join(stateDir, "block-files");
   await mkdir(target, { recursive: true });
-  // Block file names mean something only within one cluster.
+  // Save the cluster id too, because block file names are unique only within a cluster.
   const cluster = join(blockFiles[0]!.directory.path, "cluster");
   if (existsSync(cluster)) await copyWhole(cluster, stateDir);
   for (const { path } of blockFiles) {

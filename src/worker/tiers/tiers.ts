@@ -91,7 +91,10 @@ export async function openTiers(
   }
 }
 
-/** Enforces invariant 2. Until usage is known, uses the file system's total size instead. */
+/**
+ * Caps each MEM tier's quota at half of the space available to it (its usage plus free space).
+ * Until its usage is known, the cap is half of the file system's total size.
+ */
 export async function limitMemory(
   tiers: readonly Tier[],
   { isUsageKnown, logger }: { readonly isUsageKnown: boolean; readonly logger: Logger },

@@ -9,7 +9,7 @@ import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
 
-/** An object as a `stat` just found it. */
+/** A UFS object's path and the result of a recent `stat`. */
 export interface Seen extends UfsStat {
   readonly path: string;
 }
@@ -40,7 +40,10 @@ export class BaseChecks {
     return stat && { ...stat, path };
   }
 
-  /** Whether the object is the base version, a copy that Weir made of it, or one of its uploads. */
+  /**
+   * Returns whether a UFS object is the version that Weir last saw, a copy that Weir made of that
+   * version, or the result of one of Weir's uploads.
+   */
   async isOurs(seen: Seen, { object, target, uploads }: BaseVersion): Promise<boolean> {
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
@@ -97,7 +100,7 @@ export class BaseChecks {
     }
   }
 
-  /** Whether the UFS answers, and no longer has this version of the object. */
+  /** Returns whether this version of the object is definitely gone, not merely unreachable. */
   async isGone({ path, fingerprint }: UfsObject): Promise<boolean> {
     try {
       await buffer(this.#read({ path, fingerprint, size: 1 }));
@@ -120,8 +123,8 @@ export class BaseChecks {
   }
 
   /**
-   * The part of a refused path to rename: the first directory that the UFS lacks, else the path
-   * itself. Undefined if those all have substitute names already.
+   * After the UFS rejects a path's name, returns the prefix that needs a substitute name: the first
+   * missing ancestor, or else the path itself. Skips names that are already substitutes.
    */
   async refusedPath(path: string): Promise<string | undefined> {
     for (const each of prefixesOf(path)) {
@@ -138,7 +141,7 @@ export class BaseChecks {
   }
 }
 
-/** Local files get their times through a double and in microseconds; HDFS keeps milliseconds. */
+/** Compares two mtimes, allowing for rounding to microseconds (local) or milliseconds (HDFS). */
 function isStoredAs(given: UfsTimestamp, stored: UfsTimestamp): boolean {
   const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
   return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;

@@ -1,9 +1,9 @@
 /**
- * Carries out write-back operations on a UFS. Each one compares what is there with the base version
- * that the leader sent, and then acts on condition that this object is still there.
+ * Executes write-back operations on a UFS. Each operation compares the UFS object with the version
+ * that the leader expects (the base version), then changes it with a conditional request.
  *
- * Invariant: an object that is not Weir's is never moved, deleted or replaced with other bytes. An
- * action without a base version is about one of Weir's hidden names, and is unconditional.
+ * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
+ * Actions on Weir's own hidden files have no base version and are unconditional.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
@@ -39,7 +39,7 @@ export interface FileSources {
   readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
 }
 
-/** A failed condition may be the retry of our own request, so the UFS is examined again. */
+/** Attempts per action after `Conflict`, which a retry of our own request can also cause. */
 const maxRounds = 3;
 const skipped: Outcome = { skipped: true };
 
@@ -56,7 +56,10 @@ export class WritebackExecutor {
     this.#checks = new BaseChecks(ufs, attempt);
   }
 
-  /** @throws WeirError from the UFS or from reading the file; a conflict is a result */
+  /**
+   * Executes one action. A conflict with a change made outside Weir is reported in the result.
+   * @throws WeirError from the UFS or from reading the file
+   */
   async perform(action: UfsAction): Promise<Outcome> {
     for (let round = 1; ; round++) {
       this.#attempt.signal.throwIfAborted();
@@ -133,7 +136,7 @@ export class WritebackExecutor {
     }
   }
 
-  /** The condition under which a path may be written; false if an outside version is there. */
+  /** Returns the precondition for writing `path`, or false if another program's file is there. */
   async #replaceable(
     path: string,
     base: BaseVersion | undefined,
@@ -160,7 +163,7 @@ export class WritebackExecutor {
       if ("readError" in copied) throw copied.readError;
       return copied;
     }
-    // The unchanged ranges were in an object that is gone. Other workers may have them cached.
+    // The UFS object with the file's unmodified ranges is gone. Try the workers' cached replicas.
     const lost = action.salvage === true ? source.writeId : undefined;
     const cached = await this.#upload(action, { ...layout, ufs: undefined }, lost);
     if (!("readError" in cached)) return cached;
@@ -169,7 +172,7 @@ export class WritebackExecutor {
     return { obstacle: { reason: "baseLost", path } };
   }
 
-  /** Returns a failure to read the file, and throws a failure to write it. */
+  /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
     { path, base, mode, uid, gid, mtime }: Of<"persist">,
     layout: FileLayout,
@@ -208,7 +211,7 @@ export class WritebackExecutor {
     }
   }
 
-  /** Permission bits that an outside chmod removed from the local file about to be replaced. */
+  /** Returns the permission bits that a chmod outside Weir has removed from a local UFS file. */
   async #revokedBits(
     path: string,
     base: BaseVersion | undefined,
@@ -284,7 +287,7 @@ export class WritebackExecutor {
     }
     const target = await checks.look(to);
     if (target === undefined || !(await isOurs(target))) return skipped;
-    // An earlier attempt has moved it, and may have left something to clean up.
+    // An earlier attempt already renamed the file. Finish any cleanup that it left undone.
     const done =
       source === undefined
         ? await ufs.rename(from, to, { ...options, source: null })
@@ -292,7 +295,7 @@ export class WritebackExecutor {
     return { ...done, ...(await this.#afterRename(action, target)) };
   }
 
-  /** A rename changes the ctime of a local file, and in a union perhaps its layer. */
+  /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
   async #afterRename({ to, fingerprint: known }: Of<"rename">, moved: Seen): Promise<Outcome> {
     const ufs = this.#ufs;
     const stored = versionOf(moved);
@@ -303,7 +306,7 @@ export class WritebackExecutor {
     return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };
   }
 
-  /** Outside files in the directory move with it, as they do on a local disk. */
+  /** Renames a directory, including any files that were created in it outside Weir. */
   async #renameDirectory({ from, to }: Of<"rename">): Promise<Outcome> {
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
@@ -313,7 +316,7 @@ export class WritebackExecutor {
     return {};
   }
 
-  /** Without a base version, the action is about a directory. */
+  /** Sets attributes, unless the object was replaced outside Weir. Directories have no `base`. */
   async #setAttributes({
     path,
     base,
@@ -336,7 +339,7 @@ export class WritebackExecutor {
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, options);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
     const stored = versionOf({ ...seen, ...now });
-    // Without a fingerprint the mode may not have been set, as in a read-only layer.
+    // Record the mode only if the UFS returned a fingerprint. Read-only layers ignore the change.
     return {
       fingerprint,
       stored: stored && fingerprint !== undefined ? { ...stored, mode } : stored,
@@ -344,8 +347,8 @@ export class WritebackExecutor {
   }
 
   /**
-   * Replaces a hard link in the UFS with a copy that has the attributes. Its other names are
-   * separate files in Weir, on which a new mtime would look like an outside write.
+   * Breaks a UFS hard link by replacing it with a copy that has the new attributes. Weir treats the
+   * other links as separate files, and would take a change of their mtime for an outside write.
    */
   #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
@@ -370,7 +373,7 @@ function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | un
   return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
 }
 
-/** Also accepts the object after an earlier attempt has set its mtime. */
+/** Extends `base` to also match the object if an earlier attempt has already set its mtime. */
 function withTime(base: BaseVersion, mtime: ObjectVersion["mtime"] | undefined): BaseVersion {
   if (mtime === undefined) return base;
   const versions = base.object === undefined ? base.uploads : [base.object, ...base.uploads];

@@ -34,7 +34,7 @@ export class WritebackLease {
   }
 
   /**
-   * Checks the clock directly, since other events can precede the timer after a process pause.
+   * Checks the lease against the clock, because the expiry timer can fire late after a pause.
    * @throws WeirError `Cancelled` if the lease has expired
    */
   check(): void {

@@ -31,7 +31,9 @@ const unanswered = (kind: "unknown" | "failed", value: number, called: number): 
 
 const isLinearizable = (...history: Op[]) => checkLinearizable(register, history) === undefined;
 
-/** The definition, by trying all orders of all subsets that have every answered operation. */
+/**
+ * Checks by brute force: tries all orders of all subsets that contain every completed operation.
+ */
 function isByDefinition(history: readonly Op[]): boolean {
   const possible = history.filter(({ result }) => result.kind !== "failed");
   const endOf = ({ result, returnedNs }: Op) =>
@@ -53,7 +55,7 @@ function isByDefinition(history: readonly Op[]): boolean {
   return isStillRunning(possible, register.initial);
 }
 
-describe("linearizability from the outside", () => {
+describe("the black-box linearizability checker", () => {
   it("accepts reads and writes that overlap, in whatever order explains them", () => {
     assert(isLinearizable());
     assert(isLinearizable(write(1, 0, 10), read(0, 1, 2), read(1, 3, 4)));
@@ -65,7 +67,7 @@ describe("linearizability from the outside", () => {
     assert(!isLinearizable(write(1, 0, 10), read(1, 1, 2), read(0, 3, 4)));
   });
 
-  it("lets what nobody heard of happen at any time or never, and what failed not at all", () => {
+  it("allows an operation of unknown outcome to apply at any time, and a failed one never", () => {
     const lost = unanswered("unknown", 1, 0);
     assert(isLinearizable(lost, read(0, 5, 6), read(1, 7, 8)));
     assert(isLinearizable(lost, read(0, 5, 6)));
@@ -73,7 +75,7 @@ describe("linearizability from the outside", () => {
     assert(!isLinearizable(unanswered("failed", 1, 0), read(1, 5, 6)));
   });
 
-  it("says which answer cannot be explained, and what came before", () => {
+  it("reports the unexplained response and the operations before it", () => {
     const found = checkLinearizable(register, [write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)]);
     assert.equal(found?.kind, "none");
     assert.deepEqual(found.operation, read(1, 4, 5));

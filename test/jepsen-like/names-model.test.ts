@@ -6,7 +6,7 @@ import type { InodeId } from "../../src/lib/ids.ts";
 
 type Step = readonly [NamesInput, NamesOutput | "unheard"];
 
-/** One after the other, by one client. */
+/** Checks steps that one client runs sequentially. */
 const isGood = (...steps: readonly Step[]) =>
   names.judge(
     steps.map(([input, output], i) => ({
@@ -40,7 +40,7 @@ describe("the names workload", () => {
     assert(!isGood(made, removed, [find("a"), found("a", 7, 1)]));
   });
 
-  it("knows a file again that nobody heard of, and no two by one inode", () => {
+  it("recognizes a file from a create of unknown outcome, and rejects duplicate inodes", () => {
     const unheard: Step = [make("a"), "unheard"];
     assert(isGood(unheard, [find("a"), found("a", 7, 1)], [find("a"), found("a", 7, 1)]));
     assert(!isGood(unheard, [find("a"), found("a", 7, 1)], [find("a"), found("a", 8, 1)]));
@@ -55,14 +55,14 @@ describe("the names workload", () => {
     assert(isGood(...two, [rename("a", "b", "exchange"), done], [find("a"), found("a", 8, 1)]));
   });
 
-  it("leaves two names of one file as they are when one is renamed to the other", () => {
+  it("treats a rename between two hard links of one file as a no-op", () => {
     const linked: Step = [{ kind: "link", inode: 7, name: "b" }, done];
     const renamed: Step = [rename("a", "b", "replace"), done];
     assert(isGood(made, linked, renamed, [find("a"), found("a", 7, 2)]));
     assert(!isGood(made, linked, renamed, [find("b"), found("b", 7, 1)]));
   });
 
-  it("reads on a file what was last written there, until it is reaped", () => {
+  it("expects reads to return the last write until the file is reaped", () => {
     const mark: Step = [{ kind: "mark", inode: 7, value: "x", how: "create" }, done];
     const read = (output: NamesOutput): Step => [{ kind: "read", inode: 7 }, output];
     assert(isGood(made, mark, read({ kind: "value", value: "x" })));

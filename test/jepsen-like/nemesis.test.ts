@@ -12,7 +12,7 @@ import { verdictOf } from "../../jepsen-like/verdict.ts";
 import { operation } from "./checkers/operations.ts";
 
 describe("the faults of a run", () => {
-  it("are at least one, end in time, and have each kind before any comes again", () => {
+  it("number at least one, end in time, and cover every kind before repeating", () => {
     const kinds = fc.subarray([...faultKinds], { minLength: 1 });
     const durations = fc.integer({ min: 2000, max: 60_000 });
     fc.assert(
@@ -31,7 +31,7 @@ describe("the faults of a run", () => {
     );
   });
 
-  it("are named by their nemeses, each by one, and a wrong word names none", () => {
+  it("each belong to one nemesis, and an unknown name selects none", () => {
     assert.deepEqual(nemeses.flatMap(kindsNamed), kindsNamed("all"));
     assert.deepEqual(["kill-nats", "none", "kil"].map(kindsNamed), [["kill-nats"], [], undefined]);
   });
@@ -65,13 +65,13 @@ describe("the verdict of a run", () => {
   const judge = (shown: typeof good, wrong: readonly string[] = []) =>
     verdictOf({ faults: ["kill-leader"] }, { shown, details: [], wrong });
 
-  it("is not good where no client was answered, or no fault struck", () => {
+  it("is a failure if no client got a response or no fault was injected", () => {
     assert(judge(good).isGood);
     assert(!judge({ ...good, history: [answered(-1)] }).isGood);
     assert(!judge({ ...good, faults: [] }).isGood);
   });
 
-  it("counts what is wrong with the cluster among the violations", () => {
+  it("counts cluster problems as violations", () => {
     const { isGood, summary } = judge(good, ["masters diverge"]);
     assert(!isGood);
     assert.match(summary, /; 1 violations$/);

@@ -9,7 +9,7 @@ function cuts(kind: keyof typeof shapes, parties: Parties = { masters, others })
   return Array.from({ length: 50 }, (_, seed) => shapes[kind](parties, randomOf(7, seed)));
 }
 
-/** Whom a master hears and is heard by, itself among them. */
+/** Returns the masters with a two-way link to this one, including itself. */
 function companyOf(name: string, { links }: Cut): string[] {
   const isCut = (from: string, to: string) =>
     links.some((link) => link[0] === from && link[1] === to);
@@ -34,7 +34,7 @@ describe("partitions", () => {
     }
   });
 
-  it("with a bridge leave one master that hears all, of three as of five", () => {
+  it("with a bridge leave one of three or five masters connected to all", () => {
     for (const parties of [masters, masters.slice(0, 3)]) {
       for (const cut of cuts("cut-bridge", { masters: parties, others })) {
         const hearsAll = parties.filter((name) => companyOf(name, cut).length === 5);
@@ -43,7 +43,7 @@ describe("partitions", () => {
     }
   });
 
-  it("one way cut nobody in both directions", () => {
+  it("that are one-way cut no link in both directions", () => {
     for (const { links } of cuts("cut-one-way")) {
       assert.equal(links.length, 4);
       for (const [from, to] of links) {
@@ -52,7 +52,7 @@ describe("partitions", () => {
     }
   });
 
-  it("leave clients and workers with everybody, or on one side", () => {
+  it("leave clients and workers fully connected or on one side", () => {
     const reached = cuts("cut-leader").map(({ links }) =>
       masters.filter((name) => !links.some(([from, to]) => from === "client" && to === name)),
     );

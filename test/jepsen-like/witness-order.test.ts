@@ -68,7 +68,7 @@ describe("witness order", () => {
     assert.deepEqual(rulesBroken([create("a", 1, 0, 1), create("a", 2, 2, 3)]), ["model"]);
   });
 
-  it("holds a page of a listing to the names between its ends", () => {
+  it("checks a listing page against the names in its range", () => {
     const made = ["a", "b", "c", "d"].map((name, i) => create(name, i, 10 * i, 10 * i + 1));
     const broken = (after: string, names: string[], more: boolean) =>
       rulesBroken([...made, page(after, names, more, 4)]);
@@ -102,7 +102,7 @@ describe("witness order", () => {
     assert.deepEqual(rulesBroken([lost("a", 5, 9), listing(["a"], 2, 0, 4)]), ["model"]);
   });
 
-  it("keeps operations through a file", () => {
+  it("round-trips operations through a file", () => {
     const operation = create("a", 1, 0, 1);
     assert.deepEqual(decodeOperation(encodeLine(operation)), operation);
   });

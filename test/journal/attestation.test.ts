@@ -4,7 +4,7 @@ import { entryAt, identity } from "../contract/journal.ts";
 import { eventually } from "../support/eventually.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 
-/** The files of a journal, each write of which is `perform`'s to do. */
+/** Returns journal files whose writes all go through `perform`. */
 function withWrites(perform: (write: () => Promise<void>) => Promise<void>) {
   return async (path: string): Promise<JournalFiles> => {
     const files = await openJournalFiles(path);
@@ -26,7 +26,7 @@ describe("journal, attesting its last write", () => {
   });
   afterEach(() => directory.remove());
 
-  it("follows every write with a frame, also where none fits behind it any more [slow]", async function () {
+  it("follows every write with a frame, even when the segment is full [slow]", async function () {
     this.timeout(20_000);
     let writes = 0;
     const journal = await directory.open({
@@ -48,7 +48,7 @@ describe("journal, attesting its last write", () => {
     await (await directory.open()).close();
   });
 
-  it("shows no write in flight once that has failed, and rejects the next append", async () => {
+  it("reports no write in flight after a failure, and rejects the next append", async () => {
     let isFailing = false;
     let failures = 0;
     const journal = await directory.open({
@@ -62,7 +62,8 @@ describe("journal, attesting its last write", () => {
     await journal.append({ entries: [entryAt(1)] });
     isFailing = true;
     await eventually("the attestation to be tried", () => failures > 0);
-    // A host takes a write that does not end for a stalled disk, and would never campaign, nor write, again.
+    // The host treats an unfinished write as a stalled disk and would never campaign or write
+    // again.
     await eventually("the failed write to be over", () => journal.oldestWriteAgeMs() === 0);
     await assert.rejects(journal.append({ entries: [entryAt(2)] }), { code: "Unavailable" });
     await journal.close();

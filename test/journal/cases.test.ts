@@ -1,4 +1,4 @@
-/** The journal where planted bugs went unseen. */
+/** Journal tests for gaps found by mutation testing. */
 import assert from "node:assert/strict";
 import { rm } from "node:fs/promises";
 import { hasCode } from "../../src/lib/errors.ts";
@@ -8,8 +8,8 @@ import type { Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 
-describe("journal, cases", () => {
-  it("R17: misses the last segment, also one that nothing was written to yet", async () => {
+describe("journal edge cases", () => {
+  it("R17: detects a missing last segment, even an empty one", async () => {
     const directory = await JournalDirectory.make();
     try {
       const journal = await directory.open({ segmentBytes: 8192 });
@@ -20,7 +20,8 @@ describe("journal, cases", () => {
         await journal.append({ entries: [entryAt(index)] });
       }
       await journal.close();
-      // It knows all segments from its opening on, and prepares no other: the next frame says that they exist.
+      // The reopened journal knows all segments and prepares no more. The next frame records that
+      // they exist.
       const reopened = await directory.open({ segmentBytes: 8192 });
       await reopened.append({ entries: [entryAt(index)] });
       await reopened.close();
@@ -36,14 +37,14 @@ describe("journal, cases", () => {
     }
   });
 
-  it("R17: takes no record of an entry that does not follow the one before", () => {
+  it("R17: rejects a record with a non-consecutive entry", () => {
     const replay = new Replay();
     for (const entry of entriesOf(1, 3))
       assert.equal(replay.add({ type: "entry", entry }), undefined);
     assert.equal(replay.add({ type: "entry", entry: entryAt(4) }), "entry 4 follows entry 2");
   });
 
-  it("says at the head of each segment where the log begins", async () => {
+  it("records the start of the log in each segment header", async () => {
     const directory = await JournalDirectory.make();
     try {
       const journal = await directory.open({ segmentBytes: 8192 });

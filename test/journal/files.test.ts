@@ -33,7 +33,7 @@ function flagsOf(path: string): number[] {
       const info = readFileSync(`/proc/self/fdinfo/${fd}`, "latin1");
       return [Number.parseInt(/flags:\s*(\d+)/u.exec(info)![1]!, 8)];
     } catch {
-      // Closed meanwhile: that of the listing itself.
+      // The listing's own descriptor is already closed.
       return [];
     }
   });
@@ -44,7 +44,7 @@ describe("journal files", () => {
     ["of one thread", openJournalFiles],
     ["with a thread of their own", openThreadedFiles],
   ] as const) {
-    it(`${kind} write so that a write that is over is on the disk`, async () => {
+    it(`${kind} make a write durable before it completes`, async () => {
       await withTempDir(async (directory) => {
         const files = await openFiles(directory);
         await files.create("a", 8192, Buffer.from("head"));
@@ -58,7 +58,7 @@ describe("journal files", () => {
     });
   }
 
-  it("are on the disk, whole, when they are made, and their names when the directory is synced", async () => {
+  it("are durable on creation, and their names after a directory sync", async () => {
     await withTempDir(async (directory) => {
       const files = await openJournalFiles(directory);
       const synced = await syncsOf(directory, async () => {
@@ -72,7 +72,7 @@ describe("journal files", () => {
     });
   });
 
-  it("that a process left are made durable by the next one, before it builds on them", async () => {
+  it("left by a previous process are synced before use", async () => {
     const directory = await JournalDirectory.make();
     try {
       await (await directory.open()).close();
@@ -88,7 +88,7 @@ describe("journal files", () => {
     }
   });
 
-  it("make the names of new directories above them durable too", async () => {
+  it("sync newly created parent directories", async () => {
     await withTempDir(async (directory) => {
       await mkdir(join(directory, "there"));
       let close = () => Promise.resolve();

@@ -19,7 +19,7 @@ import { formatVersion } from "../../src/lib/codec/format-version.ts";
 const fixtures = fileURLToPath(new URL("../compat/fixtures/journal/", import.meta.url));
 const names = ["plain", "segments", "reset", "torn"];
 
-/** As the fixture's file says it. */
+/** Converts the state to the fixture's format. */
 function shown({ entries, ...rest }: JournalState): unknown {
   const texts = entries.map(({ payload, ...place }) => ({
     ...place,
@@ -34,7 +34,7 @@ async function wantedOf(name: string): Promise<unknown> {
 
 describe("journal format", () => {
   for (const name of names) {
-    it(`opens "${name}", goes on with it and opens it again [slow]`, async () => {
+    it(`opens "${name}", appends to it and reopens it [slow]`, async () => {
       const directory = await JournalDirectory.make();
       try {
         await cp(`${fixtures}${name}`, directory.path, { recursive: true });
@@ -61,7 +61,7 @@ describe("journal format", () => {
     });
   }
 
-  it("refuses a segment of another version, and takes a flipped version for damage", async () => {
+  it("rejects a segment of another version, and treats a flipped version bit as corruption", async () => {
     const header = { salt: 7, startOffset: 0, sizeBytes: 4 * sectorBytes };
     const files = (first: Buffer) =>
       readDisk(new Map([["000000000000.wal", Buffer.concat([first], header.sizeBytes)]]));
@@ -86,7 +86,7 @@ describe("journal format", () => {
       offset: sectorBytes,
       salt: header.salt,
     });
-    // An unknown type, with both crcs made right again.
+    // An unknown type, with both CRCs recomputed.
     frame[32 + 4] = 99;
     frame.writeUInt32BE(crc32(frame.subarray(32, frame.readUInt32BE(0)), header.salt), 22);
     const length = crc32(frame.subarray(0, 4), header.salt);
@@ -98,7 +98,7 @@ describe("journal format", () => {
     });
   });
 
-  it("keeps the files of the tests as they were written", async () => {
+  it("leaves the fixture files unchanged", async () => {
     for (const name of names) {
       const { state } = await verifyJournal(readJournalFiles(`${fixtures}${name}`));
       assert.deepEqual(shown(state), await wantedOf(name));

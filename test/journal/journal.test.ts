@@ -30,7 +30,7 @@ function ended(child: ChildProcess): Promise<void> {
   return new Promise((resolve) => child.once("close", () => resolve()));
 }
 
-/** Files of the disk, but for the writers, which `wrap` makes of the real ones. */
+/** Returns real files whose writers are wrapped by `wrap`. */
 function withWriter(
   wrap: (writer: SegmentWriter) => SegmentWriter,
 ): (directory: string) => Promise<JournalFiles> {
@@ -47,7 +47,7 @@ describe("journal on files", () => {
   });
   afterEach(() => directory.remove());
 
-  it("writes appends that arrive during a write together as the next one", async () => {
+  it("batches appends that arrive during a write into the next write", async () => {
     const journal = await directory.open();
     await journal.initialize(identity);
     await Promise.all(entriesOf(1, 101).map((entry) => journal.append({ entries: [entry] })));
@@ -57,7 +57,7 @@ describe("journal on files", () => {
     await journal.close();
   });
 
-  it("starts new segments, and removes those that lie wholly behind a compaction [slow]", async () => {
+  it("starts new segments and removes fully compacted ones [slow]", async () => {
     const journal = await directory.open({ segmentBytes: 8192 });
     await journal.initialize(identity);
     for (const entry of entriesOf(1, 100)) await journal.append({ entries: [entry] });
@@ -79,7 +79,7 @@ describe("journal on files", () => {
     await again.close();
   });
 
-  it("takes an entry that is longer than a segment", async () => {
+  it("accepts an entry larger than a segment", async () => {
     const journal = await directory.open({ segmentBytes: 4096 });
     await journal.initialize(identity);
     const payload = new Uint8Array(3_000_000).fill(7);
@@ -91,7 +91,7 @@ describe("journal on files", () => {
     await again.close();
   });
 
-  it("rejects with the first failed write, and everything after it, without another write", async () => {
+  it("rejects a failed write and all later calls without writing again", async () => {
     let [writes, failing] = [0, false];
     const journal = await directory.open({
       openFiles: withWriter((writer) => ({
@@ -135,7 +135,7 @@ describe("journal on files", () => {
     await again.close();
   });
 
-  it("tells the age of the write in flight", async () => {
+  it("reports the age of the write in flight", async () => {
     let nowMs = 1000;
     let go: () => void = () => undefined;
     const journal = await directory.open({
@@ -158,7 +158,7 @@ describe("journal on files", () => {
     await journal.close();
   });
 
-  it("lets nobody else open it, in this process or another, until it is closed or killed [slow]", async function () {
+  it("is locked against this and other processes until closed or killed [slow]", async function () {
     this.timeout(60_000);
     const journal = await directory.open();
     await assert.rejects(directory.open(), { code: "Busy" });
@@ -180,13 +180,13 @@ describe("journal on files", () => {
     );
   });
 
-  it("opens past the lock of a process whose id is in use again", async () => {
+  it("ignores a stale lock whose process id was reused", async () => {
     await (await directory.open()).close();
     await writeFile(`${directory.path}/lock`, `${process.ppid} other-boot:12345 0`);
     await (await directory.open()).close();
   });
 
-  it("opens past a lock of which a loss of power has left the name alone, or zeros", async () => {
+  it("ignores a lock file left empty or zeroed by a power loss", async () => {
     await (await directory.open()).close();
     for (const left of ["", "\0".repeat(60)]) {
       await writeFile(`${directory.path}/lock`, left);
@@ -194,7 +194,7 @@ describe("journal on files", () => {
     }
   });
 
-  it("lists what it holds, and where it is damaged", async () => {
+  it("lists its contents and any corruption", async () => {
     const journal = await directory.open();
     await journal.initialize(identity);
     await journal.append({
@@ -236,7 +236,7 @@ describe("journal on files", () => {
     );
   });
 
-  it("has everything that a process killed at random had acknowledged [slow]", async function () {
+  it("retains all acknowledged writes after a random kill [slow]", async function () {
     this.timeout(120_000);
     const random = seededRandom(20_240_611);
     for (let round = 0; round < 6; round++) {
@@ -273,13 +273,13 @@ describe("journal on a disk that fails or stalls", () => {
   });
   afterEach(() => directory.remove());
 
-  it("writes once to go over to the next segment, which was prepared before", async () => {
+  it("switches to a preallocated segment with one write", async () => {
     const files = new RecordedFiles<undefined>();
     const journal = await directory.open({ segmentBytes: 8192, openFiles: () => files.open() });
     await journal.initialize(identity);
     let rolls = 0;
     for (let i = 1; i <= 60; i++) {
-      // Time for what is prepared in the background.
+      // Let background preallocation finish.
       for (let turn = 0; turn < 20; turn++) await new Promise((resolve) => setImmediate(resolve));
       const from = files.history.length;
       await journal.append({ entries: [entryAt(i)] });
@@ -293,7 +293,7 @@ describe("journal on a disk that fails or stalls", () => {
   });
 
   for (const step of ["create", "rename", "syncDirectory", "openWriter"] as const) {
-    it(`goes on when "${step}" fails ahead of need, and ends, without another try, when the need is there [slow]`, async () => {
+    it(`tolerates a failed "${step}" until the segment is needed, then fails without retrying [slow]`, async () => {
       let [isFailing, calls] = [false, 0];
       const journal = await directory.open({
         segmentBytes: 8192,
@@ -374,7 +374,7 @@ describe("journal on a disk that fails or stalls", () => {
     assert.ok(failing > 10, `${failing} writes`);
   });
 
-  it("tells the age of a commit that waits for a segment to be made or named [slow]", async () => {
+  it("reports the age of a commit waiting for a segment to be created or renamed [slow]", async () => {
     for (const step of ["create", "rename", "syncDirectory"] as const) {
       const place = await JournalDirectory.make();
       let nowMs = 1000;
@@ -400,7 +400,7 @@ describe("journal on a disk that fails or stalls", () => {
         journal.append({ entries: [entryAt(i + 1, 1, "x".repeat(400))] }),
       );
       await eventually("the disk to stall", () => go !== undefined);
-      // As far as commits get without the next segment.
+      // Commit until the next segment is needed.
       await eventually("the commit to wait", () => {
         nowMs += 400;
         return journal.oldestWriteAgeMs() > 1000;
@@ -454,13 +454,13 @@ describe("journal on a disk that fails or stalls", () => {
     await again.close();
   }
 
-  it("leaves its segment on a full disk when nothing in it is needed any more, and needs no room for that [slow]", () =>
+  it("releases an obsolete segment on a full disk without needing free space [slow]", () =>
     compactOnFullDisk(0));
 
   it("keeps its segment on a full disk while one entry in it is needed [slow]", () =>
     compactOnFullDisk(1));
 
-  it("lets votes through for as long as the disk has no room for another segment [slow]", async () => {
+  it("persists votes while the disk has no space for another segment [slow]", async () => {
     let isFull = false;
     const journal = await directory.open({
       segmentBytes: 16 * 1024,

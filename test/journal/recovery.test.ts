@@ -10,14 +10,14 @@ import type { Entry, Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 
-/** A segment with some acknowledged writes and the bytes of one more, which is at the end. */
+/** A segment with some acknowledged writes followed by one more write. */
 interface Recorded {
   readonly path: string;
   readonly bytes: Buffer;
   /** Where the last write begins and ends. */
   readonly from: number;
   readonly to: number;
-  /** How many entries were acknowledged before it, and how many it brought. */
+  /** Number of entries acknowledged before the last write, and number of entries in it. */
   readonly before: number;
   readonly brought: number;
 }
@@ -61,27 +61,27 @@ async function record(directory: JournalDirectory, sizes: Writes): Promise<Recor
   const segments = await directory.segments();
   path = segments[0]!;
   assert.equal(segments.length, 1);
-  // As a kill leaves it: closing attests the last write.
+  // Read the file as a kill would leave it, because closing attests the last write.
   const bytes = await readFile(path);
   await journal.close();
   await writeFile(path, bytes);
   return { path, bytes, from, to: endOf(bytes), before, brought: index - before };
 }
 
-/** Behind the last sector that is not zero. */
+/** Returns the end offset of the last non-zero sector. */
 function endOf(bytes: Buffer): number {
   let end = bytes.length;
   while (bytes.subarray(end - sectorBytes, end).every((byte) => byte === 0)) end -= sectorBytes;
   return end;
 }
 
-/** What opens, or the message of the refusal. */
+/** Returns the recovered state or the error message. */
 async function reopen(directory: JournalDirectory): Promise<JournalState | string> {
   try {
     const journal = await directory.open();
     const { state } = journal;
     if (state.nodeId !== undefined) {
-      // It is written to again: what was cut must not come back.
+      // Append again: truncated data must not reappear.
       const index = (state.baseIndex + state.entries.length + 1) as Index;
       await journal.append({ entries: [{ ...entryAt(index, 99), kind: "noop" }] });
     }
@@ -123,7 +123,7 @@ async function withDirectory<T>(work: (directory: JournalDirectory) => Promise<T
 describe("journal recovery", function () {
   this.timeout(60_000);
 
-  it("R22: opens without a write of which any sectors were lost, with all that was acknowledged [slow]", () =>
+  it("R22: drops a write with lost sectors and keeps all acknowledged writes [slow]", () =>
     fc.assert(
       fc.asyncProperty(writes, fc.array(fc.nat(), { minLength: 1 }), async (sizes, picks) =>
         withDirectory(async (directory) => {
@@ -144,7 +144,7 @@ describe("journal recovery", function () {
       { numRuns: 100 },
     ));
 
-  it("opens without a torn write though bytes of it flipped as well [slow]", () =>
+  it("drops a torn write that also has flipped bytes [slow]", () =>
     fc.assert(
       fc.asyncProperty(fc.integer({ min: 1000, max: 3000 }), fc.nat(), async (size, pick) =>
         withDirectory(async (directory) => {
@@ -163,7 +163,7 @@ describe("journal recovery", function () {
       { numRuns: 50 },
     ));
 
-  it("never loses what was acknowledged to a write that was cut at any byte [slow]", async () => {
+  it("keeps acknowledged data when a write is cut off at any byte [slow]", async () => {
     await withDirectory(async (directory) => {
       const { path, bytes, from, to, before, brought } = await record(directory, [[300], [5, 700]]);
       for (let at = from; at < to; at += 7) {
@@ -172,14 +172,15 @@ describe("journal recovery", function () {
           Buffer.concat([bytes.subarray(0, at), Buffer.alloc(bytes.length - at)]),
         );
         const state = await reopen(directory);
-        // Within a sector no disk tears; it may be refused, but nothing is opened that is not whole.
+        // Disks do not tear within a sector, so opening may fail. It must never return partial
+        // data.
         if (typeof state === "string") assert.notEqual((at - from) % sectorBytes, 0, state);
         else assertPrefix(state, state.entries.length === before ? before : before + brought, 1);
       }
     });
   });
 
-  it("R21: refuses to open when any byte that was synced has flipped, and never cuts it [slow]", () =>
+  it("R21: refuses to open, and never truncates, when any synced byte is flipped [slow]", () =>
     withDirectory(async (directory) => {
       const { path, bytes, to } = await record(directory, [[1], [40, 200], [0], [3, 700]]);
       for (let at = 0; at < to; at++) {
@@ -213,7 +214,7 @@ describe("journal recovery", function () {
       }
     }));
 
-  it("names the file, the offset and the two ways back when it refuses", () =>
+  it("reports the file, the offset and both recovery options on corruption", () =>
     withDirectory(async (directory) => {
       const { path, bytes, from } = await record(directory, [[100], [100]]);
       bytes[from + 100] = bytes[from + 100]! ^ 1;
@@ -249,7 +250,7 @@ describe("journal recovery", function () {
       }
     }));
 
-  it("R23: takes a first record that was not finished for one that was never written", () =>
+  it("R23: treats an incomplete first record as never written", () =>
     withDirectory(async (directory) => {
       const journal = await directory.open();
       await journal.close();
@@ -261,7 +262,7 @@ describe("journal recovery", function () {
       await again.close();
     }));
 
-  it("R23: takes a first hard state that was not finished for one that was never written", () =>
+  it("R23: treats an incomplete first hard state as never written", () =>
     withDirectory(async (directory) => {
       const { path, bytes, from, to } = await record(directory, [[0]]);
       bytes.fill(0, from, to);
@@ -303,7 +304,7 @@ describe("journal recovery", function () {
       await whole.close();
     }));
 
-  it("R17: never opens with a gap behind its base, wherever appends, compactions and resets were killed [slow]", () => {
+  it("R17: never has a gap after its base after a kill during appends, compactions or resets [slow]", () => {
     const step = fc.oneof(
       {
         weight: 6,
@@ -324,7 +325,7 @@ describe("journal recovery", function () {
           await journal.initialize(identity);
           let [base, last, term] = [0, 0, 1];
           for (const each of steps) {
-            // What is not waited for here is in flight when a kill comes.
+            // Calls that are not awaited are in flight at the kill.
             switch (each.kind) {
               case "append":
                 void journal.append({ entries: entriesOf(last + 1, last + 1 + each.count, term) });
@@ -375,7 +376,7 @@ describe("journal recovery", function () {
   });
 });
 
-/** A copy taken while writes go on; segments that vanish meanwhile make it begin anew. */
+/** Copies the journal during writes, starting over if a segment disappears. */
 async function copyAsItIs(directory: JournalDirectory): Promise<void> {
   for (let attempt = 0; attempt < 100; attempt++) {
     try {

@@ -1,6 +1,6 @@
 /**
- * Torn or damaged, exhaustively: small journals of several segments, prepared, sealed and removed ones, with every write
- * torn in every way and every byte of what was synced spoilt.
+ * Exhaustive tests on small journals with preallocated, sealed and removed segments. Every write is
+ * torn in every way, and every synced byte is corrupted.
  */
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -24,7 +24,7 @@ import {
   torn,
 } from "../support/recorded-files.ts";
 
-/** One call; the numbers are relative, so that any list of them is a possible life. */
+/** One journal call. Numbers are relative, so any list of steps is a valid history. */
 type Step =
   | { readonly kind: "append"; readonly sizes: readonly number[]; readonly votes: boolean }
   | { readonly kind: "truncate"; readonly back: number; readonly size: number }
@@ -32,7 +32,7 @@ type Step =
   | { readonly kind: "compact"; readonly back: number }
   | { readonly kind: "reset"; readonly ahead: number };
 
-/** What a journal must hold. */
+/** The expected journal contents. */
 interface Model {
   readonly hasIdentity: boolean;
   readonly hardState: HardState;
@@ -71,7 +71,9 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   fc.record({ kind: fc.constant("reset" as const), ahead: fc.integer({ min: 1, max: 9 }) }),
 );
 
-/** A life with sealed, removed and prepared segments, entries over several sectors, and truncated ones. */
+/**
+ * A history with sealed, removed and preallocated segments, multi-sector entries and truncations.
+ */
 const longLife: readonly Step[] = [
   { kind: "vote" },
   ...[[10], [300, 40], [0, 0, 0], [800], [5], [1200], [30]].map(
@@ -83,7 +85,7 @@ const longLife: readonly Step[] = [
   ...[[20], [700], [3], [450, 450]].map((sizes): Step => ({ kind: "append", sizes, votes: false })),
 ];
 
-/** Runs of zeros too: as they are in sparse payloads. */
+/** Includes runs of zeros, as sparse payloads do. */
 function payload(size: number, index: number): Uint8Array {
   const bytes = new Uint8Array(size).fill(0x41 + (index % 26));
   return index % 3 === 0 ? bytes.fill(0, size >>> 2, size - (size >>> 2)) : bytes;
@@ -170,7 +172,7 @@ function open(files: RecordedFiles<Mark>): Promise<Journal> {
   });
 }
 
-/** What a life did to the disk; the last frame is attested only if it was closed. */
+/** Runs the steps and records disk operations. Only closing attests the last frame. */
 async function live(steps: readonly Step[], closes: boolean): Promise<RecordedFiles<Mark>> {
   const files = new RecordedFiles<Mark>();
   const journal = await open(files);
@@ -194,7 +196,7 @@ async function live(steps: readonly Step[], closes: boolean): Promise<RecordedFi
   return killed;
 }
 
-/** The state that opening would find, or the message of its refusal. */
+/** Returns the recovered state or the error message. */
 async function opening(disk: Disk): Promise<JournalState | string> {
   try {
     return (await verifyJournal(readDisk(disk))).state;
@@ -242,7 +244,7 @@ function lastMark(history: History, kind: Mark["kind"]): Model {
   return nothing;
 }
 
-/** What must be found after a crash: what was acknowledged, or the one call that was in flight, whole. */
+/** Asserts that recovery finds all acknowledged calls, plus all or none of the call in flight. */
 async function assertRecovered(disk: Disk, history: History, how: string): Promise<void> {
   const state = await opening(disk);
   if (typeof state === "string") assert.fail(`${how}: ${state}`);
@@ -253,7 +255,10 @@ async function assertRecovered(disk: Disk, history: History, how: string): Promi
   );
 }
 
-/** Which sectors of a write of `count` sectors may reach the disk: all ways, or of a long one single losses and cuts. */
+/**
+ * Yields the subsets of `count` sectors that reach the disk. Long writes get only single losses and
+ * cuts.
+ */
 function* tears(count: number): Generator<(sector: number) => boolean> {
   if (count <= 5) {
     for (let mask = 0; mask < 2 ** count; mask++) yield (sector) => (mask & (1 << sector)) !== 0;
@@ -281,7 +286,7 @@ async function crashEverywhere(history: History): Promise<number> {
       await assertRecovered(disk, before, `before ${change.kind} ${at}`);
       crashes++;
     }
-    // A name that was not synced may be lost though what came after it is there.
+    // An unsynced directory entry may be lost even if later writes survive.
     const unsynced = before.findLastIndex(({ kind }) => kind === "sync" || kind === "rename");
     if (unsynced >= 0 && before[unsynced]!.kind === "rename") {
       const without = diskAfter([...before.slice(0, unsynced), ...before.slice(unsynced + 1)]);
@@ -292,7 +297,7 @@ async function crashEverywhere(history: History): Promise<number> {
   return crashes;
 }
 
-/** Names of the segments with where their last frame ends. */
+/** Returns each segment's name and the end offset of its last frame. */
 function used(disk: Disk): { name: string; end: number }[] {
   return [...disk]
     .filter(([name]) => name.endsWith(".wal"))
@@ -306,7 +311,7 @@ function used(disk: Disk): { name: string; end: number }[] {
     });
 }
 
-/** Spoils a copy, and says what came of it: true when it was refused; else it must hold everything. */
+/** Corrupts a copy and returns whether opening fails. If it opens, it must be complete. */
 async function isRefused(
   files: RecordedFiles<Mark>,
   how: string,
@@ -326,7 +331,7 @@ async function isRefused(
 describe("journal: torn or damaged", function () {
   this.timeout(120_000);
 
-  it("R22: recovers what was acknowledged, and nothing half, whichever sectors of whichever write a crash lost", async () => {
+  it("R22: recovers all acknowledged data and no partial write, whichever sectors a crash loses", async () => {
     const { history, disk } = await live(longLife, true);
     assert.ok(history.some(({ kind }) => kind === "remove"));
     assert.ok(disk.size >= 3, `${disk.size} files`);
@@ -334,7 +339,7 @@ describe("journal: torn or damaged", function () {
     assert.ok(crashes > 100, `${crashes} crashes`);
   });
 
-  it("R22: and in any other life, compacted and begun anew [slow]", () =>
+  it("R22: also recovers random histories with compactions and resets [slow]", () =>
     fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 3, maxLength: 14 }), async (steps) => {
         await crashEverywhere((await live(steps, true)).history);
@@ -342,7 +347,7 @@ describe("journal: torn or damaged", function () {
       { numRuns: 25 },
     ));
 
-  it("R17, R22: goes on behind what it cut, through another crash [slow]", () =>
+  it("R17, R22: appends after a truncated tail and survives another crash [slow]", () =>
     fc.assert(
       fc.asyncProperty(
         fc.array(step, { minLength: 2, maxLength: 10 }),
@@ -395,7 +400,7 @@ describe("journal: torn or damaged", function () {
     }
   });
 
-  it("R21: refuses every synced sector that is zero or another's, once something attests it [slow]", async () => {
+  it("R21: rejects any attested sector that is zeroed or replaced by another [slow]", async () => {
     const files = await live(longLife, true);
     const segments = used(files.disk);
     const attestation = segments.findLast(({ end }) => end > sectorBytes)!;
@@ -425,7 +430,7 @@ describe("journal: torn or damaged", function () {
     }
   });
 
-  it("R21: refuses when the disk put the last write anywhere else, though nothing attests it", async () => {
+  it("R21: rejects a misdirected last write even if it is not attested", async () => {
     const files = await live(longLife, false);
     const write = files.history.findLast((change) => change.kind === "write")!;
     const from = write.position;
@@ -446,7 +451,7 @@ describe("journal: torn or damaged", function () {
     const segments = used(files.disk);
     assert.ok(segments.length >= 3);
     for (const { name, end } of segments) {
-      // A prepared segment that nothing says exists holds nothing.
+      // A preallocated segment that no frame refers to holds no data.
       const refused = await isRefused(files, `${name} missing`, (disk) => disk.delete(name));
       const isAnnounced = segments.at(-1)!.name !== name || end > sectorBytes;
       if (isAnnounced && segments[0]!.name !== name) assert.ok(refused, `${name} missing`);
@@ -473,7 +478,7 @@ describe("journal: torn or damaged", function () {
       }
     }
     for (const [i, { name, end }] of segments.entries()) {
-      // The newest ones gone, down to this one: nothing behind tells of them, the one before does.
+      // Remove this and all newer segments. Only the preceding segment shows that they existed.
       if (i === 0 || end === sectorBytes) continue;
       const headless = await isRefused(files, `${name} and later missing`, (disk) => {
         for (const later of segments.slice(i)) disk.delete(later.name);
@@ -487,8 +492,8 @@ describe("journal: torn or damaged", function () {
     assert.ok(extra);
   });
 
-  it("R21: refuses anything that lies behind the end of a sealed segment", async () => {
-    // Segments that were left before they were full: the next group did not fit, or the log began anew.
+  it("R21: rejects data after the end of a sealed segment", async () => {
+    // Segments sealed early, because the next batch did not fit or the log was reset.
     const files = await live(
       [
         { kind: "append", sizes: [10], votes: true },
@@ -519,7 +524,7 @@ describe("journal: torn or damaged", function () {
     assert.ok(spoilt >= 4, `${spoilt} places`);
   });
 
-  it("R17: refuses a segment of the same node's other life", async () => {
+  it("R17: rejects a segment from another journal of the same node", async () => {
     const files = await live(longLife, true);
     const other = new RecordedFiles<Mark>();
     // The same calls: equal names, sizes and ends.
@@ -547,7 +552,7 @@ describe("journal: torn or damaged", function () {
     }
   });
 
-  it("R21: cuts the last frame when it lost a sector and nothing attests it: nobody could tell", async () => {
+  it("R21: truncates an unattested last frame with a lost sector, which looks like a torn write", async () => {
     const files = await live(longLife, false);
     const write = files.history.findLast((change) => change.kind === "write")!;
     const disk = copyOf(files.disk);

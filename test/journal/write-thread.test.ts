@@ -10,7 +10,7 @@ import { WriteThread } from "../../src/journal/write-thread.ts";
 import { entryAt, identity } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 
-describe("journal: the thread that writes", () => {
+describe("journal write thread", () => {
   let directory: string;
   let file: FileHandle;
   let thread: WriteThread;
@@ -25,7 +25,7 @@ describe("journal: the thread that writes", () => {
     await rm(directory, { recursive: true });
   });
 
-  it("writes bytes of any length at their place [slow]", async () => {
+  it("writes any length at the given offset [slow]", async () => {
     const long = Buffer.from(Array.from({ length: 2_500_000 }, (_, i) => i % 251));
     await thread.write(file.fd, Buffer.from("head"), 0);
     await thread.write(file.fd, long, 512);
@@ -45,12 +45,12 @@ describe("journal: the thread that writes", () => {
     await readOnly.close();
   });
 
-  it("rejects what comes after its end", async () => {
+  it("rejects writes after it is closed", async () => {
     await thread.stop();
     await assert.rejects(thread.write(file.fd, Buffer.alloc(1), 0), /has ended/);
   });
 
-  it("does not wait for the threads that other work holds [slow]", async () => {
+  it("does not wait for a busy thread pool [slow]", async () => {
     let held = 0;
     const work = Array.from(
       { length: 12 },
@@ -64,18 +64,18 @@ describe("journal: the thread that writes", () => {
         }),
     );
     for (let i = 0; i < 5; i++) await thread.write(file.fd, Buffer.alloc(512), i * 512);
-    // More jobs than threads, and each takes far longer: a write behind them would find fewer left.
+    // There are more slow jobs than threads, so fewer would remain if the write had queued.
     assert.ok(held > 4, `${held} left`);
     await Promise.all(work);
   });
 
-  it("does not wait for ever for a write that hangs, neither at its end nor at that of the process [slow]", async function () {
+  it("does not let a hung write block closing or process exit [slow]", async function () {
     this.timeout(20_000);
     const fifo = join(directory, "fifo");
     execFileSync("mkfifo", [fifo]);
     const full = await open(fifo, "r+");
     const hanging = await WriteThread.start();
-    // No number is no position: a plain write, which waits for a reader once the pipe is full.
+    // NaN means no position: a plain write, which blocks once the pipe is full.
     const write = hanging.write(full.fd, Buffer.alloc(200_000), Number.NaN);
     await assert.rejects(hanging.stop(), /a disk write is hanging/);
     const sink = Buffer.alloc(200_000);
@@ -106,7 +106,7 @@ describe("journal: the thread that writes", () => {
     }
   });
 
-  it("carries a journal", async () => {
+  it("works as a journal's writer", async () => {
     const place = await JournalDirectory.make();
     try {
       const journal = await place.open({ openFiles: openThreadedFiles });

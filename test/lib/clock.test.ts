@@ -4,8 +4,8 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { sleep, timeoutSignal } from "../../src/lib/clock.ts";
 
-describe("a signal of a timeout", () => {
-  it("ends one that is made of it, though garbage was collected meanwhile", async () => {
+describe("a timeout signal", () => {
+  it("aborts a derived signal even after garbage collection", async () => {
     setFlagsFromString("--expose-gc");
     const collect = runInNewContext("gc") as () => void;
     const signal = AbortSignal.any([new AbortController().signal, timeoutSignal(50)]);

@@ -37,14 +37,14 @@ describe("DeadlineSweep", () => {
     return item;
   }
 
-  it("ends each item once, after its deadline, whatever the order they came in", async () => {
+  it("expires each item once after its deadline, in any insertion order", async () => {
     for (const [name, inMs] of Object.entries({ c: 60, a: 5, d: 90, b: 30 })) add(name, inMs);
     await eventually("all to be late", () => late.length === 4);
     assert.deepEqual(late.toSorted(), ["a", "b", "c", "d"]);
     assert.deepEqual(early, []);
   });
 
-  it("leaves alone what was over before, and goes on with what comes after", async () => {
+  it("skips finished items and continues with later ones", async () => {
     const over = add("over", 10);
     add("far", 60_000);
     open.delete(over);

@@ -5,8 +5,8 @@ import { isSealed, openText, sealText } from "../../src/lib/encrypted-text.ts";
 
 const secret = createSecretKey(Buffer.alloc(40, "a secret of some length "));
 
-describe("a sealed text", () => {
-  it("opens to what it was, whatever that is", () => {
+describe("encrypted text", () => {
+  it("round-trips any text", () => {
     fc.assert(
       fc.property(fc.string({ unit: "grapheme" }), fc.string(), (text, purpose) => {
         const sealed = sealText(secret, text, purpose);
@@ -17,7 +17,7 @@ describe("a sealed text", () => {
     );
   });
 
-  it("opens for no other purpose or secret, nor when anything of it was changed or cut off", () => {
+  it("fails to decrypt with another purpose or secret, or if modified or truncated", () => {
     const sealed = sealText(secret, "hush", "key");
     assert.equal(openText(secret, sealed, "other"), undefined);
     assert.equal(openText(createSecretKey(Buffer.alloc(40)), sealed, "key"), undefined);

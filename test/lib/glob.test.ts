@@ -26,24 +26,24 @@ const no: readonly (readonly [string, readonly string[]])[] = [
   ["a/b", ["b", "x/a/b"]],
 ];
 
-describe("patterns of paths", () => {
+describe("glob patterns", () => {
   for (const [pattern, paths] of yes) {
-    it(`${pattern} fits ${paths.join(", ")}`, () => {
+    it(`${pattern} matches ${paths.join(", ")}`, () => {
       for (const path of paths) assert.equal(compileGlob(pattern)(path), true, path);
     });
   }
   for (const [pattern, paths] of no) {
-    it(`${pattern} does not fit ${paths.join(", ")}`, () => {
+    it(`${pattern} does not match ${paths.join(", ")}`, () => {
       for (const path of paths) assert.equal(compileGlob(pattern)(path), false, path);
     });
   }
 
-  it("fit whole paths where that is wanted, though they have no slash", () => {
+  it("match whole paths on request, even without a slash", () => {
     const fits = compileGlob("*.csv", { isOfPaths: true });
     assert.deepEqual([fits("a.csv"), fits("b/a.csv")], [true, false]);
   });
 
-  it("say below which directories nothing can fit", () => {
+  it("identify directories that cannot contain a match", () => {
     const leadsOn = (pattern: string, ...paths: string[]) =>
       paths.filter((path) => compileGlobAbove(pattern)(path));
     assert.deepEqual(leadsOn("*.csv", "a", "a/b"), []);
@@ -52,7 +52,7 @@ describe("patterns of paths", () => {
     assert.deepEqual(leadsOn("a**/x", "b", "a/b/c"), ["b", "a/b/c"]);
   });
 
-  it("never rule out a directory above what fits", () => {
+  it("never prune an ancestor of a match", () => {
     const letter = fc.constantFrom("a", "b", "/", "*", "**", "?");
     fc.assert(
       fc.property(fc.array(letter, { minLength: 1, maxLength: 7 }), path(), (parts, text) => {
@@ -67,13 +67,13 @@ describe("patterns of paths", () => {
     );
   });
 
-  it("refuse what is none, and say why", () => {
+  it("are rejected with a reason if invalid", () => {
     for (const pattern of ["", "[a", "[", "a\\", "x".repeat(1025)]) {
       assert.throws(() => compileGlob(pattern), { code: "InvalidArgument" }, pattern);
     }
   });
 
-  it("fit what a search of all ways finds", () => {
+  it("agree with a brute-force matcher", () => {
     const letter = fc.constantFrom("a", "b", "/", "*", "**", "?");
     fc.assert(
       fc.property(fc.array(letter, { minLength: 1, maxLength: 7 }), path(), (parts, text) => {
@@ -84,7 +84,7 @@ describe("patterns of paths", () => {
     );
   });
 
-  it("take no longer for patterns that have many ways to fit", () => {
+  it("avoid exponential backtracking", () => {
     const pattern = `${"**a".repeat(300)}b/`;
     assert.equal(compileGlob(pattern)("a".repeat(4000)), false);
   });
@@ -95,14 +95,14 @@ function path(): fc.Arbitrary<string> {
   return fc.array(name, { minLength: 1, maxLength: 4 }).map((names) => names.join("/"));
 }
 
-/** By trying every way. */
+/** Matches by brute force. */
 function searched(pattern: string, text: string): boolean {
   const stars = pattern.replace(/\*\*+/g, "**");
   const target = stars.includes("/") ? text : text.slice(text.lastIndexOf("/") + 1);
   const match = (p: string, t: string, atStart: boolean, patternAtStart: boolean): boolean => {
     if (p === "") return t === "";
     if (p.startsWith("**/") && patternAtStart) {
-      // Nothing, at the start of a name, or all up to a slash.
+      // Match nothing at the start of a name, or everything up to a slash.
       if (atStart && match(p.slice(3), t, true, true)) return true;
       for (let i = 0; i < t.length; i++) {
         if (t[i] === "/" && match(p.slice(3), t.slice(i + 1), true, true)) return true;

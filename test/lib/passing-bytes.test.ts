@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { freePassing, markPassing } from "../../src/lib/passing-bytes.ts";
 
-describe("Bytes that pass through", () => {
+describe("transient buffers", () => {
   const size = 1024 * 1024;
 
-  it("lose their memory once they were marked and freed", () => {
+  it("release their memory when marked and freed", () => {
     const bytes = Buffer.alloc(size);
     markPassing(bytes);
     freePassing(bytes);
     assert.equal(bytes.buffer.byteLength, 0);
   });
 
-  it("keep it where they were not marked, or where others may have a part of it", () => {
+  it("keep their memory if unmarked or possibly shared", () => {
     const [unmarked, shared, seen] = [Buffer.alloc(size), Buffer.alloc(size), Buffer.alloc(size)];
     const part = shared.subarray(1);
     markPassing(part);

@@ -14,7 +14,7 @@ import { compare } from "./checkpointing/comparison.ts";
 import { scheduledMs } from "./checkpointing/world.ts";
 
 const id = (value: number) => value as LineageId;
-/** It has run for a second less what comes on top, and made 10 bytes, that nobody reads. */
+/** By default a job takes one second including overhead and writes 10 bytes that nobody reads. */
 const job = (
   of: number,
   parents: readonly number[] = [],
@@ -59,8 +59,8 @@ const graphs = fc
     ),
   );
 
-describe("the time of a recovery", () => {
-  it("is of the jobs that a plan would run", () => {
+describe("estimated recovery time", () => {
+  it("covers the jobs that a plan would run", () => {
     fc.assert(
       fc.property(graphs, (jobs) => {
         const nodes = [...jobs.values()].map(({ id: each, parents }) => ({
@@ -78,7 +78,7 @@ describe("the time of a recovery", () => {
     );
   });
 
-  it("is never less than it takes when no slot is idle while a job could run", () => {
+  it("is never less than the time of a greedy schedule", () => {
     fc.assert(
       fc.property(graphs, fc.integer({ min: 1, max: 5 }), (jobs, slots) => {
         const recovery = recoveryOf(jobs, [...jobs.keys()].at(-1)!);
@@ -89,20 +89,20 @@ describe("the time of a recovery", () => {
     );
   });
 
-  it("of a fan is by the slots, that of a chain is not", () => {
+  it("depends on the slot count for parallel jobs, but not for a chain", () => {
     const fan = jobsOf(job(1), job(2), job(3), job(4), job(5, [1, 2, 3, 4]));
     assert.equal(recoveryTimeMs(recoveryOf(fan, id(5)), 1), 5000);
     assert.equal(recoveryTimeMs(recoveryOf(fan, id(5)), 3), 3000);
     assert.equal(recoveryTimeMs(recoveryOf(chain(5), id(5)), 3), 5000);
   });
 
-  it("counts as endless behind more jobs than can be looked at", () => {
+  it("is infinite when there are too many ancestors to visit", () => {
     assert.equal(recoveryTimeMs(recoveryOf(chain(10_001), id(10_001)), 2), Infinity);
   });
 });
 
-describe("the choice of checkpoints", () => {
-  it("stores leaves, then what many read, and nothing that lies between", () => {
+describe("checkpoint selection", () => {
+  it("persists leaves, then hot outputs, and no other intermediates", () => {
     const jobs = jobsOf(
       job(1, [], { readers: 1 }),
       job(2, [1], { readers: 3 }),
@@ -113,7 +113,7 @@ describe("the choice of checkpoints", () => {
     assert.deepEqual(survey(jobs, { young: [3, 4, 2], urgent: 1 }).next, [1, 5, 6]);
   });
 
-  it("comes first to what makes a recovery too long, and cuts it where that costs least", () => {
+  it("handles overlong recoveries first and cuts them at the cheapest point", () => {
     const jobs = chain(11, (of) => ({ bytes: of === 7 || of === 9 ? 1 : 100 }));
     const { next, longest, beyondBound } = survey(jobs, { young: [11] });
     assert.deepEqual(next, [7]);
@@ -121,17 +121,17 @@ describe("the choice of checkpoints", () => {
     assert.equal(beyondBound, 1);
   });
 
-  it("stores what takes longer by itself than a recovery may", () => {
+  it("persists a job that alone exceeds the recovery bound", () => {
     const jobs = jobsOf(job(1, [], { bytes: 1, readers: 1 }), job(2, [1], { durationMs: 20_000 }));
     assert.deepEqual(survey(jobs, { young: [2] }).next, [2]);
   });
 
-  it("goes further back where an output between was deleted", () => {
+  it("moves upstream when an intermediate output was deleted", () => {
     const jobs = chain(11, (of) => (of > 5 ? { isStorable: false, bytes: 0 } : {}));
     assert.deepEqual(cheapestCut(jobs, id(11), { maxMs: 12_000, slots: 1 }), [5]);
   });
 
-  it("is what a job reads where too much is behind it to be looked at", () => {
+  it("picks a job's inputs when it has too many ancestors to visit", () => {
     const jobs = chain(11_000);
     jobs.set(id(11_001), job(11_001, [10_999, 11_000], { durationMs: undefined, bytes: 0 }));
     assert.deepEqual(cheapestCut(jobs, id(11_001), { maxMs: 10_000, slots: 1 }), [10_999, 11_000]);
@@ -165,7 +165,7 @@ describe("the choice of checkpoints", () => {
     );
   });
 
-  it("is the same in pieces as at once", () => {
+  it("gives the same result incrementally as in one pass", () => {
     fc.assert(
       fc.property(graphs, (jobs) => {
         const options = {
@@ -183,7 +183,7 @@ describe("the choice of checkpoints", () => {
     );
   });
 
-  it("holds the bound in made-up clusters with slow stores, with fewer bytes than others [slow]", () => {
+  it("meets the bound with a slow simulated UFS and writes less than other policies [slow]", () => {
     const [edge, all, , none] = compare({ seed: 1, worlds: 4, jobs: 60, maxMs: 20_000 });
     assert.equal(edge!.beyondBound, 0);
     assert(none!.beyondBound > 0, "without checkpoints it does not hold");

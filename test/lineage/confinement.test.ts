@@ -10,14 +10,14 @@ const job = {
 } as const;
 const user = { uid: 15_001, gid: 15_002 };
 
-describe("the confinement of a job", () => {
-  it("changes nothing where none is wanted", () => {
+describe("job confinement", () => {
+  it("changes nothing when disabled", () => {
     const { command, directory } = job;
     const environment = { PATH: "/mine", LD_PRELOAD: "it's", WEIR_IN_0: "/scratch/7/in/0/x" };
     assert.deepEqual(confined(job, "/scratch/7", {}), { command, directory, environment });
   });
 
-  it("lets no variable and no word of the job reach what runs with the rights of the worker", () => {
+  it("keeps job variables and arguments away from code with the worker's privileges", () => {
     const view = { paths: ["/usr"], network: false };
     for (const how of [{ user }, { user, view }]) {
       const { command, directory, environment } = confined(job, "/scratch/7", how);
@@ -35,7 +35,7 @@ describe("the confinement of a job", () => {
     }
   });
 
-  it("cuts the network off unless jobs are to reach it, and then shows where names are looked up", () => {
+  it("disables the network unless allowed, and then exposes the resolver configuration", () => {
     const words = (network: boolean) =>
       confined(job, "/scratch/7", { user, view: { paths: [], network } }).command;
     assert(words(false).includes("--net") && !words(true).includes("--net"));
@@ -51,13 +51,13 @@ describe("the confinement of a job", () => {
     );
   });
 
-  it("has a job be in its group before it begins", () => {
+  it("puts a job in its cgroup before it starts", () => {
     const { command } = inGroup(confined(job, "/scratch/7", {}), "/sys/fs/cgroup/weir/job-1");
     assert.deepEqual(command.slice(0, 2), ["/bin/sh", "-c"]);
     assert.deepEqual(command.slice(3), ["/sys/fs/cgroup/weir/job-1", ...job.command]);
   });
 
-  it("lets no variable have a program of the list run something else", () => {
+  it("blocks variables that make an allowed program run other code", () => {
     const sort = { path: "/usr/bin/sort", realPath: "/usr/bin/sort" };
     const programs = [sort.path];
     for (const name of ["LD_PRELOAD", "LD_LIBRARY_PATH", "LD_AUDIT", "GCONV_PATH"]) {
@@ -71,7 +71,7 @@ describe("the confinement of a job", () => {
     requirePermittedProgram(sort, { programs }, { LANG: "C", OLD_LD_X: "y" });
   });
 
-  it("goes by where a program lies, and by where its links lead", () => {
+  it("checks a program's location and its symlink targets", () => {
     const found = (path: string, realPath = path) => ({ path, realPath });
     const programs = ["/usr/bin/awk", "/opt/tools/**"];
     for (const allowed of [

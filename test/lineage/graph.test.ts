@@ -18,7 +18,7 @@ const node = (id: number, inputs: number[], outputs: number[]): LineageNode => (
   outputs: outputs as InodeId[],
 });
 
-describe("the graph of lineages", () => {
+describe("the lineage graph", () => {
   // 10 → (1) → 11, 12; 11 → (2) → 13; 12 → (3) → 14; 13, 14 → (4) → 15
   const diamond = buildGraph([
     node(4, [13, 14], [15]),
@@ -36,11 +36,11 @@ describe("the graph of lineages", () => {
     assert.deepEqual(descendantsOf(diamond, 4 as LineageId), []);
   });
 
-  it("puts every lineage behind those that make its inputs", () => {
+  it("sorts every lineage after the producers of its inputs", () => {
     assert.deepEqual(topologicalOrder(diamond), { order: [1, 2, 3, 4], cyclic: [] });
   });
 
-  it("finds cycles, also those of one lineage with itself", () => {
+  it("finds cycles, including self-loops", () => {
     assert.equal(wouldCycle(diamond, node(5, [15], [10])), true);
     assert.equal(wouldCycle(diamond, node(5, [15], [16])), false);
     assert.equal(wouldCycle(diamond, node(5, [16], [16])), true);

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { JobGroups } from "../../src/lineage/job-groups.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
-/** Directories with the files of a cgroup that the worker reads; the kernel makes all of them. */
+/** Creates a fake cgroup with the kernel-provided files that the worker reads. */
 async function madeUp(directory: string, controllers: string): Promise<string> {
   const group = join(directory, "weir");
   await mkdir(group);
@@ -15,7 +15,7 @@ async function madeUp(directory: string, controllers: string): Promise<string> {
 }
 
 describe("the control groups of jobs", () => {
-  it("hold a job to its limits, and tell which one has ended it", () =>
+  it("enforce limits and report which one killed a job", () =>
     withTempDir(async (directory) => {
       const above = await madeUp(directory, "cpuset cpu io memory pids\n");
       const groups = await JobGroups.open(above, "worker-1");
@@ -31,11 +31,11 @@ describe("the control groups of jobs", () => {
       assert.equal(await group.limitHit(), undefined);
       await writeFile(events, "oom 1\noom_kill 2\n");
       assert.match((await group.limitHit())!, /1048576 bytes/);
-      // As the kernel has it: only groups are in the way.
+      // In a real cgroup, only child groups prevent removal.
       for (const file of await readdir(group.path)) await rm(join(group.path, file));
     }));
 
-  it("end what a worker has left that was killed, and nothing of others", () =>
+  it("clean up only the leftovers of the killed worker", () =>
     withTempDir(async (directory) => {
       const above = await madeUp(directory, "cpu memory\n");
       const [own, foreign] = ["worker-1.job", "worker-11.job"].map((name) => join(above, name));
@@ -46,7 +46,7 @@ describe("the control groups of jobs", () => {
       assert.deepEqual(await readdir(foreign!), []);
     }));
 
-  it("are refused with the reason where the machine has none for us", () =>
+  it("fail with a reason when cgroups are unavailable", () =>
     withTempDir(async (directory) => {
       const wanted = { cpuMillis: 10 };
       const without = await JobGroups.open(join(directory, "weir"), "worker-1");

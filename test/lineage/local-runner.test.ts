@@ -30,7 +30,7 @@ describe("jobs as local processes", () => {
   const run = (argv: readonly string[], options?: AttemptOptions) =>
     attempt.run(new LocalRunner({ killGraceMs }), argv, options);
   const work = (name: string) => join(attempt.path, "work", name);
-  /** Whether a process whose id a job wrote down is still there. */
+  /** Returns whether the process whose id a job recorded is alive. */
   const isAlive = async (note: string) => {
     const pid = Number(await readFile(work(note), "utf8"));
     assert(pid > 1);
@@ -46,7 +46,7 @@ describe("jobs as local processes", () => {
     assert.fail("the process is still there");
   };
 
-  it("L2: are ended with all that they started, even what ignores SIGTERM", async () => {
+  it("L2: are killed with all descendants, even those that ignore SIGTERM", async () => {
     const script =
       'trap "" TERM; sh -c \'trap "" TERM; echo $$ > below; while :; do sleep 0.1; done\' & ' +
       "echo $$ > top; while :; do sleep 0.1; done";
@@ -69,19 +69,19 @@ describe("jobs as local processes", () => {
     );
   });
 
-  it("make regular files", async () => {
+  it("must produce regular files", async () => {
     await assert.rejects(run(shell('ln -s /etc/passwd "$WEIR_OUT_0"'), { outputs: 1 }), (thrown) =>
       hasCode(thrown, "JobFailed"),
     );
   });
 
-  it("are refused where nothing holds them to the limits that they ask for", async () => {
+  it("are rejected if their limits cannot be enforced", async () => {
     await assert.rejects(run(["true"], { memoryBytes: 2 ** 30 }), (thrown) =>
       hasCode(thrown, "NotSupported"),
     );
   });
 
-  it("may name the programs of a list alone, wherever a link to them lies", async () => {
+  it("may run only allowlisted programs, including through symlinks", async () => {
     const runner = new LocalRunner({ confinement: { programs: ["/usr/bin/s*t", "/bin/true"] } });
     const options = { inputs: ["b\na\n"], outputs: 1 };
     await attempt.run(runner, ["sort", "-o", "{out}", "{in}"], options);
@@ -97,8 +97,8 @@ describe("jobs as local processes", () => {
   });
 });
 
-describe("what belongs to the user of a job", () => {
-  it("is given away before the directory in which it lies", () => {
+describe("a file handed to a job's user", () => {
+  it("changes owner before its parent directory", () => {
     const directory = "/scratch/7/work";
     const files = {
       inputs: [{ path: "/scratch/7/in/0/x" }, { path: "/scratch/7/in/0/longer" }],
@@ -162,18 +162,18 @@ describe("jobs with a user of their own [needs: root]", () => {
       });
       await once(worker.stdout, "data");
       worker.kill("SIGKILL");
-      // It comes when nobody has its standard output any more.
+      // The event fires once no process holds the worker's stdout.
       await once(worker, "close");
     }
   });
 
-  it("see of files their own ones and what all may see", async () => {
+  it("see only their own and world-readable files", async () => {
     const { text } = await tell(
       `ls -d /root /home ${import.meta.dirname} /usr/bin; ls /; echo > /dev/null`,
     );
     assert.equal(text.match(/No such file/g)?.length, 3, text);
     assert.match(text, /^\/usr\/bin$/m);
-    // What the worker is to read is the job's, and nothing else.
+    // Only the files that the worker will read belong to the job.
     assert.equal((await stat(join(attempt.path, "out", "out-0"))).uid, 15_001);
   });
 });

@@ -15,7 +15,7 @@ const missing = (...inodes: number[]) => {
 };
 const files = (...inodes: number[]) => inodes as InodeId[];
 
-describe("the plan of a recovery", () => {
+describe("a recovery plan", () => {
   const chain = buildGraph([node(1, [10], [11]), node(2, [11], [12]), node(3, [12], [13])]);
 
   it("runs nothing when nothing is missing", () => {
@@ -40,14 +40,14 @@ describe("the plan of a recovery", () => {
     });
   });
 
-  it("does not rebuild what is missing behind an input that is there", () => {
+  it("does not rebuild missing ancestors of an available input", () => {
     assert.deepEqual(planRecovery(chain, files(13), missing(11, 13)), {
       ok: true,
       steps: [{ lineage: 3, after: [] }],
     });
   });
 
-  it("says which file cannot be made, and how it came to be needed", () => {
+  it("reports an unrecoverable file and why it is needed", () => {
     assert.deepEqual(planRecovery(chain, files(13), missing(10, 11, 12, 13)), {
       ok: false,
       inode: 10,
@@ -72,7 +72,7 @@ describe("the plan of a recovery", () => {
     });
   });
 
-  it("is the smallest set that works, as trying all sets shows", () => {
+  it("is minimal, as verified by brute force", () => {
     const lineages = fc.array(
       fc.record({
         inputs: fc.uniqueArray(fc.integer({ min: 0, max: 7 }), { maxLength: 3 }),

@@ -29,7 +29,7 @@ const zeros = { noise: 0, from: 0, length: 70_000 };
 const done: BytesResult = { kind: "ok", output: { kind: "done" } };
 const unknown: BytesResult = { kind: "unknown", code: "DeadlineExceeded" };
 
-/** Two seconds: longer than a name is known that is no more. */
+/** Two seconds: longer than a removed name stays cached. */
 const unitNs = 2_000_000_000n;
 
 const operation = (
@@ -62,17 +62,17 @@ function outputOf(content: Content | undefined): BytesOutput {
 const wrong = (...history: BytesOperation[]) =>
   checkBytes(history).map(({ explanation }) => explanation);
 
-describe("the checker of bytes", () => {
+describe("the file content checker", () => {
   const written = operation(write([one]), done, [0, 1]);
 
-  it("finds a wrong byte, and says where", () => {
+  it("reports a wrong byte and its offset", () => {
     const other = overwritten([one], 65_536, { noise: 2, from: 0, length: 1 });
     assert.deepEqual(wrong(written, operation(whole, bytes([one]), [2, 3])), []);
     const [why] = wrong(written, operation(whole, bytes(other), [2, 3]));
     assert.match(why!, /from 65536 on are others; and it never was so/);
   });
 
-  it("finds a tail of zeros that is missing, and zeros where none were written", () => {
+  it("detects missing trailing zeros and zeros that were never written", () => {
     const tail = operation(write([one, zeros]), done, [0, 1]);
     assert.match(
       wrong(tail, operation(whole, bytes([one]), [2, 3]))[0]!,
@@ -99,7 +99,7 @@ describe("the checker of bytes", () => {
     assert.deepEqual(wrong(written, removed, operation(whole, bytes(undefined), [4, 5])), []);
   });
 
-  it("lets a read that goes along with a change see either, but none go back behind another", () => {
+  it("allows a read concurrent with a change to see either state, but keeps reads monotonic", () => {
     const again = operation({ kind: "append", path, piece: two }, done, [10, 20]);
     const old = operation(whole, bytes([one]), [11, 12], 1);
     const fresh = operation(whole, bytes([one, two]), [13, 14], 2);
@@ -108,7 +108,7 @@ describe("the checker of bytes", () => {
     assert.equal(wrong(written, again, old, fresh, back).length, 1);
   });
 
-  it("lets others know a name for a second that is no more, and see what became of the file", () => {
+  it("allows other clients to reach a file through a stale name for one second", () => {
     const to = "/files/c0/f2";
     const renamed = operation({ kind: "rename", path, to }, done, [2, 3]);
     const longer = operation({ kind: "append", path: to, piece: two }, done, [3, 3]);
@@ -122,7 +122,7 @@ describe("the checker of bytes", () => {
     assert.equal(wrong(written, renamed, longer, read(0.9, 0)).length, 1, "the owner knows");
   });
 
-  it("lets a change of unknown outcome be there or not, and holds the file to what was seen then", () => {
+  it("allows either result for a change of unknown outcome until one is observed", () => {
     const doubtful = operation({ kind: "append", path, piece: two }, unknown, [10, 20]);
     for (const content of [[one], [one, two]]) {
       const seen = operation(settle, bytes(content), [30, 31]);
@@ -140,13 +140,13 @@ describe("the checker of bytes", () => {
     assert.match(wrong(written, doubtful, third)[0]!, /neither as before nor as after/);
   });
 
-  it("finds a change that took effect though it is said to have failed", () => {
+  it("detects a change that took effect although it was reported as failed", () => {
     const failed = { kind: "failed", code: "NoSpace" } as const;
     const refused = operation({ kind: "append", path, piece: two }, failed, [10, 20]);
     assert.equal(wrong(written, refused, operation(whole, bytes([one, two]), [30, 31])).length, 1);
   });
 
-  it("finds a rename in doubt that left both names, or none", () => {
+  it("detects a rename of unknown outcome that left both names or neither", () => {
     const to = "/files/c0/f2";
     const rename = operation({ kind: "rename", path, to }, unknown, [10, 20]);
     const looks = (source: Content | undefined, target: Content | undefined) =>
@@ -162,7 +162,7 @@ describe("the checker of bytes", () => {
     assert.equal(looks(undefined, undefined), 1);
   });
 
-  it("finds who is stuck, and what cannot be read in the end", () => {
+  it("detects stuck clients and files that are unreadable at the end", () => {
     const stuck = operation(whole, { kind: "stuck", waitedFor: "opening" }, [2, 3]);
     assert.deepEqual(wrong(written, stuck), ["it was stuck opening"]);
     const failed = { kind: "failed", code: "Lost" } as const;
@@ -170,7 +170,7 @@ describe("the checker of bytes", () => {
     assert.equal(wrong(written, operation(whole, failed, [4, 5], lastReader)).length, 1);
   });
 
-  it("accepts what clients see of files that are as they should be, whatever is in doubt [slow]", () => {
+  it("accepts correct histories with any unknown outcomes [slow]", () => {
     fc.assert(
       fc.property(fc.nat(), (seed) => {
         const { history } = soundRun(seed);
@@ -197,7 +197,10 @@ describe("the checker of bytes", () => {
   });
 });
 
-/** Clients that take turns on files in memory; one change in five has an unknown outcome, and may come late. */
+/**
+ * Simulates clients taking turns on in-memory files. One change in five has an unknown outcome and
+ * may apply late.
+ */
 function soundRun(seed: number): { history: BytesOperation[]; files: Map<string, Content> } {
   const random = seededRandom(seed);
   const files = new Map<string, Content>();
@@ -227,7 +230,7 @@ function performIn(
   { random, late }: { random: Random; late: (() => void)[] },
 ): BytesResult {
   if (input.kind === "read" || input.kind === "settle") {
-    // What was in doubt happens now, or never.
+    // Changes of unknown outcome apply now or never.
     if (input.kind === "settle") for (const change of late.splice(0)) change();
     const content = files.get(input.path);
     if (input.kind === "settle" || content === undefined) return bytes(content);

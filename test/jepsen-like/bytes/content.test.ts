@@ -15,7 +15,7 @@ const pieces = fc.record({ noise: fc.nat(3), from: fc.nat(2_000_000), length: le
 const contents = fc.array(pieces, { maxLength: 4 });
 
 describe("the content of files in fault runs", () => {
-  it("is the same bytes, whether pieces are changed or the bytes [slow]", () => {
+  it("is the same whether changes are applied to pieces or to raw bytes [slow]", () => {
     fc.assert(
       fc.property(contents, pieces, fc.nat(1_500_000), (content: Content, piece, at) => {
         const bytes = bytesOf(content);
@@ -36,7 +36,7 @@ describe("the content of files in fault runs", () => {
     );
   });
 
-  it("differs from noise to noise, and from place to place", () => {
+  it("differs between seeds and between offsets", () => {
     const checksums = [1, 2, 65].flatMap((noise) =>
       [0, 1, 65_536, 1_048_576].map(
         (from) => checksumsOf(bytesOf([{ noise, from, length: 1000 }]))[0],

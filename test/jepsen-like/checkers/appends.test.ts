@@ -4,7 +4,7 @@ import type { Transaction } from "../../../jepsen-like/checkers/transactions.ts"
 
 type Part = readonly ["append" | "read", string, ...string[]];
 
-/** Called and returned at the times given; without the second nobody heard of it. */
+/** Builds a transaction from call and return times. No return time means an unknown outcome. */
 function transaction(
   client: number,
   [called, returned]: readonly [number, number?],
@@ -21,8 +21,8 @@ function transaction(
 
 const found = (...history: Transaction[]) => checkAppends(history).map(({ name }) => name);
 
-describe("the order of appends", () => {
-  it("accepts what one order explains", () => {
+describe("the list-append checker", () => {
+  it("accepts a history that one serial order explains", () => {
     assert.deepEqual(found(), []);
     assert.deepEqual(
       found(
@@ -35,7 +35,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("lets what nobody heard of take effect late or never", () => {
+  it("allows a transaction of unknown outcome to apply late or never", () => {
     const lost = transaction(0, [0], ["append", "x", "1"]);
     const empty = transaction(1, [5, 6], ["read", "x"]);
     assert.deepEqual(found(lost, empty), []);
@@ -50,7 +50,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("names G0: two lists have the appends of two transactions in opposite orders", () => {
+  it("reports G0: two lists order the appends of two transactions differently", () => {
     const history = [
       transaction(0, [0, 10], ["append", "x", "1"], ["append", "y", "1"]),
       transaction(1, [0, 10], ["append", "x", "2"], ["append", "y", "2"]),
@@ -60,7 +60,7 @@ describe("the order of appends", () => {
     assert.deepEqual(checkAppends(history)[0]!.transactions.length, 2);
   });
 
-  it("names G0 against the clock: an append got in front of one that had returned", () => {
+  it("reports real-time G0: an append precedes one that had already returned", () => {
     assert.deepEqual(
       found(
         transaction(0, [0, 1], ["append", "x", "1"]),
@@ -71,7 +71,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("names G1a, G1b and G1c: reads of what failed, of a half, and in a circle", () => {
+  it("reports G1a, G1b and G1c: aborted reads, intermediate reads and circular information flow", () => {
     const failed = { ...transaction(0, [0, 1], ["append", "x", "1"]), outcome: "failed" } as const;
     assert.deepEqual(found(failed, transaction(1, [2, 3], ["read", "x", "1"])), ["G1a"]);
     assert.deepEqual(
@@ -79,7 +79,7 @@ describe("the order of appends", () => {
         transaction(0, [0, 9], ["append", "x", "1", "2"]),
         transaction(1, [2, 3], ["read", "x", "1"]),
       ),
-      // What it saw of the half it also did not see of the rest.
+      // The intermediate read also misses the rest of the transaction.
       ["G1b", "G-single"],
     );
     assert.deepEqual(
@@ -91,7 +91,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("names G-single: a stale read, a lost append, and a read of two moments", () => {
+  it("reports G-single: a stale read, a lost append and read skew", () => {
     const one = transaction(0, [0, 1], ["append", "x", "1"]);
     assert.deepEqual(found(one, transaction(1, [2, 3], ["read", "x"])), ["G-single-realtime"]);
     const both = transaction(0, [0, 9], ["append", "x", "1"], ["append", "y", "1"]);
@@ -100,7 +100,7 @@ describe("the order of appends", () => {
     ]);
   });
 
-  it("names G2: two transactions that each did not see the other", () => {
+  it("reports G2: two transactions that miss each other's writes", () => {
     assert.deepEqual(
       found(
         transaction(0, [0, 9], ["read", "x"], ["append", "y", "1"]),
@@ -110,7 +110,7 @@ describe("the order of appends", () => {
     );
   });
 
-  it("refuses reads that no versions explain, and a client that sees less than before", () => {
+  it("rejects reads that match no version order, and non-monotonic reads", () => {
     const all = transaction(0, [0, 99], ["append", "x", "1"], ["append", "x", "2"]);
     const lists = [
       { read: ["3"], name: "garbage" },

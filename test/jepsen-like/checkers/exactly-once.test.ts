@@ -24,8 +24,8 @@ const see = (at: number, isTurned: boolean) =>
 const validationErrors = (...history: Parameters<typeof checkExactlyOnce>[0]) =>
   checkExactlyOnce(history).map(({ explanation }) => explanation);
 
-describe("the checker of exactly once", () => {
-  it("accepts one answer for all sendings, and lost ones among them", () => {
+describe("the exactly-once checker", () => {
+  it("accepts identical responses to all retries, even if some are lost", () => {
     assert.deepEqual(
       validationErrors(turn(1, 0, "?"), turn(1, 2, 50), turn(1, 4, 50), see(6, true)),
       [],
@@ -33,7 +33,7 @@ describe("the checker of exactly once", () => {
     assert.deepEqual(validationErrors(turn(1, 0, 50), turn(2, 2, 51), see(6, false)), []);
   });
 
-  it("says nothing of a pair after a request without any answer", () => {
+  it("does not judge a pair after a request that got no response", () => {
     for (const isTurned of [true, false]) {
       assert.deepEqual(validationErrors(turn(1, 0, "?"), see(2, isTurned)), []);
     }
@@ -48,7 +48,7 @@ describe("the checker of exactly once", () => {
     );
   });
 
-  it("refuses that a session is forgotten which is in use", () => {
+  it("rejects the expiry of a session in use", () => {
     const lateMs = sessionTimeoutMs * 1e6;
     assert.match(
       validationErrors(turn(1, 0, 50), turn(2, 2, "SessionExpired"))[0]!,
@@ -58,7 +58,7 @@ describe("the checker of exactly once", () => {
     assert.deepEqual(validationErrors(turn(1, 0, "SessionExpired")), []);
   });
 
-  it("refuses one position for two requests", () => {
+  it("rejects two requests at one log position", () => {
     assert.match(validationErrors(turn(1, 0, 50), turn(2, 2, 50))[0]!, /position 50/);
   });
 });

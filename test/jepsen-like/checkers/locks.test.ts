@@ -13,7 +13,7 @@ const exclusive: WantedLock = {
 };
 const done: LocksOutput = { kind: "done" };
 
-/** Locked at a time, and unlocked at another one, each of which takes 1. */
+/** Builds a lock and an unlock operation, each taking one time unit. */
 function stay(
   hold: string,
   [from, to]: readonly [number, number],
@@ -29,8 +29,8 @@ function stay(
 
 const isRight = (...stays: ReturnType<typeof stay>[]) => checkLocks(stays.flat()).length === 0;
 
-describe("the checker of locks", () => {
-  it("accepts one after the other, readers together, and other bytes", () => {
+describe("the lock checker", () => {
+  it("accepts sequential holders, concurrent readers and disjoint ranges", () => {
     assert(isRight(stay("1", [0, 5]), stay("2", [5, 9])));
     const shared = { isExclusive: false };
     assert(isRight(stay("1", [0, 5], shared), stay("2", [1, 9], shared)));
@@ -38,13 +38,13 @@ describe("the checker of locks", () => {
     assert(isRight(stay("1", [0, 5]), stay("2", [1, 9], { family: "flock" })));
   });
 
-  it("refuses two at a time", () => {
+  it("rejects two conflicting holders", () => {
     assert(!isRight(stay("1", [0, 5]), stay("2", [2, 9])));
     assert(!isRight(stay("1", [0, 9]), stay("2", [2, 4])));
     assert(!isRight(stay("1", [0, 5]), stay("2", [2, 9], { isExclusive: false, from: 9, to: 20 })));
   });
 
-  it("takes a lock for held no longer than its session did something", () => {
+  it("treats a lock as held only until its session's last activity", () => {
     assert(isRight(stay("1", [0, 5], { end: "SessionExpired" }), stay("2", [2, 9])));
   });
 });

@@ -1,7 +1,10 @@
-/** Operations of histories that are written by hand, in short. */
+/** Shorthand for operations in hand-written histories. */
 import type { Operation } from "../../../jepsen-like/history.ts";
 
-/** `[called, returned]`; an output of a string is the code of a failure, or of an unknown outcome behind a `?`. */
+/**
+ * Builds an operation over `[called, returned]`. A string output is an error code; a leading `?`
+ * marks an unknown outcome.
+ */
 export function operation<Input, Output extends object>(
   client: number,
   [called, returned]: readonly [number, number],

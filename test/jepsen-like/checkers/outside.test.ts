@@ -30,7 +30,7 @@ describe("the checker of outside writes", () => {
   const ours: Step = [0, "append"];
   const theirs: Step = [outsider, "append"];
 
-  it("wants both versions, under the name or in a conflict copy", () => {
+  it("requires both versions, under the name or in a conflict copy", () => {
     assert.match(judge([ours, theirs], { "/d/shared": "0\n" }), /"1" is lost/);
     assert.match(judge([ours, theirs], { "/d/shared": "1\n", "/d/own": "0\n" }), /"0" is lost/);
     assert.equal(judge([ours, theirs], { "/d/shared": "1\n", "/d/shared.conflict-3": "0\n" }), "");

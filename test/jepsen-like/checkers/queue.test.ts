@@ -22,8 +22,8 @@ const look = (place: string, ...elements: string[]) =>
 const validationErrors = (...history: Parameters<typeof checkQueue>[0]) =>
   checkQueue(history).map(({ explanation }) => explanation);
 
-describe("the checker of the queue", () => {
-  it("accepts one taker, and what nobody heard of on either side", () => {
+describe("the queue checker", () => {
+  it("accepts a single consumer, and enqueues or dequeues of unknown outcome", () => {
     assert.deepEqual(
       validationErrors(put([0, 1]), take(1, [2, 3]), look("waiting"), look("taken-1", "e")),
       [],
@@ -38,7 +38,7 @@ describe("the checker of the queue", () => {
     }
   });
 
-  it("refuses two takers, a loss, two places, a wrong place, and what nobody put", () => {
+  it("rejects items that are taken twice, lost, duplicated, misplaced or never enqueued", () => {
     assert.match(
       validationErrors(put([0, 1]), take(1, [2, 3]), take(2, [2, 3]))[0]!,
       /by 2 clients/,

@@ -14,17 +14,17 @@ const read = (client: number, output: string | readonly string[], version = 1) =
   );
 const isRight = (of: ReturnType<typeof read>) => checkRebuilt([of]).length === 0;
 
-describe("the checker of files that are made again", () => {
-  it("accepts the whole file, and a failure while something is broken", () => {
+describe("the checker of recomputed files", () => {
+  it("accepts a complete file, and a failure during a fault", () => {
     assert(isRight(read(0, ["a", "b"])) && isRight(read(0, "Lost")) && isRight(read(0, "?")));
   });
 
-  it("refuses a half, a double, what is gone, and what stays lost when all is healed", () => {
+  it("rejects partial, doubled and missing files, and files still lost after healing", () => {
     for (const lines of [["a"], [], ["a", "b", "b"]]) assert(!isRight(read(0, lines)));
     assert(!isRight(read(0, "NotFound")) && !isRight(read(-1, "Lost")));
   });
 
-  it("refuses a file of which a second attempt made another version", () => {
+  it("rejects a second version produced by a second attempt", () => {
     const first = read(0, ["a", "b"]);
     assert.deepEqual(checkRebuilt([first, read(1, ["a", "b"])]), []);
     assert.equal(checkRebuilt([first, read(1, ["a", "b"], 2)]).length, 1);

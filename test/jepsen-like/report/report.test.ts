@@ -18,9 +18,9 @@ const fault = (kind: string, from: number, to: number): InflictedFault => ({
 const isWrite = () => true;
 
 describe("the report of a fault run", () => {
-  it("says for each kind of fault how long no write was acknowledged", () => {
+  it("shows the write downtime for each kind of fault", () => {
     const history = [0, 10, 110, 120, 150, 160, 460, 470].map((end) => at(0, end, end));
-    // The last look comes late, and says nothing.
+    // The late final read does not count.
     history.push(at(-1, 9000, 9000));
     const faults = [fault("kill", 15, 100), fault("kill", 155, 200), fault("stop", 125, 130)];
     faults.push(fault("kill", 480, 490));
@@ -28,13 +28,13 @@ describe("the report of a fault run", () => {
       { kind: "kill", faults: 2, p50Ms: 100, p99Ms: 300, longestMs: 300 },
       { kind: "stop", faults: 1, p50Ms: 30, p99Ms: 30, longestMs: 30 },
     ]);
-    // Failures are no answers, and after the last write nobody may have asked any more.
+    // Failures are not acknowledgements, and the time after the last write may simply be idle.
     const failed = [at(0, 0, 1), at(0, 20, 21, "Unavailable"), at(0, 50, 51)];
     assert.equal(unavailabilityOf({ history: failed, faults, isWrite })[0]!.longestMs, 50);
     assert.deepEqual(unavailabilityOf({ history: failed.slice(0, 1), faults, isWrite }), []);
   });
 
-  it("has hostile names as data alone", () => {
+  it("escapes malicious names", () => {
     const hostile = `</script><img src=x onerror="alert(1)"><!--<script>{{data}}$&`;
     const history = [at(0, 0, 5, {}, hostile)];
     const run = {
@@ -51,7 +51,7 @@ describe("the report of a fault run", () => {
     for (const plot of [latencyPlot(run), ratePlot(run)]) assert(!plot.includes("<img"));
   });
 
-  it("thins a long history, but not what is wrong and what was not answered", () => {
+  it("samples a long history but keeps violations and unanswered operations", () => {
     const history: ShownOperation[] = Array.from({ length: 5000 }, (_, i) =>
       at(i % 5, i, i + 3, i % 1000 === 7 ? "?" : {}),
     );
@@ -63,7 +63,7 @@ describe("the report of a fault run", () => {
     assert.equal(barsOf(history, wrong, 5000).length, 5000);
   });
 
-  it("puts what a client did at the same time into rows", () => {
+  it("puts a client's concurrent operations in separate rows", () => {
     const bars = barsOf([at(0, 0, 9), at(0, 1, 3), at(0, 4, 5), at(1, 1, 2)], new Set());
     assert.deepEqual(
       bars.map(({ client, row }) => [client, row]),
@@ -76,7 +76,7 @@ describe("the report of a fault run", () => {
     );
   });
 
-  it("draws runs that have nothing, one moment or holes", () => {
+  it("draws runs that are empty, instantaneous or have gaps", () => {
     for (const history of [[], [at(0, 0, 0)], [at(0, 0, 1), at(0, 9000, 9001, "?")]]) {
       for (const plot of [latencyPlot, ratePlot]) {
         const svg = plot({ history, faults: [fault("kill", 0, 1)] });

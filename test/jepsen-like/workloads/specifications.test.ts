@@ -28,8 +28,8 @@ function oneByOne<Input, Output extends object>(
   return steps.map(([input, output], i) => operation(0, [2 * i, 2 * i + 1], input, output));
 }
 
-describe("what workloads expect of their objects", () => {
-  it("register: one value, exchanged by who knows it", () => {
+describe("workload specifications", () => {
+  it("register: compare-and-set requires the current value", () => {
     const isRight = (...steps: readonly (readonly [RegisterInput, RegisterOutput | string])[]) =>
       checkLinearizable(registerSpecification, oneByOne(...steps)) === undefined;
     const create = { kind: "create", value: "1" } as const;
@@ -57,7 +57,7 @@ describe("what workloads expect of their objects", () => {
     assert(!isRight([move, done], [move, done]));
   });
 
-  it("mounts: a store is at one name, and a name has one store", () => {
+  it("mounts: names and UFSs map one to one", () => {
     const isRight = (...steps: readonly (readonly [MountsInput, MountsOutput | string])[]) =>
       checkLinearizable(mountsSpecification, oneByOne(...steps)) === undefined;
     const mount = (name: string, store: string) => ({ kind: "mount", name, store }) as const;

@@ -8,8 +8,8 @@ import {
   chunkChecksumsOf,
 } from "../../../src/lib/codec/chunk-checksums.ts";
 
-describe("sums of units", () => {
-  it("make up the crc32 of all bytes, of any length", () => {
+describe("chunk checksums", () => {
+  it("combine into the CRC-32 of the whole input, for any length", () => {
     for (const length of [0, 1, unitBytes - 1, unitBytes, unitBytes + 1, 7 * unitBytes, 500_000]) {
       const bytes = randomBytes(length);
       const checksums = chunkChecksumsOf(bytes);
@@ -19,13 +19,13 @@ describe("sums of units", () => {
     }
   });
 
-  it("are taken from who knows them", () => {
+  it("are reused when already known", () => {
     const [bytes, others] = [randomBytes(3 * unitBytes), randomBytes(3 * unitBytes)];
     rememberChunkChecksums(bytes, chunkChecksumsOf(others));
     assert.equal(bufferChecksumOf(bytes), crc32(others));
   });
 
-  it("are not taken for those of other bytes that come in the same buffer", () => {
+  it("are not reused for other bytes in the same buffer", () => {
     const buffer = randomBytes(2 * unitBytes);
     const before = [bufferChecksumOf(buffer), ...chunkChecksumsOf(buffer)];
     buffer.fill(7);

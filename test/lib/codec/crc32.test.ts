@@ -3,8 +3,8 @@ import { randomBytes } from "node:crypto";
 import { crc32 as zlibs } from "node:zlib";
 import { crc32, crc32c, portableCrc32c } from "../../../src/lib/codec/crc32.ts";
 
-describe("sums of bytes", () => {
-  it("are those of the specifications", () => {
+describe("CRC checksums", () => {
+  it("match the specifications", () => {
     const digits = Buffer.from("123456789");
     assert.equal(crc32(digits), 0xcbf43926);
     for (const sum of [crc32c, portableCrc32c]) {
@@ -14,7 +14,7 @@ describe("sums of bytes", () => {
     }
   });
 
-  it("are zlib's for any length and place in memory, also of bytes in pieces", () => {
+  it("match zlib for any length and alignment, also incrementally", () => {
     const memory = randomBytes(70_000);
     for (const length of [0, 1, 511, 512, 513, 4096, 65_537]) {
       for (const start of [0, 1, 7]) {

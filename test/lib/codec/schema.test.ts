@@ -58,7 +58,7 @@ const sampleValue: fc.Arbitrary<Infer<typeof sample>> = fc.record(
   { noNullPrototype: true },
 );
 
-/** What the general codec makes of bytes: the value, or what is wrong with them. */
+/** Returns the decoded value or the decoding error. */
 function outcomeOf(read: () => unknown): unknown {
   try {
     return { value: read() };
@@ -84,7 +84,7 @@ const number = fc.oneof(
   fc.nat(300),
   fc.constantFrom(0x7f, 0x80, 0xff, 0x100, 0xffff, 0x10000, 2 ** 31, 2 ** 32 - 1, 2 ** 32),
 );
-/** Of all forms of fields, present and absent, short and long. */
+/** Covers all field forms: present, absent, short and long. */
 const broad = struct({
   count: unsigned(),
   shift: signed,
@@ -143,7 +143,7 @@ const broadValue = fc.record({
 });
 
 describe("schema", () => {
-  it("writes the bytes of the general codec, and reads them as it does [slow]", () => {
+  it("encodes and decodes exactly like the generic codec [slow]", () => {
     fc.assert(
       fc.property(broadValue, (value) => {
         const encoded = encode(broad, value);
@@ -154,7 +154,7 @@ describe("schema", () => {
     );
   });
 
-  it("makes of any damage to a message what the general codec makes of it [slow]", () => {
+  it("handles corrupt messages exactly like the generic codec [slow]", () => {
     const damage = fc.tuple(fc.nat(), fc.nat(255), fc.nat(3));
     fc.assert(
       fc.property(broadValue, damage, (value, [place, octet, cut]) => {
@@ -170,7 +170,7 @@ describe("schema", () => {
     );
   });
 
-  it("hands out bytes that later messages do not touch, however long they are", () => {
+  it("returns buffers of any size that later messages do not overwrite", () => {
     const kept: [Buffer, string][] = [];
     for (let i = 0; i < 400; i++) {
       const of = String(i).repeat(1 + ((i * i) % 3000));
@@ -183,7 +183,7 @@ describe("schema", () => {
     }
   });
 
-  it("weighs a value by what it holds", () => {
+  it("estimates a value's size from its contents", () => {
     const short = broad.weigh({ ...fc.sample(broadValue, 1)[0]!, path: "" });
     assert.ok(short > 0);
     const names = list(name);
@@ -191,7 +191,7 @@ describe("schema", () => {
     assert.ok(names.weigh(Array.from({ length: 1000 }, () => "a")) >= 8000);
   });
 
-  it("returns every value that it encoded", () => {
+  it("round-trips every value", () => {
     fc.assert(
       fc.property(sampleValue, (value) => {
         const decoded = decode(sample, encode(sample, value), "sample");
@@ -212,7 +212,7 @@ describe("schema", () => {
     assert.deepEqual(decode(older, encode(newer, { a: 7, b: "x" }), "value"), { a: 7 });
   });
 
-  it("names also what JSON does not know", () => {
+  it("describes values that JSON cannot represent", () => {
     const hostile = new Packr({ moreTypes: true }).pack([1, [new BigInt64Array([5n])]]);
     assert.throws(
       () => decode(struct({ count: unsigned() }), hostile, "message"),
@@ -220,7 +220,7 @@ describe("schema", () => {
     );
   });
 
-  it("names the place of a field of the wrong type", () => {
+  it("reports the path of a field with the wrong type", () => {
     const wrong = encode(struct({ inner: struct({ a: text }) }), { inner: { a: "no number" } });
     assert.throws(
       () => decode(struct({ inner: struct({ a: unsigned() }) }), wrong, "request"),
@@ -267,7 +267,7 @@ describe("schema", () => {
     }
   });
 
-  it("writes no number that it could not read again", () => {
+  it("refuses to encode numbers that it cannot decode", () => {
     const unfitNumbers = [2 ** 53, 2 ** 60, -(2 ** 53), 0.5, Number.NaN, Number.POSITIVE_INFINITY];
     const sent = struct({ count: unsigned(), delta: signed, others: list(unsigned()) });
     const good = { count: 1, delta: -1, others: [2] };
@@ -292,8 +292,8 @@ describe("schema", () => {
     assert.deepEqual(decode(sent, encode(sent, extreme), "sent"), extreme);
   });
 
-  it("reads the text that it would write again", () => {
-    // Half a pair of surrogates as three bytes, which no UTF-8 has.
+  it("decodes text to a form that round-trips", () => {
+    // A lone surrogate encoded as three bytes, which is invalid UTF-8.
     const half = Buffer.from([0x92, 0x01, 0xa4, 0xed, 0xa0, 0x80, 0x78]);
     for (const start of [half, encode(text, "\ud800"), encode(text, `\ud800${"x".repeat(300)}`)]) {
       const first = decode(text, start, "text");

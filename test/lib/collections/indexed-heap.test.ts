@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { IndexedHeap } from "../../../src/lib/collections/indexed-heap.ts";
 
-describe("ranking", () => {
-  it("has its items in the order of their ranks, the earlier one first of two, whatever was set and deleted", () => {
+describe("indexed heap", () => {
+  it("orders items by rank, then by age, after any sets and deletes", () => {
     const item = fc.nat(20);
     const step = fc.oneof(
       fc.record({ item, rank: fc.integer({ min: -5, max: 5 }) }),
@@ -33,7 +33,7 @@ describe("ranking", () => {
     );
   });
 
-  it("looks at no more than it is asked for [slow]", () => {
+  it("visits only as many items as requested [slow]", () => {
     const ranking = new IndexedHeap<number>();
     for (let item = 0; item < 100_000; item++) ranking.set(item, (item * 7919) % 100_003);
     const first: number[] = [];

@@ -7,7 +7,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { writeSecret } from "../../support/secrets.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
-describe("The secret of a cluster", () => {
+describe("the cluster secret", () => {
   const refused = (path: string, why: RegExp) =>
     assert.throws(
       () => readClusterSecret(path),
@@ -18,7 +18,7 @@ describe("The secret of a cluster", () => {
       },
     );
 
-  it("is the text of its file, and shows nothing of itself", () =>
+  it("is read from its file and never printed", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "secret");
       const text = await writeSecret(path);
@@ -28,7 +28,7 @@ describe("The secret of a cluster", () => {
       assert(!JSON.stringify({ secret }).includes(text));
     }));
 
-  it("is refused with the cure when others may read it, when it is short, long or missing", () =>
+  it("is rejected with a hint if readable by others, too short, too long or missing", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "secret");
       refused(path, /^Cannot use "security.secretFile" "[^"]*": no such file or directory$/);

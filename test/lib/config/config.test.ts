@@ -21,7 +21,7 @@ describe("config", () => {
     assert.throws(() => load("master: { tikMs: 1 }"), /"master.tikMs" is not a configuration key/);
   });
 
-  it("names the key, the value and what would be right", () => {
+  it("reports the key, the invalid value and the expected form", () => {
     assert.throws(() => load("master: { tickMs: 0 }"), /"master.tickMs" is 0: .*>=1/);
     assert.throws(() => load("master: { electionTicks: 4 }"), /expected at least 3 × master.heart/);
     for (const url of ["nats://", "host:4222", "nats://a b:1", "tls://u:%zz@host"]) {
@@ -33,7 +33,7 @@ describe("config", () => {
     assert.equal(load('nats: { urls: ["tls://u:a%2Fb@[::1]:4222"] }').nats.urls.length, 1);
   });
 
-  it("wants a superuser where uid 0 is none", () => {
+  it("requires a superuser when uid 0 is not one", () => {
     assert.throws(() => load("security: { squash: root }"), /expected another superuser/);
     assert.equal(load("security: { squash: root, supergroup: 4 }").security.supergroup, 4);
     assert.equal(load("security: { squash: root, superusers: [0, 7] }").security.squash, "root");

@@ -4,8 +4,8 @@ import { settingsOfMasters, settingsOfOptions } from "../../../src/lib/config/mo
 
 const configOf = (options: string) => loadConfig({ flags: settingsOfOptions(options) });
 
-describe("options of a mount", () => {
-  it("are values of the configuration, the later ones before the earlier", () => {
+describe("mount options", () => {
+  it("set configuration values, and later ones win", () => {
     const { fuse, client } = configOf(
       'rw,ro,allow_other,subdir="/a,b",uid=1000,gid=0,cache=0.5,passthrough=off,locks=mount,write_type=THROUGH,read_type=NO_CACHE,noexec',
     );
@@ -17,19 +17,19 @@ describe("options of a mount", () => {
     assert.deepEqual([client.writeType, client.readType], ["THROUGH", "NO_CACHE"]);
   });
 
-  it("give the sizes of caches, that of bytes in MiB", () => {
+  it("set cache sizes, with the data cache in MiB", () => {
     const { client } = configOf("cache_entries=5000,read_ahead=0.5");
     assert.deepEqual([client.cacheEntries, client.readAheadBytes], [5000, 512 * 1024]);
     assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
   });
 
-  it("may be those that /etc/fstab has for others, which mean nothing here", () => {
+  it("may include generic fstab options, which are ignored", () => {
     const others =
       "defaults,_netdev,nofail,noauto,x-systemd.automount,comment=ours,nosuid,user=ann";
     assert.deepEqual(settingsOfOptions(others), {});
   });
 
-  it("are refused by name with those that there are, unless one is to be sloppy", () => {
+  it("are rejected with a list of valid ones if unknown, except in sloppy mode", () => {
     for (const wrong of ["sync", "ro=1", "uid", "constructor", "subdirs=/a"]) {
       assert.throws(
         () => settingsOfOptions(`rw,${wrong}`),
@@ -46,7 +46,7 @@ describe("options of a mount", () => {
 });
 
 describe("masters as the source of a mount", () => {
-  it("are all that is said of a cluster, with a nats-server beside each", () => {
+  it("define the whole cluster, with a nats-server on each host", () => {
     const { masters, nats } = loadConfig({ flags: settingsOfMasters("a:7,b,[::1]:8") });
     assert.deepEqual(
       masters.map(({ host, rpcPort }) => [host, rpcPort]),
@@ -59,7 +59,7 @@ describe("masters as the source of a mount", () => {
     assert.deepEqual(nats.urls, ["nats://a:4222", "nats://b:4222", "nats://[::1]:4222"]);
   });
 
-  it("are told from a mistyped path", () => {
+  it("are distinguished from a mistyped path", () => {
     assert.throws(() => settingsOfMasters("a/b"), /expected a configuration file or masters/);
   });
 });

@@ -9,7 +9,7 @@ import { withTempDir } from "../../support/temp-dir.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import { openGuarded, type TierFile, untilFree } from "../../../src/lib/os/guarded-file.ts";
 
-/** A call whose end is up to the test. */
+/** Returns a call that completes when the test releases it. */
 function gate() {
   let open: (value: number) => void = () => undefined;
   const opened = new Promise<number>((resolve) => {
@@ -21,8 +21,8 @@ function gate() {
 const hangs = (call: Promise<unknown>) =>
   assert.rejects(call, (error) => hasCode(error, "Unavailable"));
 
-describe("calls to a disk", () => {
-  it("are few at once, also those that wait for each other", async () => {
+describe("disk calls", () => {
+  it("have bounded concurrency, even when they wait for each other", async () => {
     const calls = new DiskCalls("/d", { callMs: 60_000, maxAtOnce: 2 });
     let [now, max] = [0, 0];
     const call = async () => {
@@ -34,7 +34,7 @@ describe("calls to a disk", () => {
     assert.equal(max, 2);
   });
 
-  it("all end when one hangs, and none begins until all of them came back", async () => {
+  it("all fail when one hangs, and none starts until all have returned", async () => {
     const calls = new DiskCalls("/d", { callMs: 30, maxAtOnce: 2 });
     const [first, second] = [gate(), gate()];
     let begun = 0;
@@ -59,9 +59,9 @@ describe("calls to a disk", () => {
     assert.equal(await next(), 1);
   });
 
-  it("have their memory until they come back: nothing else is put into it", async () => {
+  it("own their buffers until they return", async () => {
     await withTempDir(async (directory) => {
-      // Who reads a pipe waits for what somebody writes.
+      // Reading a pipe blocks until data is written.
       const path = join(directory, "pipe");
       execFileSync("mkfifo", [path]);
       const calls = new DiskCalls(directory, { callMs: 100, maxAtOnce: 3 });
@@ -81,7 +81,7 @@ describe("calls to a disk", () => {
     });
   });
 
-  it("that hangs are no sign of damage", async () => {
+  it("that hang are not reported as corruption", async () => {
     const calls = new DiskCalls("/d", { callMs: 20, maxAtOnce: 3 });
     const { open, call } = gate();
     const read = () => calls.run(() => call().then((bytesRead) => ({ bytesRead })));
@@ -89,7 +89,7 @@ describe("calls to a disk", () => {
     open(0);
   });
 
-  it("may take longer where they sync", async () => {
+  it("have a longer timeout for syncs", async () => {
     const calls = new DiskCalls("/d", { callMs: 20, maxAtOnce: 3 });
     const { open, call } = gate();
     const syncing = calls.run(call, { syncs: true });

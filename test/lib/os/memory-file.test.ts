@@ -16,7 +16,7 @@ describe("a file in memory", () => {
 
   afterEach(() => rm(directory, { recursive: true, force: true }));
 
-  it("is made for its owner alone, written and closed before anybody else has a turn", async () => {
+  it("is created owner-only, written and closed synchronously", async () => {
     const file = new MemoryFile(path, "w+");
     const { fd } = file;
     const calls = [file.write(Buffer.from("-ab"), 1, 2, 0), file.writev([Buffer.from("c")], 2)];
@@ -28,7 +28,7 @@ describe("a file in memory", () => {
   });
 
   for (const size of [0, smallFileBytes + 1]) {
-    it(`of ${String(size)} bytes leaves the file alone that has its descriptor's number next`, async () => {
+    it(`of ${String(size)} bytes does not touch a file that reuses its descriptor`, async () => {
       const file = new MemoryFile(path, "w+");
       await file.truncate(size);
       await file.close();

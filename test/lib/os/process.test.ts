@@ -1,4 +1,4 @@
-/** What becomes of a process whose output nobody takes. */
+/** Tests processes whose output cannot be written. */
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn, type StdioOptions } from "node:child_process";
 import { once } from "node:events";
@@ -13,7 +13,7 @@ import { withTempDir } from "../../support/temp-dir.ts";
 
 const program = fileURLToPath(new URL("../../support/output-child.ts", import.meta.url));
 
-/** How the child's standard output and standard error are opened; what is to be closed when it has them. */
+/** The child's stdout and stderr, and the cleanup to run after spawning it. */
 interface Output {
   readonly stdio: StdioOptions;
   readonly descriptors: readonly number[];
@@ -29,7 +29,7 @@ const outputs: Readonly<Record<string, (directory: string) => Promise<Output>>> 
   "a pipe that nobody reads": async (directory) => {
     const path = join(directory, "pipe");
     await promisify(execFile)("mkfifo", [path]);
-    // Its own reader, so that it opens at once and stays open.
+    // With O_RDWR the pipe opens without blocking and stays open.
     const pipe = openSync(path, constants.O_RDWR);
     return { stdio: ["ignore", pipe, pipe], descriptors: [pipe] };
   },
@@ -49,7 +49,7 @@ async function start(
   return child;
 }
 
-/** The exit status of a process that ends within a bound; it is killed otherwise. */
+/** Returns the exit status, killing the process after a timeout. */
 async function statusOf(child: ChildProcess): Promise<number | null> {
   const signal = AbortSignal.timeout(15_000);
   try {
@@ -66,7 +66,7 @@ describe("A process whose output is lost", function () {
   this.timeout(40_000);
 
   for (const [name, open] of Object.entries(outputs)) {
-    it(`goes on with ${name}, and ends with status 0 when it is told to [slow]`, () =>
+    it(`keeps running with ${name}, and exits with status 0 when stopped [slow]`, () =>
       withTempDir(async (directory) => {
         const child = await start(directory, await open(directory), "wait");
         try {
@@ -88,7 +88,7 @@ describe("A process whose output is lost", function () {
       }));
   }
 
-  it("says how many lines it lost when they are taken again, and tears no other [slow]", () =>
+  it("reports the number of dropped lines once output resumes, and keeps other lines intact [slow]", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "log");
       const log = openSync(path, "a");
@@ -110,7 +110,7 @@ describe("A process whose output is lost", function () {
           const all = (await readFile(path, "utf8")).split("\n").slice(0, -1);
           return all.at(-1)?.includes('"waiting"') && all.some(saysLoss) && all;
         });
-        // Those that are whole; the first is the READY line.
+        // Complete lines, excluding the initial READY line.
         const whole = lines.slice(1).filter((line) => line.endsWith("}"));
         assert.ok(lines.length - whole.length <= 2, "more than one line is torn");
         for (const line of whole) JSON.parse(line);

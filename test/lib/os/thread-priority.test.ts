@@ -15,7 +15,7 @@ const lowering = `
 describe("the priority of threads", function () {
   this.timeout(30_000);
 
-  it("is lowered for all but the event loop's, where a thread has one of its own [slow]", () => {
+  it("is lowered for all but the main thread where per-thread priorities exist [slow]", () => {
     const args = ["--import=tsx", "--input-type=module", "--eval", lowering];
     const told = execFileSync(process.execPath, args, { encoding: "utf8" });
     const { space, ...lowered } = JSON.parse(told) as { space: number };

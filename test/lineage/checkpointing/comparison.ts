@@ -1,4 +1,4 @@
-/** The same made-up clusters under each policy, and what came of it together. */
+/** Runs the same simulated clusters under each policy and aggregates the results. */
 import { type Figures, type Policy, policies, simulate } from "./world.ts";
 
 export interface Comparison {
@@ -6,13 +6,13 @@ export interface Comparison {
   readonly medianMs: number;
   readonly p99Ms: number;
   readonly longestMs: number;
-  /** Share of recoveries that took longer than they may. */
+  /** Fraction of recoveries that exceeded the bound. */
   readonly beyondBound: number;
-  /** Bytes that went to the store, of those that were made. */
+  /** Fraction of output bytes persisted to the UFS. */
   readonly stored: number;
-  /** Share of the time in which the store was written to. */
+  /** Fraction of time spent writing to the UFS. */
   readonly busy: number;
-  /** Until all jobs had run, together. */
+  /** Total time until all jobs had run. */
   readonly doneSeconds: number;
 }
 

@@ -1,4 +1,4 @@
-/** Compares ways to choose checkpoints over many made-up clusters, and prints a table. */
+/** Compares checkpoint policies over many simulated clusters and prints a table. */
 import { readCommandLine, refuse } from "../../../scripts/command-line.ts";
 import { compare, tableOf } from "./comparison.ts";
 

@@ -1,7 +1,7 @@
 /**
- * A made-up cluster for the choice of checkpoints: jobs come, run and read what others made, outputs are deleted or stay, one
- * store takes what it is given at its own speed, and now and then all workers are lost. It goes second by second, and what happens
- * follows from the seed alone; the policies see the same jobs.
+ * A simulated cluster for checkpoint policies. Jobs read each other's outputs, some outputs are
+ * deleted, the UFS has limited throughput, and occasionally all workers are lost. Time advances in
+ * seconds. The seed determines the run, so all policies see the same jobs.
  */
 import assert from "node:assert/strict";
 import type { LineageId } from "../../../src/lib/ids.ts";
@@ -15,15 +15,18 @@ import {
 } from "../../../src/lineage/recovery-time.ts";
 
 export const policies = ["edge", "all", "latest", "none"] as const;
-/** `all`: every output, in the order of their making. `latest`: the newest one first. */
+/** `all`: every output, in creation order. `latest`: newest first. */
 export type Policy = (typeof policies)[number];
 
 export interface Figures {
-  /** What each output that was in no store took to be made again, whenever all workers were lost: as scheduled, not as estimated. */
+  /**
+   * Scheduled (not estimated) recomputation time of each unpersisted output at each loss of all
+   * workers.
+   */
   readonly recoveriesMs: number[];
   madeBytes: number;
   storedBytes: number;
-  /** Seconds in which the store was written to, of all. */
+  /** Seconds spent writing to the UFS. */
   busySeconds: number;
   seconds: number;
   /** When the last job had run. */
@@ -47,12 +50,12 @@ export interface WorldOptions {
   readonly jobs: number;
 }
 
-/** Outputs that are younger are not stored for being leaves, or hot. */
+/** Minimum age before an output is persisted as a leaf or as hot. */
 const settleSeconds = 30;
-/** As long the object of a deleted file stays readable: the default of `master.retiredGraceMs`. */
+/** How long a deleted file's object stays readable: the default `master.retiredGraceMs`. */
 const graceSeconds = 600;
 
-/** Between `min` and `max`, small ones as often as large ones. */
+/** Draws from `min` to `max`, with all magnitudes equally likely. */
 function spread(random: Random, min: number, max: number): number {
   return Math.round(min * (max / min) ** (random.below(1000) / 1000));
 }
@@ -64,9 +67,9 @@ interface Traits {
   readonly jobs: readonly SimulatedJob[];
 }
 
-/** What a seed draws: how jobs hang together, how long they take, what they make, and what the machines are like. */
+/** Draws job dependencies, durations, output sizes and machine parameters from the seed. */
 function traitsOf({ seed, jobs: count, maxMs }: WorldOptions): Traits {
-  // Seeds that follow each other begin alike.
+  // Consecutive seeds would start with similar values.
   const random = seededRandom(seed * 0x9e37_79b1);
   const slots = spread(random, 1, 16);
   const longestMs = spread(random, maxMs / 20, maxMs / 2);
@@ -91,12 +94,12 @@ function traitsOf({ seed, jobs: count, maxMs }: WorldOptions): Traits {
     bytes += size;
     recordedAt += random.below(2 * Math.ceil(lastsMs / 1000 / slots) + 1);
   }
-  // From a fiftieth of what the jobs make up to twice as much.
+  // From 2% to 200% of the jobs' output rate.
   const bytesPerSecond = Math.ceil(((spread(random, 2, 200) / 100) * bytes) / recordedAt);
   return { slots, bytesPerSecond, lossEvery: 5 + random.below(60), jobs };
 }
 
-/** The jobs of a world, run under one policy until all is done and the store has had as long again. */
+/** Runs all jobs under one policy, then gives the UFS time to catch up. */
 export function simulate(options: WorldOptions): Figures {
   const world = new World(traitsOf(options), options);
   while (world.figures === undefined) world.second();
@@ -107,7 +110,7 @@ class World {
   readonly #traits: Traits;
   readonly #policy: Policy;
   readonly #maxMs: number;
-  /** What is in no store, or was deleted and is read by others. */
+  /** Jobs whose output is unpersisted, or deleted but needed by other jobs. */
   readonly #unstored = new Map<LineageId, UnpersistedJob>();
   readonly #madeAt = new Map<LineageId, number>();
   readonly #endAt = new Map<LineageId, number>();
@@ -128,7 +131,7 @@ class World {
     this.#maxMs = maxMs;
   }
 
-  /** Once all jobs have run, it goes on for a fifth of the time that they took. */
+  /** The results, available after all jobs have run plus another 20% of that time. */
   get figures(): Figures | undefined {
     const isDone = this.#madeAt.size === this.#traits.jobs.length;
     return isDone && this.#figures.seconds > 1.2 * this.#figures.doneAt ? this.#figures : undefined;
@@ -182,7 +185,7 @@ class World {
     });
   }
 
-  /** What is behind it is stored first, but nobody waits for that for ever. */
+  /** A job waits a limited time for its ancestors to be persisted. */
   #mayRun(id: LineageId): boolean {
     const { seconds } = this.#figures;
     const readyAt = this.#readyAt.get(id) ?? seconds;
@@ -192,7 +195,10 @@ class World {
     return !isPatient || mayRun(this.#unstored, id, bound);
   }
 
-  /** Once all who read it have. It stays in the graph for them, also if it was stored: it can only be made again. */
+  /**
+   * Deletes outputs whose readers have all run. They stay in the graph even if they were persisted,
+   * because they can now only be recomputed.
+   */
   #deleteShortLived(): void {
     for (const [id, madeAt] of this.#madeAt) {
       const { parents, lastsMs: durationMs, livesFor } = this.#traits.jobs[id - 1]!;
@@ -242,12 +248,12 @@ class World {
       }).step(Infinity)!.next[0],
   };
 
-  /** What could be stored, in the order of its making. */
+  /** Returns the checkpoint candidates in creation order. */
   #made(): readonly LineageId[] {
     return [...this.#madeAt.keys()].filter((id) => (this.#unstored.get(id)?.bytes ?? 0) > 0);
   }
 
-  /** Every output by itself, as if a reader waited for it. */
+  /** Measures each output's recovery separately, as if a reader were waiting for it. */
   #loseAll(): void {
     const { slots } = this.#traits;
     const isAside = (id: LineageId) => (this.#asideUntil.get(id) ?? 0) > this.#figures.seconds;
@@ -264,7 +270,7 @@ class World {
   }
 }
 
-/** When the last of the jobs ends, if each is given to a slot as soon as one is free and its inputs are there. */
+/** Returns the makespan when each job starts as soon as it has its inputs and a free slot. */
 export function scheduledMs({ jobs }: Recovery, slots: number): number {
   const endMs = new Map<LineageId, number>();
   const waiting = new Map(jobs.map(({ job, ownMs }) => [job.id, { job, ownMs }]));

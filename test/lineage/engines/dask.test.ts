@@ -25,7 +25,7 @@ describe("jobs on Dask [needs: dask] [needs: root]", function () {
 
   testEngine("Dask", () => dask);
 
-  it("keeps the answers for jobs apart that run at once", async () => {
+  it("keeps the results of concurrent jobs separate", async () => {
     const endWith = (status: number) =>
       withAttempt(async (attempt) => {
         const { exitCode } = await attempt.run(runnerOn(dask), [`exit ${status}`], { shell: true });
@@ -35,7 +35,7 @@ describe("jobs on Dask [needs: dask] [needs: root]", function () {
   });
 
   it(
-    "refuses limits, and a Python that is not there",
+    "rejects resource limits and a missing Python",
     withAttempt(async (attempt) => {
       await assert.rejects(attempt.run(runnerOn(dask), ["true"], { cpuMillis: 1000 }), {
         code: "NotSupported",
@@ -49,7 +49,7 @@ describe("jobs on Dask [needs: dask] [needs: root]", function () {
   );
 
   it(
-    "does not blame a job whose cluster dies, and goes on when that is back",
+    "does not blame a job for a cluster crash, and resumes after the restart",
     withAttempt(async (attempt) => {
       const { outcome } = await startLongJob(attempt, runnerOn(dask));
       await cluster.process.kill();

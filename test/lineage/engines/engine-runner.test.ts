@@ -12,7 +12,7 @@ const owner = { name: "weir-test", user: { uid: process.getuid!(), gid: process.
 const statusOf = ([program, ...args]: readonly string[]) =>
   spawnSync(program!, args, { stdio: "ignore" }).status!;
 
-/** Runs each job `runCount` times, while this process stands still like a worker that was killed. */
+/** Runs each job `runCount` times while blocking this process, to mimic a killed worker. */
 function blockingEngine(runCount = 1): Engine {
   let exitCode: number;
   return {
@@ -44,7 +44,7 @@ describe("jobs on any engine", () => {
   );
 
   it(
-    "are given up when their node is silent, whatever the engine believes [slow]",
+    "are aborted when their node is silent, whatever the engine reports [slow]",
     withAttempt(async (attempt) => {
       const engine: Engine = {
         ...blockingEngine(),
@@ -57,7 +57,7 @@ describe("jobs on any engine", () => {
   );
 
   it(
-    "run once, though the engine begins them again",
+    "run once even if the engine restarts them",
     withAttempt(async (attempt) => {
       const running = attempt.run(runner({ engine: blockingEngine(2) }), ["echo run >>runs"], {
         shell: true,
@@ -79,7 +79,7 @@ describe("jobs on any engine", () => {
   );
 
   it(
-    "run only programs of the operator's list, wherever their PATH leads",
+    "run only allowlisted programs, regardless of PATH",
     withAttempt(async (attempt) => {
       const strict = runner({ programs: ["/usr/bin/tr*"] });
       await writeFile(join(attempt.path, "true"), "#!/bin/sh\nexit 9", { mode: 0o755 });
@@ -96,11 +96,11 @@ describe("jobs on any engine", () => {
     }),
   );
 
-  it("do not run as another user than theirs", () => {
+  it("never run as the wrong user", () => {
     assert.equal(statusOf(nodeCommand("/dev/null", owner.user.uid + 1)), refusals.otherUser);
   });
 
-  it("have their settings checked, also for what no engine would hold", () => {
+  it("have their settings validated, including those that no engine enforces", () => {
     const load = (worker: object) => () => loadConfig({ flags: { worker } });
     assert.throws(
       load({ engine: { kind: "pbs" } }),

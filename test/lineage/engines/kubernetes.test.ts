@@ -39,7 +39,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
   testEngine("Kubernetes", kubernetes);
 
   it(
-    "gives a pod the limits of its job, and tells when it took too much",
+    "applies a job's limits to its pod and reports when they are exceeded",
     withAttempt(async (attempt) => {
       const limits = { cpuMillis: 1500, memoryBytes: 2 ** 26 };
       const { outcome } = await startLongJob(attempt, runnerOn(kubernetes()), limits);
@@ -70,7 +70,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
   }
 
   it(
-    "keeps a job that ends while the API is away and the token is replaced",
+    "keeps a job that finishes during an API outage and token rotation",
     withAttempt(async (attempt) => {
       const { outcome } = await startLongJob(attempt, runnerOn(kubernetes()));
       api.trouble = "away";
@@ -85,7 +85,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
   );
 
   it(
-    "cancels a job while the API is away, whose Job goes at the next start of its own worker",
+    "cancels a job during an API outage and deletes its Job when its worker restarts",
     withAttempt(async (attempt) => {
       const controller = new AbortController();
       const { outcome } = await startLongJob(attempt, runnerOn(kubernetes()), {
@@ -103,7 +103,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
   );
 
   it(
-    "lets a worker start while answers are lost, and leaves no Job that was made then",
+    "lets a worker start while responses are lost, without leaking Jobs",
     withAttempt(async (attempt) => {
       api.trouble = "mute";
       const settings = engineSchema.parse(usual());
@@ -119,7 +119,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
   );
 
   it(
-    "says the cure for a volume that is not the worker's, and why a pod does not begin",
+    "gives a hint for a wrong volume and explains why a pod does not start",
     withAttempt(async (attempt) => {
       const impatient = runnerOn(kubernetes({ claim: "other" }), {
         times: { ...times, queueTimeoutMs: 200 },
@@ -136,7 +136,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
     }),
   );
 
-  it("says the cure for wrong settings", () =>
+  it("gives hints for invalid settings", () =>
     withTempDir(async (accountDir) => {
       const refuses = (settings: object, message: RegExp) =>
         assert.rejects(kubernetes(settings).open(), { code: "ConfigInvalid", message });

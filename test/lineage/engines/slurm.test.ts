@@ -23,7 +23,7 @@ describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
   testEngine("Slurm", slurm);
 
   it(
-    "takes nothing of a job that is cancelled from outside, and does not blame it",
+    "discards the output of an externally cancelled job without blaming it",
     withAttempt(async (attempt) => {
       const { outcome } = await startLongJob(attempt, runnerOn(slurm()));
       await cluster.ask("scancel", "--user=nobody");
@@ -33,7 +33,7 @@ describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
     }),
   );
 
-  it("ends what a worker has left, and nothing of others", async () => {
+  it("cancels only the worker's own leftover jobs", async () => {
     const job = { command: ["true"], root: "/", limits: {}, lifetimeMs: 1 };
     for (const name of ["weir-1-a", "weir-11-a"])
       await slurm({ options: ["--hold"] }).submit({ ...job, name });
@@ -42,7 +42,7 @@ describe("jobs on Slurm [needs: slurm] [needs: root]", function () {
   });
 
   it(
-    "says which setting is wrong, and what it takes to hold limits",
+    "reports invalid settings and the requirements for enforcing limits",
     withAttempt(async (attempt) => {
       await assert.rejects(slurm({ configFile: "/none" }).open(), {
         code: "ConfigInvalid",
@@ -84,7 +84,7 @@ TaskPlugin              = task/cgroup,task/affinity
 ConstrainCores          = yes
 ConstrainRAMSpace       = yes`;
 
-  it("is given the limits that it holds, and no others", () => {
+  it("receives only the limits that it enforces", () => {
     const limits = { cpuMillis: 2000, memoryBytes: 2 ** 30 };
     assert.deepEqual(limitOptions(limits, config), ["--cpus-per-task=2", "--mem=1024M"]);
     assert.throws(() => limitOptions({ cpuMillis: 500 }, config), /whole number of processors/);
@@ -95,7 +95,7 @@ ConstrainRAMSpace       = yes`;
     }
   });
 
-  it("tells a job that took too much from one that was killed, or is forgotten", () => {
+  it("distinguishes a job over its limit from a killed or forgotten one", () => {
     const lines = ["OUT_OF_MEMORY|253|OutOfMemory|", "FAILED|9|JobLaunchFailure|", ""];
     assert.deepEqual(
       lines.map((line) => stateIn(line).kind),

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { eventsOf } from "../../../src/lineage/trace/strace-log.ts";
 import { touchedFiles } from "../../../src/lineage/trace/touched-files.ts";
 
-/** Of lines as strace writes them, but with paths as text; the program starts in the root of the mount, /m. */
+/** Parses strace lines with plain-text paths. The program starts in the mount root, /m. */
 function touched(...lines: string[]) {
   const inHex = (text: string) => Buffer.from(text).toString("hex").replace(/../g, "\\x$&");
   const log = lines.map((line) =>
@@ -25,7 +25,7 @@ describe("the files of a traced program", () => {
     );
   });
 
-  it("are not those that it has made for itself and removed", () => {
+  it("exclude temporary files that it created and removed", () => {
     const { inputs, outputs } = touched(
       write("/m/d/t"),
       read("/m/d/t"),
@@ -34,7 +34,7 @@ describe("the files of a traced program", () => {
     assert.deepEqual([inputs, outputs], [[], []]);
   });
 
-  it("have their last names, also where their directory was moved", () => {
+  it("have their final names, even after a directory rename", () => {
     const { outputs, directories } = touched(
       ...['1 mkdir("new", 0777) = 0', write("/m/new/t"), '1 rename("new/t", "new/a") = 0'],
       '1 renameat2(AT_FDCWD</m>, "new", 5</m/d>, "done", RENAME_NOREPLACE) = 0',
@@ -45,7 +45,7 @@ describe("the files of a traced program", () => {
     );
   });
 
-  it("are found from where each process is: a child where its parent was, a thread where that is", () => {
+  it("resolve against each working directory, which children inherit and threads share", () => {
     const { outputs } = touched(
       ...['1 chdir("a") = 0', '2 creat("early", 0666) = 3', "1 vfork() = 2", "1 fork() = 3"],
       ...["1 clone3({flags=CLONE_VM|CLONE_FS}, 88) = 4", "1 fchdir(7</m/b>) = 0"],

@@ -1,4 +1,4 @@
-/** What a node holds in memory stays within bounds, whatever others are slow in; and it goes on once they are not. */
+/** A node's memory stays bounded while other parts are slow, and it resumes when they recover. */
 import assert from "node:assert/strict";
 import {
   CoreCluster,
@@ -55,14 +55,14 @@ describe("raft: bounds", () => {
     }
   });
 
-  it("a follower takes entries however much is not committed: it may need the next one to be", () => {
+  it("a follower accepts entries despite any uncommitted backlog, since committing may need them", () => {
     const { core, append } = fill({ maxUnappliedEntries: 100 }, Buffer.alloc(10));
     core.step({ kind: "applied", index: core.commitIndex });
     const committed = core.commitIndex;
     for (let count = 0; count < 300; count++) assert.ok(append(core.lastIndex, committed));
   });
 
-  it("a leader goes on with a follower that has had no room", () => {
+  it("a leader resumes replication to a follower that was full", () => {
     const cluster = new CoreCluster(3, { maxUnappliedEntries: 50 });
     cluster.elect("n1");
     const slow = cluster.core("n3");
@@ -92,7 +92,7 @@ describe("raft: bounds", () => {
     for (let tick = 0; tick < 5000; tick++) {
       core.step({ kind: "tick" });
       core.step({ kind: "read", id: ++id });
-      // A follower sends each request again until it gives it up.
+      // A follower retries each request until it times out.
       for (const request of [id, Math.max(1, id - 1)]) {
         receive(core, { kind: "readRequest", from: "n2", term: core.term, request });
       }
@@ -107,7 +107,7 @@ describe("raft: bounds", () => {
     }
     assert.equal(core.role, "leader");
     assert.ok(id - refused <= 100, `${id - refused} reads wait`);
-    // Now it can, and answers what waits: each request once.
+    // The leader can now commit and answers each pending request once.
     const { term, lastIndex } = core;
     const places = { index: lastIndex, hintIndex: lastIndex, hintTerm: term };
     receive(core, { kind: "appendReply", from: "n2", term, ok: true, ...places });

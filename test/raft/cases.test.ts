@@ -13,7 +13,7 @@ import {
 const voters = ["n1", "n2", "n3"];
 
 describe("raft cases", () => {
-  it("R2: writes a vote that is given in a term that was written before", () => {
+  it("R2: persists a vote granted in an already persisted term", () => {
     const core = makeCore({ voters, hardState: { term: 5 as Term, vote: undefined } });
     const request = { kind: "requestVote", term: 5, preVote: false, transfer: false };
     receive(core, { ...request, from: "n2", lastIndex: 0, lastTerm: 0 });
@@ -27,7 +27,7 @@ describe("raft cases", () => {
     assert.equal(reply?.kind === "voteReply" && reply.granted, false);
   });
 
-  it("R14: an entry that came back counts only by the write that brought it back", () => {
+  it("R14: a re-appended entry is durable only after its latest write", () => {
     const core = makeCore({
       voters,
       hardState: { term: 1 as Term, vote: undefined },
@@ -66,7 +66,7 @@ describe("raft cases", () => {
   });
 
   describe("snapshots", () => {
-    /** A leader whose log begins behind 5, with n3 at 1 and n2 up to date. */
+    /** Returns a cluster whose leader is compacted to 5, with n3 at 1 and n2 up to date. */
     function compacted(): CoreCluster {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
@@ -77,7 +77,7 @@ describe("raft cases", () => {
       return cluster;
     }
 
-    /** Ticks until n1 wants to send a snapshot, at most so many times; how often it asked. */
+    /** Ticks up to `ticks` times until n1 requests a snapshot. Returns the request count. */
     function wanted(cluster: CoreCluster, ticks: number): number {
       let count = 0;
       const core = cluster.core("n1");
@@ -129,7 +129,7 @@ describe("raft cases", () => {
     });
   });
 
-  it("R20: a leader is found where some nodes reach only some others, whoever begins", () => {
+  it("R20: a partially connected cluster elects a leader, whichever node starts", () => {
     const links = new Set(["n1n2", "n1n3", "n2n3", "n2n4", "n3n5"]);
     for (const first of ["n1", "n2", "n3", "n4", "n5"]) {
       const cluster = new CoreCluster(5);
@@ -148,8 +148,8 @@ describe("raft cases", () => {
   });
 });
 
-describe("raft core, where planted bugs went unseen", () => {
-  it("commits no further than an append has shown to agree", () => {
+describe("raft core: gaps found by mutation testing", () => {
+  it("commits only up to the index that an append has matched", () => {
     const entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
     const core = makeCore({ voters, hardState: { term: 1 as Term, vote: undefined }, entries });
     const empty = { kind: "append", from: "n2", term: 2, entries: [], commit: 3 };
@@ -171,7 +171,7 @@ describe("raft core, where planted bugs went unseen", () => {
     );
   });
 
-  it("drops nothing for an append that came late", () => {
+  it("does not truncate for a delayed append", () => {
     const entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
     const core = makeCore({ voters, hardState: { term: 1 as Term, vote: undefined }, entries });
     receive(core, {
@@ -182,7 +182,7 @@ describe("raft core, where planted bugs went unseen", () => {
     assert.equal(core.take().persist, undefined);
   });
 
-  it("is not led back by a refusal that is older than what it knows", () => {
+  it("ignores a stale rejection", () => {
     const core = leadingCore({
       voters,
       hardState: { term: 1 as Term, vote: undefined },
@@ -199,7 +199,7 @@ describe("raft core, where planted bugs went unseen", () => {
     assert.equal(probed(), undefined, "that was the answer to the first probe, once more");
   });
 
-  it("goes back no further than to where the logs part", () => {
+  it("backtracks only to the point where the logs diverge", () => {
     const entries = [entry(1, 1), entry(2, 1), entry(3, 2)];
     const core = makeCore({ voters, hardState: { term: 2 as Term, vote: undefined }, entries });
     const append = { kind: "append", from: "n2", term: 4, entries: [], commit: 0 };
@@ -227,7 +227,7 @@ describe("raft core, where planted bugs went unseen", () => {
     assert.ok(output.send[0]?.kind === "voteReply" && output.send[0].granted);
   });
 
-  it("tells a node to take over only when it holds everything", () => {
+  it("transfers leadership only to an up-to-date node", () => {
     const core = leadingCore({ voters });
     const ack = (index: number) => {
       receive(core, {

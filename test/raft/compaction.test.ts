@@ -3,7 +3,7 @@ import type { Index } from "../../src/raft/types.ts";
 import { leadingCore, persistAll, receive } from "./support/core-cluster.ts";
 
 describe("raft core, compacting its log", () => {
-  it("R16: asks for a snapshot when what was sent ahead is lost and compacted away", () => {
+  it("R16: requests a snapshot when pipelined entries are lost and then compacted", () => {
     const voters = ["n1", "n2", "n3"];
     const core = leadingCore({ voters, maxInflight: 1 });
     const acknowledge = (from: string, index: number) => {
@@ -13,7 +13,7 @@ describe("raft core, compacting its log", () => {
     };
     acknowledge("n2", 1);
     acknowledge("n3", 1);
-    // The window of n3 is full of an append that is lost; n2 goes on with the leader, which forgets all that.
+    // A lost append fills n3's window. The leader commits with n2 and compacts those entries.
     for (let index = 2; index <= 9; index++) {
       core.propose(Buffer.from("command"));
       persistAll(core, core.take());

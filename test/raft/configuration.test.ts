@@ -36,7 +36,7 @@ const placed = (index: number): Entry => ({
 });
 
 describe("raft configuration", () => {
-  it("comes out of its bytes as it went in, and equal ones have equal bytes", () => {
+  it("round-trips through a canonical encoding", () => {
     fc.assert(
       fc.property(configuration, (value) => {
         const bytes = encodeConfiguration(value);
@@ -61,7 +61,7 @@ describe("raft configuration", () => {
     });
   });
 
-  it("is refused when the bytes are cut or of a version to come", () => {
+  it("is rejected if truncated or from a future version", () => {
     const bytes = encodeConfiguration(numbered(1));
     for (const bad of [bytes.subarray(0, 3), Buffer.from("9202c0", "hex"), Buffer.alloc(0)]) {
       assert.throws(
@@ -88,7 +88,7 @@ describe("raft configuration", () => {
             history.append(placed(next));
             model.push(next++);
           } else if (kind === "truncate" && next > base) {
-            // Never behind the base: what is there is committed.
+            // Never at or before the base, where entries are committed.
             const index = base + 1 + (at % (next - base));
             history.truncateFrom(index);
             model = model.filter((each, place) => place === 0 || each < index);

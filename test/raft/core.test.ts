@@ -40,7 +40,7 @@ describe("raft core", () => {
       assert.equal(core.commitIndex, 3, "the no-op of the own term takes it along");
     });
 
-    it("R1: a late word of the own disk does not count for entries that replaced those written", () => {
+    it("R1: a late disk completion does not count for replacement entries", () => {
       const core = makeCore({ voters });
       makeLeader(core, voters);
       core.propose(Buffer.from("lost"));
@@ -81,7 +81,7 @@ describe("raft core", () => {
       assert.equal(core.commitIndex, 2);
     });
 
-    it("counts its own disk like any other: nothing is committed by followers and memory", () => {
+    it("counts its own log toward the quorum only once it is durable", () => {
       const core = makeCore({ voters });
       makeLeader(core, voters);
       const output = core.take();
@@ -159,7 +159,7 @@ describe("raft core", () => {
       assert.equal(core.role, "leader");
     });
 
-    it("R3: a new term and the vote in it are one record, and the vote leaves after it", () => {
+    it("R3: persists term and vote in one record before sending the vote", () => {
       const core = makeCore({ voters });
       receive(core, {
         kind: "requestVote",
@@ -207,10 +207,10 @@ describe("raft core", () => {
       assert.equal(cluster.core("n3").leader, "n1");
     });
 
-    it("R19: a candidate of a higher term is freed by an election that takes it along", () => {
+    it("R19: a candidate with a higher term rejoins through a new election", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
-      // Asked to take over while nobody hears it: its term rises.
+      // n3 campaigns for a transfer while isolated, so its term rises.
       cluster.isolate("n3");
       receive(cluster.core("n3"), { kind: "timeoutNow", from: "n1", term: 1 });
       cluster.tick(5);
@@ -241,7 +241,7 @@ describe("raft core", () => {
       assert.deepEqual([reply?.kind, reply?.term], ["voteReply", 7]);
     });
 
-    it("R20: a leader stays where some nodes reach only some others", () => {
+    it("R20: keeps its leader in a partially connected cluster", () => {
       const cluster = new CoreCluster(5);
       cluster.elect("n1");
       const links = new Set(["n1n2", "n1n3", "n2n3", "n2n4", "n3n5"]);
@@ -280,7 +280,7 @@ describe("raft core", () => {
       assert.equal(cluster.core("n2").term, 1);
     });
 
-    it("grants no vote to a log that lacks what its own has", () => {
+    it("denies its vote to a less up-to-date log", () => {
       const core = makeCore({ voters, entries: [entry(1, 1), entry(2, 2)] });
       for (const [lastIndex, lastTerm, granted] of [
         [9, 1, false],
@@ -309,7 +309,7 @@ describe("raft core", () => {
       assert.equal(core.role, "leader");
     });
 
-    it("hands over to the follower that has everything, past the others' stickiness", () => {
+    it("transfers to an up-to-date follower despite leader stickiness", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       cluster.core("n1").step({ kind: "transfer", to: "n2" });
@@ -318,7 +318,7 @@ describe("raft core", () => {
       assert.equal(cluster.core("n2").role, "leader");
     });
 
-    it("leaves its leadership to the best of those that answer when it is told to step down", () => {
+    it("transfers to the most up-to-date responsive follower when asked to step down", () => {
       const cluster = new CoreCluster(5);
       cluster.elect("n1");
       cluster.tick(3);
@@ -330,7 +330,7 @@ describe("raft core", () => {
       assert.equal(cluster.core("n5").role, "leader", "n5 holds most");
     });
 
-    it("elects at once when the leader's process is known to have ended, and not if that was wrong", () => {
+    it("elects immediately after the leader's process exits, but not after a false report", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       cluster.tick(3);
@@ -346,7 +346,7 @@ describe("raft core", () => {
       assert.ok(ticks < 10, `took ${ticks} ticks, of an election timeout of ten`);
     });
 
-    it("takes its leadership back when nobody takes it over", () => {
+    it("resumes leading when a transfer fails", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       cluster.drop = ({ kind }) => kind === "timeoutNow";
@@ -401,7 +401,7 @@ describe("raft core", () => {
       assert.deepEqual(core.take().reads, [{ id: 2, index: 1 }]);
     });
 
-    it("R10: after a pause, what was confirmed before it answers no read that comes with the waking", () => {
+    it("R10: a confirmation from before a pause does not serve a read after it", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       cluster.tick(3);
@@ -421,7 +421,7 @@ describe("raft core", () => {
       cluster.core("n2").propose(Buffer.from("new"));
       cluster.settle();
       assert.ok(cluster.core("n2").commitIndex > before);
-      // It wakes: what came in the meantime, and a new read, in one turn.
+      // n1 resumes and handles the queued messages and a new read together.
       n1.step({ kind: "read", id: 2 });
       for (const each of waiting) n1.step({ kind: "receive", message: each });
       cluster.settle();
@@ -442,7 +442,7 @@ describe("raft core", () => {
       assert.equal(cluster.log.filter(({ kind }) => kind === "heartbeat").length, 2);
     });
 
-    it("refuses reads that wait when it leads no more", () => {
+    it("rejects pending reads on losing leadership", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       const core = cluster.core("n1");
@@ -454,7 +454,7 @@ describe("raft core", () => {
   });
 
   describe("replication", () => {
-    it("R15: a follower is found again when everything sent ahead was lost", () => {
+    it("R15: recovers a follower after all pipelined appends are lost", () => {
       const cluster = new CoreCluster(3, { maxAppendBytes: 1 });
       cluster.elect("n1");
       cluster.tick(4);
@@ -477,7 +477,7 @@ describe("raft core", () => {
         const payloads = cluster.applied.get(id)!.map(({ payload }) => String(payload));
         assert.deepEqual(payloads, ["", "a"], `applied by ${id} without a tick`);
       }
-      // The word of the commit is lost: the next heartbeat brings it.
+      // The commit notice is lost, so the next heartbeat carries the commit index.
       cluster.drop = (each) => each.kind === "commitNotice";
       cluster.core("n1").propose(Buffer.from("b"));
       cluster.settle();
@@ -487,7 +487,7 @@ describe("raft core", () => {
       for (const id of cluster.ids) assert.equal(cluster.applied.get(id)!.length, 3);
     });
 
-    it("tells idle followers of a commit at once, and wants no answer to that", () => {
+    it("notifies idle followers of a commit immediately and expects no response", () => {
       const cluster = new CoreCluster(3);
       cluster.elect("n1");
       cluster.log = [];
@@ -535,7 +535,7 @@ describe("raft core", () => {
       for (const { entries } of sent) assert.equal(entries.length, 3);
     });
 
-    it("finds the place where the logs part in few rounds, whatever they hold", () => {
+    it("finds the divergence point of any two logs in few rounds", () => {
       // The follower has a long suffix of an earlier term that the leader never saw.
       const shared = Array.from({ length: 10 }, (_, i) => entry(i + 1, 1));
       const cluster = new CoreCluster(3);
@@ -567,7 +567,7 @@ describe("raft core", () => {
       assert.equal(core.propose(Buffer.alloc(60)).ok, true);
     });
 
-    it("gives its quota back for what a snapshot, begun before it led, has applied", () => {
+    it("releases quota for entries applied by a snapshot that began before it led", () => {
       const hardState = { term: 1 as Term, vote: undefined };
       const entries = [{ ...entry(1, 1), payload: Buffer.alloc(100) }];
       const core = makeCore({ voters, hardState, entries, maxUnappliedBytes: 100 });
@@ -578,7 +578,7 @@ describe("raft core", () => {
       assert.equal(core.propose(Buffer.alloc(60)).ok, true);
     });
 
-    it("asks for a snapshot where a follower needs what is compacted, once until it is over", () => {
+    it("requests one snapshot at a time for a follower that needs compacted entries", () => {
       const core = leadingCore({
         voters,
         ...compactedAt50,
@@ -626,7 +626,7 @@ describe("raft core", () => {
       assert.deepEqual(output.snapshots, []);
     });
 
-    it("keeps what follows a snapshot that its log already agrees with", () => {
+    it("keeps the entries after a snapshot that matches its log", () => {
       const entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
       const core = makeCore({
         voters,

@@ -1,4 +1,4 @@
-/** Members that say, when they are connected to, that they do not know this node by its name. */
+/** Tests members that report in the handshake that they do not know this node. */
 import assert from "node:assert/strict";
 import { systemClock } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
@@ -51,13 +51,13 @@ describe("raft transport: members that do not know this node", function () {
     assert.deepEqual(own.disowning, []);
   });
 
-  it("count as long as they are there", async () => {
+  it("count while they are reachable", async () => {
     await other.close();
     await eventually("the link to end", () => !own.hasConnection("node-b"));
     assert.deepEqual(own.disowning, []);
   });
 
-  it("count no more when nobody is to be connected to them", () => {
+  it("stop counting once they are no longer peers", () => {
     own.setLinks(new Map());
     assert.deepEqual(own.disowning, []);
   });

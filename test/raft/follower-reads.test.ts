@@ -15,8 +15,8 @@ const requestOf = (core: RaftCore) => {
 };
 const voters = ["n1", "n2", "n3"];
 
-describe("reads on a node that does not lead", () => {
-  it("reach what was acknowledged before them, and reads of a turn share a request", () => {
+describe("follower reads", () => {
+  it("see all earlier acknowledged writes and share one request per batch", () => {
     const cluster = new CoreCluster(3);
     cluster.elect("n1");
     cluster.core("n1").propose(Buffer.from("a"));
@@ -62,7 +62,7 @@ describe("reads on a node that does not lead", () => {
     assert.deepEqual(second.take().reads, []);
   });
 
-  it("R9: a read that arrives behind a request is not answered with it", () => {
+  it("R9: a read does not join a request that was already sent", () => {
     const core = makeCore({ voters, id: "n2" });
     followed(core, "n1");
     core.step({ kind: "read", id: 1 });
@@ -74,7 +74,7 @@ describe("reads on a node that does not lead", () => {
     assert.equal(ofKind(send, "readRequest").length, 1);
   });
 
-  it("R9: a deposed leader answers nobody, whatever it hears late", () => {
+  it("R9: a deposed leader confirms no read, even after delayed responses", () => {
     const cluster = new CoreCluster(3);
     cluster.elect("n1");
     cluster.tick(3);
@@ -86,7 +86,7 @@ describe("reads on a node that does not lead", () => {
     cluster.core("n1").step({ kind: "read", id: 1 });
     cluster.settle();
     cluster.isolate("n1");
-    // n1 sleeps, the others miss it.
+    // n1 is paused and the others time out.
     for (let i = 0; i < 11; i++) cluster.core("n3").step({ kind: "tick" });
     cluster.elect("n2");
     cluster.core("n2").propose(Buffer.from("new"));
@@ -131,13 +131,13 @@ describe("reads on a node that does not lead", () => {
     assert.deepEqual(core.take().reads, [], "answered twice");
   });
 
-  it("are the new leader's own when it is elected meanwhile", () => {
+  it("are served locally if the follower becomes leader", () => {
     const cluster = new CoreCluster(3);
     cluster.elect("n1");
     cluster.isolate("n1");
     cluster.core("n2").step({ kind: "read", id: 1 });
     cluster.settle();
-    // Stepping down by the quorum's silence takes longer than the read may wait: hand over at once.
+    // Transfer now, because the read would time out before the quorum check fails.
     cluster.isolate();
     cluster.core("n1").step({ kind: "transfer", to: "n2" });
     cluster.settle();
@@ -164,7 +164,7 @@ describe("reads on a node that does not lead", () => {
     for (const { index } of reads) assert.equal(index, undefined);
   });
 
-  it("are few messages however many turns bring some: at most four requests wait at once", () => {
+  it("have at most four requests in flight", () => {
     const core = makeCore({ voters, id: "n2" });
     followed(core, "n1");
     let requests = 0;

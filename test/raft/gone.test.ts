@@ -11,13 +11,13 @@ function led(count: number): CoreCluster {
   return cluster;
 }
 
-/** The process of n1 ends: nothing comes from it or goes to it, and the others know. */
+/** Simulates the exit of n1: isolates it and notifies the given nodes. */
 function end(cluster: CoreCluster, ...whoKnows: NodeId[]): void {
   cluster.drop = ({ from, to }) => from === "n1" || to === "n1";
   for (const id of whoKnows) cluster.core(id).step({ kind: "gone", node: "n1" });
 }
 
-/** Ticks of those that are left. */
+/** Ticks the surviving nodes. */
 function tick(cluster: CoreCluster, count = 1): void {
   for (let i = 0; i < count; i++) {
     for (const id of cluster.ids.slice(1)) cluster.core(id).step({ kind: "tick" });
@@ -25,7 +25,7 @@ function tick(cluster: CoreCluster, count = 1): void {
   }
 }
 
-/** The same where messages arrive within the tick, but with those of the others that were sent at the same time. */
+/** Like `tick`, but messages sent in the same tick are delivered together. */
 function tickTogether(cluster: CoreCluster, count: number): void {
   const rest = cluster.ids.slice(1);
   for (let i = 0; i < count; i++) {
@@ -57,7 +57,7 @@ function campaigning() {
 const roles = (cluster: CoreCluster) => cluster.ids.map((id) => cluster.core(id).role);
 
 describe("raft core: a leader whose process has ended", () => {
-  it("is followed by the next member within ticks, without a split vote", () => {
+  it("is replaced by the next member within a few ticks, without a split vote", () => {
     for (const count of [3, 5, 7]) {
       const cluster = led(count);
       end(cluster, ...cluster.ids.slice(1));
@@ -68,7 +68,7 @@ describe("raft core: a leader whose process has ended", () => {
     }
   });
 
-  it("is followed by whoever has its entries, though another one is asked first", () => {
+  it("is replaced by an up-to-date node even if another goes first", () => {
     const cluster = led(3);
     cluster.drop = ({ to }) => to === "n2";
     cluster.core("n1").propose(Buffer.from("acknowledged"));
@@ -83,7 +83,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(cluster.core("n2").lastIndex, 3);
   });
 
-  it("is followed as soon as the last one knows that the vote depends on", () => {
+  it("is replaced as soon as the last required voter is notified", () => {
     const cluster = led(3);
     end(cluster, "n2");
     tick(cluster, 1);
@@ -93,7 +93,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(cluster.core("n2").role, "leader", "it did not need to ask again");
   });
 
-  it("leaves an election that has begun the time that it takes on a slow machine", () => {
+  it("does not cut short a running election on a slow machine", () => {
     const { candidate, voter } = campaigning();
     const request = { kind: "requestVote", from: "n3", preVote: true, transfer: false } as const;
     // Asked before its sender heard of the candidate.
@@ -105,7 +105,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(voter.role, "follower", "it does not campaign against whom it has voted for");
   });
 
-  it("is followed by one of two that noticed at different moments, without a split vote", () => {
+  it("is replaced without a split vote when two nodes notice at different times", () => {
     const cluster = led(3);
     end(cluster, "n3");
     tick(cluster, 3);
@@ -118,7 +118,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(cluster.core("n3").term, 2);
   });
 
-  it("is not followed for an answer that comes after its term has passed", () => {
+  it("is not replaced because of a response from a past term", () => {
     const core = makeCore({ voters: ["n1", "n2", "n3"], id: "n2" });
     receive(core, { kind: "heartbeat", from: "n1", term: 1, commit: 0, readToken: 0 });
     const request = { kind: "requestVote", from: "n3", preVote: true, transfer: false } as const;
@@ -129,7 +129,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.deepEqual(core.take().send, []);
   });
 
-  it("is followed without a split vote by those whom one asked that cannot win", () => {
+  it("is replaced without a split vote after a request from a node that cannot win", () => {
     for (const count of [5, 7]) {
       const cluster = led(count);
       cluster.drop = ({ to }) => to === "n2";
@@ -142,7 +142,7 @@ describe("raft core: a leader whose process has ended", () => {
     }
   });
 
-  it("is followed without a split vote though one of them asked in vain long before", () => {
+  it("is replaced without a split vote despite a much earlier failed campaign", () => {
     for (const count of [5, 7]) {
       const cluster = led(count);
       cluster.drop = ({ from, to }) => from === "n1" && to === "n2";
@@ -160,7 +160,7 @@ describe("raft core: a leader whose process has ended", () => {
     }
   });
 
-  it("is followed by a candidate that is asked meanwhile by one that cannot win", () => {
+  it("is replaced by a candidate despite a request from a node that cannot win", () => {
     const { candidate } = campaigning();
     const request = { kind: "requestVote", from: "n3", preVote: true, transfer: false } as const;
     receive(candidate, { ...request, term: 3, lastIndex: 1, lastTerm: 0 });
@@ -168,7 +168,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(candidate.role, "candidate", "it still counts the votes");
   });
 
-  it("is followed soon after the others know too, who refuse their votes before", () => {
+  it("is replaced soon after the other voters are notified, and not before", () => {
     const cluster = led(3);
     end(cluster, "n2");
     tick(cluster, 4);
@@ -179,7 +179,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(cluster.ids.slice(1).filter((id) => cluster.core(id).role === "leader").length, 1);
   });
 
-  it("that is there after all stays the leader: who hears it refuses the others", () => {
+  it("stays leader after a false report, because nodes that hear it deny their votes", () => {
     const cluster = led(3);
     const { term } = cluster.core("n1");
     cluster.core("n2").step({ kind: "gone", node: "n1" });
@@ -189,7 +189,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(cluster.core("n2").leader, "n1");
   });
 
-  it("that is heard again is given the whole timeout again", () => {
+  it("gets the full election timeout once it is heard again", () => {
     const core = makeCore({ voters: ["n1", "n2", "n3"], id: "n2" });
     const heartbeat = { kind: "heartbeat", from: "n1", term: 1, commit: 0, readToken: 0 };
     receive(core, heartbeat);
@@ -200,7 +200,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(core.leader, "n1");
   });
 
-  it("is no matter to the leader itself, nor the end of another member to a follower", () => {
+  it("is ignored by the leader itself, as a non-leader's exit is by followers", () => {
     const cluster = led(3);
     cluster.core("n1").step({ kind: "gone", node: "n3" });
     cluster.core("n2").step({ kind: "gone", node: "n3" });

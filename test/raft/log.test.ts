@@ -8,7 +8,7 @@ const start = { index: 0 as Index, term: 0 as Term };
 
 const large = Buffer.alloc(300_000, "large");
 
-/** Of every kind, and with a payload of its own; some are empty, a few large. */
+/** Returns entries of all kinds with distinct payloads, some empty and a few large. */
 function varied(index: number, term: number): Entry {
   const kind = (["command", "noop", "configuration"] as const)[index % 3]!;
   const payload = index % 500 < 4 ? large : Buffer.from(String(index).repeat(index % 4));
@@ -63,7 +63,7 @@ describe("raft log", () => {
     );
   });
 
-  it("keeps no buffer alive of which an old entry had a part", () => {
+  it("does not retain the backing buffer of an old entry", () => {
     const shared = Buffer.alloc(1000);
     const log = new Log(start, []);
     for (let index = 1; index <= 1000; index++) {

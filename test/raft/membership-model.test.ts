@@ -9,7 +9,7 @@ const node = fc.constantFrom(...ids);
 const place = fc.nat(30);
 
 type Action = (world: CoreWorld) => void;
-/** An action that shows itself in a counterexample. */
+/** Builds an action that is printed in counterexamples. */
 const action = <T extends unknown[]>(
   name: string,
   run: (world: CoreWorld, ...values: T) => void,
@@ -85,7 +85,9 @@ const options = fc.record({
   seed: fc.nat(1e6),
 });
 
-/** Whichever change makes sense for the node: in, promoted, out. `at` is asked where it leads; else who does. */
+/**
+ * Adds, promotes or removes the node, as applicable. Asks `at` if it leads, otherwise the leader.
+ */
 function toggle(world: CoreWorld, at: string, id: string): void {
   const core = world.core(at)?.role === "leader" ? world.core(at) : world.leader;
   if (core === undefined) return;
@@ -103,7 +105,7 @@ function rounds(world: CoreWorld, count: number): void {
   }
 }
 
-/** Time passes for this node alone, so that it misses its leader; the others miss theirs too. */
+/** Makes this node time out and campaign, while the others also lose their leader. */
 function elect(world: CoreWorld, id: string): void {
   for (const other of ids) if (other !== id && other !== world.leader?.id) world.tick(other, 6);
   for (let i = 0; i < 14; i++) {
@@ -112,10 +114,10 @@ function elect(world: CoreWorld, id: string): void {
   }
 }
 
-/** The node leads, and nothing of what it sends then has arrived: no no-op, no heartbeat. */
+/** Elects the node without delivering its no-op or heartbeats. */
 function justElect(world: CoreWorld, id: string): void {
   const leads = () => world.core(id)!.role === "leader";
-  // Who heard a leader within this many ticks refuses its vote; who ticks a little more would ask for one itself.
+  // Enough ticks to end leader stickiness, but too few to start a campaign.
   for (const other of ids) if (other !== id && !leads()) world.tick(other, 6);
   for (let i = 0; i < 30 && !leads(); i++) {
     world.tick(id);
@@ -123,7 +125,7 @@ function justElect(world: CoreWorld, id: string): void {
   }
 }
 
-/** Everybody is up and reaches everybody: one leader, which commits, no change half done, and all members of one mind. */
+/** Heals all faults, then expects one committing leader, no pending change and agreement. */
 function converge(world: CoreWorld): void {
   world.partition([]);
   for (const id of ids) world.restart(id);
@@ -150,7 +152,7 @@ function converge(world: CoreWorld): void {
   assert.fail("a healed cluster does not come to one mind");
 }
 
-/** Whatever actions follow each other, the world keeps its invariants and comes to one mind. */
+/** Checks that any action sequence preserves the invariants and converges. */
 function checkSequences(
   each: fc.Arbitrary<Action>,
   { numRuns, ...lengths }: { minLength: number; maxLength: number; numRuns: number },
@@ -170,12 +172,12 @@ function checkSequences(
 describe("raft membership under faults", () => {
   const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 80);
 
-  it("keeps one leader a term and every committed entry, and ends in one mind when all is healed [slow]", () => {
+  it("keeps one leader per term and all committed entries, and converges after healing [slow]", () => {
     const actions = fc.oneof(...usual, ...lossyNetwork, ...crashes, ...changes);
     checkSequences(actions, { minLength: 20, maxLength: 200, numRuns: runs });
   }).timeout(600_000);
 
-  it("R4: so it does where a leader of a moment changes the members, and another one has done so unseen [slow]", () => {
+  it("R4: is safe when two short-lived leaders make changes unknown to each other [slow]", () => {
     // Joint consensus alone would be enough here, and so would be the no-op before single-server changes; with neither, an
     // even number of voters ends up with two majorities that have nobody in common (Ongaro 2015).
     const drawn = fc.constantFrom(4, 4, 4, 2, 3, 5).chain((voters) => {
@@ -199,7 +201,7 @@ describe("raft membership under faults", () => {
         world.settle();
         justElect(world, second);
         toggle(world, second, other);
-        // Each goes on with its own, and with those that it reaches now.
+        // Each leader continues its own change with the nodes that it now reaches.
         world.partition([...split.filter((id) => id !== first), second]);
         rounds(world, 2);
         world.propose(second);
@@ -213,7 +215,7 @@ describe("raft membership under faults", () => {
     );
   }).timeout(600_000);
 
-  it("R5: so it does where a leader that few hear is asked for change after change [slow]", () => {
+  it("R5: is safe when a poorly connected leader is asked for repeated changes [slow]", () => {
     // Two changes that are in flight at once can leave the new voters a majority that has no old voter in common with
     // those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2 n3} of {n1 n2 n3}.
     const drawn = fc.record({
@@ -247,7 +249,7 @@ describe("raft membership under faults", () => {
     );
   }).timeout(600_000);
 
-  it("so it does where change follows change, and only the network fails", () => {
+  it("is safe under consecutive changes with only network faults", () => {
     const actions = fc.oneof(...usual, ...lossyNetwork, ...changes, ...changes);
     checkSequences(actions, { minLength: 50, maxLength: 150, numRuns: Math.ceil(runs / 3) });
   }).timeout(600_000);

@@ -38,9 +38,9 @@ const configurationEntry = (index: number, term: number, configuration: Configur
   kind: "configuration",
   payload: encodeConfiguration(configuration),
 });
-/** Who decides and who follows, without the addresses. */
+/** Returns the voters and learners without addresses. */
 const shape = ({ voters, outgoing, learners }: Configuration) => ({ voters, outgoing, learners });
-/** A cluster of n1, n2, … of which the first `voters` decide and the rest is not in it. */
+/** Creates nodes n1, n2, … The first `voters` are voters and the rest are not members. */
 const clusterOf = (voters: number, nodes = voters) => {
   const ids = Array.from({ length: voters }, (_, i) => `n${i + 1}`);
   const cluster = new CoreCluster(nodes, { configuration: of(ids) });
@@ -56,7 +56,7 @@ const leaderInJoint = (options: { appliedIndex?: Index } = {}) => {
   const entries = [entry(1, 1), configurationEntry(2, 1, joint)];
   return leadingCore({ voters, configuration, hardState, entries, ...options }, joint.voters);
 };
-/** A leader whose voters have all got its no-op, and are told to take it out; that is committed as a joint step. */
+/** Returns a leader that has committed its no-op and the joint step of its own removal. */
 const leaderInRemoval = (voters: NodeId[]) => {
   const core = leadingCore({ voters, configuration: of(voters) });
   const others = voters.filter((id) => id !== core.id);
@@ -82,7 +82,7 @@ const agreeOn = (cluster: CoreCluster, ids: readonly NodeId[], wanted: Configura
 
 describe("raft membership", () => {
   describe("learners", () => {
-    it("get the log and count for nothing", () => {
+    it("receive the log but do not count toward a quorum", () => {
       const cluster = clusterOf(1, 2);
       cluster.drop = ({ from }) => from === "n2";
       change(cluster, { kind: "addLearner", member: member("n2") });
@@ -113,7 +113,7 @@ describe("raft membership", () => {
       assert.equal(cluster.core("n4").role, "follower", "told to campaign by mistake");
     });
 
-    it("are promoted by themselves once they keep up, if they are to be", () => {
+    it("are promoted automatically after catching up, if requested", () => {
       const cluster = clusterOf(1, 3);
       change(cluster, { kind: "addLearner", member: member("n2", true) });
       cluster.tick(30);
@@ -167,7 +167,7 @@ describe("raft membership", () => {
       rpcPort,
     });
 
-    it("is written down in one step, and is everything else as it was", () => {
+    it("is updated in one step with no other change", () => {
       const cluster = cluster3();
       const { lastIndex } = cluster.core("n1");
       change(cluster, { kind: "move", moves: [{ nodeId: "n2", place: place(9) }] });
@@ -179,7 +179,7 @@ describe("raft membership", () => {
       }
     });
 
-    it("is not written down twice, nor where another one is, nor while another change is in flight", () => {
+    it("is not updated twice, to a taken address, or during another change", () => {
       const cluster = cluster3();
       const refused = (nodeId: NodeId, to: ReturnType<typeof place>) => {
         const moves = [{ nodeId, place: to }];
@@ -207,7 +207,7 @@ describe("raft membership", () => {
       assert.match(refused("n1", place(8)), /^Busy: .*another change is in flight/);
     });
 
-    it("may take the place of another one that moves with it, and of none that comes or stays there", () => {
+    it("may take another member's address only if that member moves away too", () => {
       const cluster = cluster3();
       const move = (first: ReturnType<typeof place>, second: ReturnType<typeof place>) =>
         cluster.core("n1").changeMembers({
@@ -236,7 +236,7 @@ describe("raft membership", () => {
       }
     });
 
-    it("is forgotten with the entry that says so, when another leader never had it", () => {
+    it("reverts to its old address when a new leader overwrites the entry", () => {
       const cluster = cluster3();
       cluster.isolate("n1");
       cluster
@@ -407,7 +407,7 @@ describe("raft membership", () => {
       assert.notEqual(n1.role, "leader");
     });
 
-    it("R6: a promoted node that still takes itself for a learner votes, and is elected by nobody", () => {
+    it("R6: a node unaware of its promotion votes but is not elected", () => {
       const cluster = clusterOf(2, 3);
       change(cluster, { kind: "addLearner", member: member("n3") });
       cluster.tick(4);
@@ -522,7 +522,7 @@ describe("raft membership", () => {
   });
 
   describe("removal and replacement", () => {
-    it("tells a removed node of it, though it counts no more", () => {
+    it("notifies a removed node although it no longer votes", () => {
       const cluster = clusterOf(3);
       change(cluster, { kind: "remove", nodeId: "n3" });
       cluster.tick(3);
@@ -536,7 +536,7 @@ describe("raft membership", () => {
       assert.ok(cluster.log.every(({ from, to }) => from !== "n3" && to !== "n3"));
     });
 
-    it("sends no snapshot to who is leaving", () => {
+    it("sends no snapshot to a departing node", () => {
       const voters = ["n1", "n2", "n3"];
       const core = leadingCore({
         voters,
@@ -549,7 +549,7 @@ describe("raft membership", () => {
       ack(core, "n2");
       persistAll(core, core.take());
       assert.deepEqual(core.peers, ["n2", "n3"]);
-      // Only now it says that it needs what the log does not hold any more.
+      // Only now does n3 report that it needs compacted entries.
       const refused = { kind: "appendReply", from: "n3", term: core.term, ok: false, index: 50 };
       receive(core, { ...refused, hintIndex: 3, hintTerm: 1 });
       assert.deepEqual(core.take().snapshots, []);
@@ -611,7 +611,7 @@ describe("raft membership", () => {
             return isCut(from) || isCut(to);
           };
           change(cluster, replace);
-          // All that there is to say with n1 alive, as far as it gets.
+          // Let the change get as far as it can while n1 is alive.
           cluster.tick(15);
           left = -1;
           cluster.tick(200);
@@ -637,7 +637,7 @@ describe("raft membership", () => {
       });
     }
 
-    it("is refused where those who would decide then do not answer: nothing could be decided again", () => {
+    it("is rejected if the new quorum is unreachable", () => {
       const cluster = clusterOf(3);
       cluster.isolate("n3");
       cluster.tick(20);
@@ -660,7 +660,7 @@ describe("raft membership", () => {
     });
   });
 
-  it("refuses what makes no sense, and says why", () => {
+  it("rejects invalid changes with a reason", () => {
     const cluster = clusterOf(1, 3);
     change(cluster, { kind: "addLearner", member: member("n2") });
     const n1 = cluster.core("n1");
@@ -700,7 +700,7 @@ describe("raft membership", () => {
   });
 
   describe("snapshots", () => {
-    it("bring their configuration where the log begins anew behind them", () => {
+    it("install their configuration when they reset the log", () => {
       const core = makeCore({ voters: ["n1"], id: "n4", configuration: of(["n1"], [], ["n4"]) });
       const configuration = of(["n1", "n2", "n4"]);
       const place = { index: 50 as Index, term: 3 as Term };
@@ -716,7 +716,7 @@ describe("raft membership", () => {
       assert.equal(core.isChangingMembers, false);
     });
 
-    it("leave the last committed configuration when they bring none, not one that goes with the log", () => {
+    it("without a configuration fall back to the last committed one", () => {
       const core = makeCore({ voters: ["n1"], id: "n2", configuration: of(["n1"], [], ["n2"]) });
       const kept = of(["n1", "n2"]);
       const entries = [configurationEntry(1, 1, kept), configurationEntry(2, 1, of(["n1"]))];
@@ -730,7 +730,7 @@ describe("raft membership", () => {
       assert.equal(core.configurationIndex, 1);
     });
 
-    it("are not all that is known at a start: later configurations are in the log", () => {
+    it("are overridden at startup by later configurations in the log", () => {
       const core = makeCore({
         voters: ["n1"],
         configuration: of(["n1", "n2"]),
@@ -748,7 +748,7 @@ describe("raft membership", () => {
         ],
       });
       assert.deepEqual([core.configurationIndex, core.isChangingMembers], [10, true]);
-      // A leader that never had the last one: the one before it holds again.
+      // The new leader lacks the last configuration, so the previous one applies again.
       const append = { kind: "append", from: "n2", term: 2, prevIndex: 9, prevTerm: 1, commit: 9 };
       receive(core, { ...append, entries: [entry(10, 2)] });
       assert.deepEqual([core.configurationIndex, core.isChangingMembers], [8, false]);

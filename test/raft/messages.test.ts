@@ -33,7 +33,7 @@ const append = fc
     ),
   })
   .map((each) => {
-    // Terms as logs have them: rising, and begun.
+    // Valid log terms are positive and never decrease.
     const terms = [each.term, each.prevTerm, ...each.entries.map((entry) => entry.term)];
     const [prevTerm = 0, ...rest] = terms.sort((a, b) => a - b);
     const previous = place(each.prevIndex, prevTerm, "prev");
@@ -89,7 +89,7 @@ const message = fc.oneof(
 ) as fc.Arbitrary<Message>;
 
 describe("raft messages", () => {
-  it("come out as they went in", () => {
+  it("round-trip through their encoding", () => {
     fc.assert(
       fc.property(message, (sent) => {
         assert.deepEqual(decodeMessage(encodeMessage(sent), "n1", "n2"), { ...sent });
@@ -97,7 +97,7 @@ describe("raft messages", () => {
     );
   });
 
-  it("that tell of a commit differ from a heartbeat in a flag", () => {
+  it("distinguish a commit notice from a heartbeat by a flag", () => {
     const rest = { from: "n1", to: "n2", term: 3, commit: 7 };
     const notice = encodeMessage({ ...rest, kind: "commitNotice" } as Message);
     const heartbeat = encodeMessage({ ...rest, kind: "heartbeat", readToken: 0 } as Message);
@@ -121,7 +121,7 @@ describe("raft messages", () => {
     );
   });
 
-  it("are refused when they are cut, lengthened or nonsense", () => {
+  it("are rejected if truncated, padded or malformed", () => {
     const isRefused = (bytes: Buffer) => {
       assert.throws(
         () => decodeMessage(bytes, "n1", "n2"),
@@ -138,7 +138,7 @@ describe("raft messages", () => {
     isRefused(Buffer.alloc(100, 0xff));
   });
 
-  it("are refused when their fields cannot be those of a log", () => {
+  it("are rejected if their fields describe an impossible log", () => {
     const entries = [5, 5, 6].map((term, i) => ({
       ...{ index: 4 + i, term, kind: "command", payload: Buffer.from("x") },
     }));

@@ -9,8 +9,8 @@ const journal = {
   baseTerm: 1 as Term,
 };
 
-describe("log that a node starts with", () => {
-  it("is the journal's where that holds what the state machine has applied last", () => {
+describe("a node's initial log", () => {
+  it("comes from the journal if that holds the last applied entry", () => {
     for (const applied of [
       { index: 5, term: 1 },
       { index: 7, term: 2 },
@@ -20,12 +20,12 @@ describe("log that a node starts with", () => {
     }
   });
 
-  it("is empty behind the state where a snapshot brought that beyond the journal's end", () => {
+  it("is empty if a snapshot moved the state past the journal's end", () => {
     const log = startingLog(journal, { index: 9, term: 3 });
     assert.deepEqual(log, { entries: [], baseIndex: 9, baseTerm: 3 });
   });
 
-  it("is empty behind the state where the journal holds another entry there", () => {
+  it("is empty if the journal conflicts with the last applied entry", () => {
     const log = startingLog(journal, { index: 7, term: 3 });
     assert.deepEqual(log, { entries: [], baseIndex: 7, baseTerm: 3 });
   });

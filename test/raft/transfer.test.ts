@@ -28,7 +28,7 @@ describe("leadership transfer", () => {
     assert.deepEqual(leaders(cluster), ["n3"]);
   });
 
-  it("is begun by a leader of a moment too: who has just voted is there, and goes on when it has the rest", () => {
+  it("works for a new leader, which treats recent voters as live and catches them up", () => {
     const voters = ["n1", "n2", "n3"];
     const core = makeCore({ voters });
     makeLeader(core, voters);
@@ -58,7 +58,7 @@ describe("leadership transfer", () => {
     assert.equal(core.transfer(undefined).ok, false);
   });
 
-  it("goes to nobody who does not answer, however much it holds", () => {
+  it("never targets an unresponsive node, however complete its log", () => {
     const cluster = led(3);
     cluster.drop = ({ kind, to }) => kind === "append" && to === "n3";
     cluster.core("n1").propose(Buffer.from("a"));
@@ -85,7 +85,7 @@ describe("leadership transfer", () => {
     assert.equal(cluster.core("n2").termAt(11), 1);
   });
 
-  it("is refused for who is no voter, for the leader itself, and by who does not lead", () => {
+  it("is rejected for a non-voter, for the leader itself, and on a follower", () => {
     const cluster = led(3, { voters: ["n1", "n2"], outgoing: [], learners: ["n3"] });
     const reasonOf = (id: NodeId, target: NodeId | undefined) => {
       const started = cluster.core(id).transfer(target);
@@ -101,7 +101,7 @@ describe("leadership transfer", () => {
     assert.equal(!alone.ok && alone.code, "Busy");
   });
 
-  it("A9: happens once: what comes late flips nothing, and the new leader stays", () => {
+  it("A9: happens once, and delayed messages do not depose the new leader", () => {
     const cluster = led(3);
     cluster.log = [];
     cluster.core("n1").transfer("n2");
@@ -115,7 +115,7 @@ describe("leadership transfer", () => {
     assert.equal(cluster.core("n2").term, term);
   });
 
-  it("reaches its target though the word to campaign is lost once", () => {
+  it("succeeds even if the request to campaign is lost once", () => {
     const cluster = led(3);
     let lost = 0;
     cluster.drop = ({ kind }) => kind === "timeoutNow" && lost++ === 0;
@@ -156,7 +156,7 @@ describe("leadership transfer", () => {
     }
     assert.equal(n1.role, "leader");
     assert.deepEqual(cluster.reads.get("n1"), []);
-    // What the others answered says that the leader term is over.
+    // The responses show that n1's term is over.
     for (const each of held) n1.step({ kind: "receive", message: each });
     cluster.settle();
     assert.deepEqual(cluster.reads.get("n1"), [{ id: 1, index: undefined }]);

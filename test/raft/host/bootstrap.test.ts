@@ -35,13 +35,13 @@ async function admit(wasMember: boolean | undefined) {
   }
 }
 
-describe("raft: a master that is asked for its past", () => {
-  it("says what its log tells", async () => {
+describe("raft: a master asked about its past membership", () => {
+  it("responds according to its log", async () => {
     assert.deepEqual(await admit(true), { nodeId: "d", wasMember: true });
     assert.deepEqual(await admit(false), { nodeId: "d", wasMember: false });
   });
 
-  it("says nothing before its log is read, rather than that it was a member", async () => {
+  it("does not claim membership before reading its log", async () => {
     await assert.rejects(admit(undefined), { code: "Unavailable" });
   });
 });

@@ -1,4 +1,4 @@
-/** The host's parts one by one, where planted bugs went unseen by tests of the whole. */
+/** Unit tests of the host's components, for gaps found by mutation testing. */
 import assert from "node:assert/strict";
 import { type Clock, seededRandom } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -48,7 +48,7 @@ async function persisterOn({ journal }: { journal: MemoryJournal }) {
 const turns = () => new Promise((resolve) => setImmediate(resolve));
 
 describe("raft persister", () => {
-  it("lets a message that needs no write of its own wait for the writes before it", async () => {
+  it("holds a message that needs no write until earlier writes finish", async () => {
     const held = await heldJournal();
     const { persister, sent, write } = await persisterOn(held);
     write([entry(1, 1)]);
@@ -59,12 +59,12 @@ describe("raft persister", () => {
     await eventually("the message", () => sent.length === 1);
   });
 
-  it("writes of a group what is left of it, and the last term and vote", async () => {
+  it("writes only a batch's surviving entries and its last term and vote", async () => {
     const held = await heldJournal();
     const { write } = await persisterOn(held);
     write([entry(1, 1)]);
     await turns();
-    // All of this waits, and goes out as one: 2 and 3 are replaced from 2 on.
+    // These writes form one batch, in which entries 2 and 3 are replaced.
     write([entry(2, 1), entry(3, 1)], { term: 2 as Term, vote: "n2" });
     write([entry(2, 3)]);
     write([entry(3, 3)]);
@@ -83,7 +83,7 @@ describe("raft persister", () => {
 });
 
 describe("raft applier", () => {
-  it("leaves out what a snapshot has brought meanwhile", async () => {
+  it("skips entries that a snapshot has covered", async () => {
     const machine = new ListMachine();
     const applied: number[] = [];
     const fatal: unknown[] = [];
@@ -102,7 +102,7 @@ describe("raft applier", () => {
     assert.deepEqual(machine.texts, ["4@1", "5@1"]);
   });
 
-  it("cuts the first megabytes of a backlog finer, for which the machine's code is not compiled yet", async () => {
+  it("uses smaller batches at the start of a backlog, before JIT warm-up", async () => {
     const calls: number[] = [];
     let applied = 0;
     const applier = new Applier({
@@ -119,8 +119,11 @@ describe("raft applier", () => {
 });
 
 describe("raft driver", () => {
-  it("R25: takes a heartbeat that arrives with the last tick of the timeout for what it is", () => {
-    /** Ticks as many times, a heartbeat arriving in the turn of the last one; whether the node asks for votes. */
+  it("R25: honours a heartbeat that arrives with the last tick of the timeout", () => {
+    /**
+     * Returns whether the node campaigns after `ticks`, with an optional heartbeat at the last
+     * tick.
+     */
     const asksAfter = (ticks: number, hears: boolean) => {
       const sent: Message[] = [];
       const core = makeCore({

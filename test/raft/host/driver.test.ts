@@ -9,12 +9,12 @@ import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 import { entry, makeCore, makeLeader, message } from "../support/core-cluster.ts";
 import { ListMachine } from "../support/list-machine.ts";
 
-/** An event loop by hand, in the order of Node's: timers, then sockets, then what waits for them. */
+/** A manual event loop with Node's phase order: timers, sockets, immediates. */
 class HandLoop implements Clock {
   nowMs = 0;
   #timers: { atMs: number; callback: () => void }[] = [];
   #checks: (() => void)[] = [];
-  /** What the kernel holds until sockets are read. */
+  /** Input buffered in the kernel until sockets are polled. */
   sockets: (() => void)[] = [];
 
   monotonicMs(): number {
@@ -46,7 +46,7 @@ class HandLoop implements Clock {
     for (const check of checks) check();
   }
 
-  /** Lets time pass in small steps, a turn after each. */
+  /** Advances time in small steps, running one iteration after each. */
   run(durationMs: number): void {
     for (const untilMs = this.nowMs + durationMs; this.nowMs < untilMs; this.nowMs++) this.turn();
   }
@@ -120,7 +120,7 @@ describe("raft host", () => {
     }
   });
 
-  it("R25: counts a pause as one tick, so that a leader is not given up for it", () => {
+  it("R25: counts a pause as one tick, so that it does not trigger an election", () => {
     const loop = new HandLoop();
     const core = follower();
     const { driver } = drive(core, loop);
@@ -134,7 +134,7 @@ describe("raft host", () => {
     assert.equal(core.role, "follower");
   });
 
-  it("lets an acknowledgement leave only when the journal holds the entries", async () => {
+  it("sends an acknowledgement only after the entries are durable", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     let release: () => void = () => undefined;
@@ -164,7 +164,7 @@ describe("raft host", () => {
     await eventually("the acknowledgement", () => sent.some(({ kind }) => kind === "appendReply"));
   });
 
-  it("ends when the journal fails, and lets nothing leave after it", async () => {
+  it("stops and sends nothing more when the journal fails", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     journal.append = () => Promise.reject(new Error("disk gone"));
@@ -205,7 +205,7 @@ describe("raft host", () => {
     assert.notEqual(core.role, "follower");
   });
 
-  it("goes on voting while its disk is full, and acknowledges entries when there is room", async () => {
+  it("keeps voting on a full disk and acknowledges entries once space is free", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     const { driver, sent } = drive(follower(), loop, { journal });
@@ -231,7 +231,7 @@ describe("raft host", () => {
     });
   });
 
-  it("forgets on a full disk all that is flushed, and in memory no more than otherwise", async () => {
+  it("compacts all flushed entries on a full disk but retains them in memory as usual", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     const entries = Array.from({ length: 20 }, (_, i) => entry(i + 1, 1));
@@ -309,12 +309,12 @@ describe("raft host", () => {
     );
   });
 
-  it("keeps the log for who gets a snapshot, but in memory at most twice the bytes that it keeps anyway [slow]", async () => {
+  it("retains the log for a snapshot receiver, up to twice the usual memory limit [slow]", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
     const machine = new ListMachine();
     const core = makeCore({ voters: ["n1"] });
-    // One needs all of it, and gets no further.
+    // One follower needs the whole log and makes no progress.
     const options = { retainedBytes: 40_000, retainedEntries: 1, snapshotFloor: () => 1 };
     const { driver } = drive(core, loop, { journal, machine, ...options });
     const goOn = async (until: number) => {
@@ -342,7 +342,7 @@ describe("raft host", () => {
     await driver.stop();
   });
 
-  it("proposes before a turn what is to leave with it", async () => {
+  it("collects proposals before the iteration that sends them", async () => {
     const loop = new HandLoop();
     const core = follower();
     makeLeader(core, ["n1", "n2", "n3"]);
@@ -356,7 +356,7 @@ describe("raft host", () => {
     assert.equal(core.lastIndex, lastIndex + 2);
   });
 
-  it("asks for one point of the log for all reads of a turn", async () => {
+  it("requests one read index for all reads of an iteration", async () => {
     const loop = new HandLoop();
     const { driver } = drive(follower(), loop);
     const reads = [driver.readIndex(), driver.readIndex()];
@@ -371,7 +371,7 @@ describe("raft host", () => {
     );
   });
 
-  it("lets very many reads go on in several turns", async () => {
+  it("spreads a large number of reads over several iterations", async () => {
     const loop = new HandLoop();
     const { driver } = drive(follower(), loop);
     let answered = 0;

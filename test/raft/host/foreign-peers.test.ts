@@ -1,4 +1,4 @@
-/** What connects to a master's port for other masters and is none. */
+/** Tests connections to the Raft port that do not come from a master. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
@@ -26,7 +26,7 @@ const roster = {
   knownAt: undefined,
 };
 
-describe("raft transport among strangers", function () {
+describe("raft transport with foreign peers", function () {
   this.timeout(30_000);
   let transport: Transport;
   let said: string[];
@@ -124,7 +124,7 @@ describe("raft transport among strangers", function () {
     }
   });
 
-  it("takes no 1 MiB before it has accepted the caller, behind a greeting either", async () => {
+  it("rejects a 1 MiB frame before accepting the peer, even after a greeting", async () => {
     const whole = stranger();
     whole.socket.write(framed(Buffer.alloc(2 ** 20)));
     await eventually("the connection to end", () => whole.isClosed);
@@ -159,12 +159,12 @@ describe("raft transport among strangers", function () {
     }
   });
 
-  it("ends a connection that says nothing within seconds [slow]", async () => {
+  it("closes a silent connection within seconds [slow]", async () => {
     const silent = stranger();
     await eventually("it to end", () => silent.isClosed);
   });
 
-  it("drops the oldest of too many that say nothing, and still takes masters", async () => {
+  it("drops the oldest of too many silent connections and still accepts masters", async () => {
     const first = Array.from({ length: 64 }, stranger);
     await eventually("all to be connected", () => first.every(({ socket }) => !socket.connecting));
     const { socket } = stranger();
@@ -174,13 +174,13 @@ describe("raft transport among strangers", function () {
     assert(first[0]!.isClosed);
   });
 
-  it("drops the oldest of too many that ask about the cluster, however they go on, and still takes masters", async () => {
+  it("drops the oldest of too many cluster queries, even active ones, and still accepts masters", async () => {
     const guests: Stranger[] = [];
     for (let i = 0; i < 80; i++) {
       const guest = stranger();
       guest.socket.write(helloAs("bootstrap", "b"));
       guests.push(guest);
-      // One after the other, so that it is known who is oldest.
+      // Connect sequentially so that the oldest connection is known.
       await once(guest.socket, "data");
     }
     await eventually("the oldest to end", () => guests.slice(0, 16).every((each) => each.isClosed));
@@ -190,7 +190,7 @@ describe("raft transport among strangers", function () {
     await eventually("it to be known", () => transport.hasConnection("node-b"));
   });
 
-  it("says little of a caller that says much of itself, and keeps as little", async () => {
+  it("truncates a peer's oversized self-description in logs and in memory", async () => {
     const long = "x".repeat(50_000);
     for (const changed of [{ name: long, clusterName: "other" }, { clusterName: long }]) {
       said.length = 0;

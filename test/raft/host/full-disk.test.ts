@@ -1,4 +1,4 @@
-/** What a node does while entries find no room on its disk: what makes room passes, and what waits stays small. */
+/** On a full disk, operations that free space proceed and queues stay bounded. */
 import assert from "node:assert/strict";
 import type { Clock } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -9,7 +9,7 @@ import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 import { entry, makeCore, message } from "../support/core-cluster.ts";
 import { LoopbackCluster } from "../support/loopback-cluster.ts";
 
-/** A clock whose time passes at once, a turn of the event loop for each pause. */
+/** A clock whose every delay lasts one event loop iteration. */
 const hastyClock: Clock = {
   monotonicMs: () => 0,
   wallMs: () => 0,
@@ -58,7 +58,7 @@ const turns = async (count: number) => {
 describe("raft: a full disk", () => {
   afterEach(() => Promise.all(persisters.splice(0).map((each) => each.stop())));
 
-  it("gets room by the compaction that is due, though entries wait before it", async () => {
+  it("frees space by compacting ahead of blocked entries", async () => {
     const { journal, persister, done } = await fullDisk();
     const compact = journal.compact.bind(journal);
     journal.compact = async (index, term) => {
@@ -75,7 +75,7 @@ describe("raft: a full disk", () => {
     assert.deepEqual(done, ["compacted to 2", "wrote 1"]);
   });
 
-  it("does not compact before a reset what came behind it", async () => {
+  it("does not move a later compaction ahead of a reset", async () => {
     const { journal, persister, done } = await fullDisk();
     const none = { hardState: undefined, reset: undefined };
     persister.submit({ ...none, sequence: 1, entries: [entry(3, 1)] }, []);
@@ -97,7 +97,7 @@ describe("raft: a full disk", () => {
     const none = { hardState: undefined, reset: undefined };
     persister.submit({ ...none, sequence: 1, entries: [entry(3, 1)] }, []);
     await turns(5);
-    // The log behind a snapshot of 2@2: what the journal has at 2 is of term 1, and goes.
+    // Reset to a snapshot at 2@2. The journal's entry 2 has term 1 and is dropped.
     const reset = { index: 2 as Index, term: 2 as Term };
     persister.submit({ ...none, sequence: 2, reset, entries: [] }, []);
     persister.compact(2 as Index, () => 2 as Term);
@@ -110,7 +110,7 @@ describe("raft: a full disk", () => {
     ...{ preVote: false, granted: true },
   });
 
-  it("gives entries that wait up for the reset that forgets them, with what would acknowledge them", async () => {
+  it("drops blocked entries and their acknowledgements when a reset supersedes them", async () => {
     const { journal, persister, done, sent } = await fullDisk();
     const none = { hardState: undefined, reset: undefined };
     const acknowledgement = message({
@@ -128,7 +128,7 @@ describe("raft: a full disk", () => {
       ...{ ok: true, index: 10 },
     });
     persister.submit({ ...none, sequence: 3, reset, entries: [] }, [installed]);
-    // What follows finds no room, and holds up neither the reset nor what waits for it.
+    // Later entries do not fit, but block neither the reset nor its waiters.
     persister.submit({ ...none, sequence: 4, entries: [entry(11, 2)] }, []);
     await eventually("the reset", () => done.includes("wrote 3"));
     await turns(20);
@@ -141,7 +141,7 @@ describe("raft: a full disk", () => {
     );
   });
 
-  /** Where a compaction has to wait for entries that wait: a snapshot has brought them to the state machine. */
+  /** Sets up a compaction that waits for blocked entries which a snapshot has already applied. */
   async function withCompaction() {
     const disk = await fullDisk();
     const none = { hardState: undefined, reset: undefined };
@@ -151,7 +151,7 @@ describe("raft: a full disk", () => {
     return disk;
   }
 
-  it("lets a vote leave behind a compaction that has to wait", async () => {
+  it("sends a vote despite a blocked compaction", async () => {
     const { journal, persister, done, sent } = await withCompaction();
     const hardState = { term: 2 as Term, vote: "n2" };
     persister.submit({ hardState, reset: undefined, sequence: 2, entries: [] }, [voteReply]);
@@ -161,7 +161,7 @@ describe("raft: a full disk", () => {
     assert.deepEqual(done, ["compacted to 2"]);
   });
 
-  it("makes no pile of answers to heartbeats behind a compaction that has to wait", async () => {
+  it("does not accumulate heartbeat responses behind a blocked compaction", async () => {
     const { journal, persister, done, sent } = await withCompaction();
     const beat = (readToken: number) =>
       message({ kind: "heartbeatReply", from: "n1", to: "n2", term: 1, readToken });
@@ -176,12 +176,12 @@ describe("raft: a full disk", () => {
     assert.deepEqual(done, ["compacted to 2", "wrote 1", "compacted to 4"]);
   });
 
-  it("does not compact what waits itself, though a snapshot has brought it to the state machine", async () => {
+  it("does not compact blocked entries, even if a snapshot covers them", async () => {
     const { journal, persister, done } = await fullDisk();
     const none = { hardState: undefined, reset: undefined };
     persister.submit({ ...none, sequence: 1, entries: [entry(3, 1), entry(4, 1)] }, []);
     await turns(5);
-    // What lies before the entries that wait was forgotten before.
+    // The entries before the blocked ones are already compacted.
     persister.compact(3 as Index, (index) => (index === 3 ? (1 as Term) : undefined));
     await turns(20);
     assert.equal(done.length, 0);
@@ -190,7 +190,7 @@ describe("raft: a full disk", () => {
     assert.deepEqual(done, ["wrote 1", "compacted to 3"]);
   });
 
-  it("compacts what the journal holds, where the compaction is of entries that wait, too", async () => {
+  it("compacts the written part of a range that includes blocked entries", async () => {
     const { journal, persister, done } = await fullDisk();
     const compact = journal.compact.bind(journal);
     journal.compact = async (index, term) => {
@@ -200,13 +200,13 @@ describe("raft: a full disk", () => {
     const none = { hardState: undefined, reset: undefined };
     persister.submit({ ...none, sequence: 1, entries: [entry(3, 1), entry(4, 1)] }, []);
     persister.submit({ ...none, sequence: 2, entries: [entry(5, 1)] }, []);
-    // Asked for while the first write is in flight: nobody knows yet that it finds no room.
+    // Requested during the first write, before the disk is known to be full.
     persister.compact(4 as Index, () => 1 as Term);
     await eventually("the compaction", () => done.includes("compacted to 4"));
     assert.deepEqual(done, ["compacted to 2", "wrote 2", "compacted to 4"]);
   });
 
-  it("makes no pile of answers to heartbeats in a follower", async () => {
+  it("does not accumulate heartbeat responses in a follower", async () => {
     const { journal, persister, sent } = await fullDisk();
     const core = makeCore({
       voters: ["n1", "n2", "n3"],
@@ -238,7 +238,7 @@ describe("raft: a follower whose disk is full", function () {
   let cluster: LoopbackCluster;
   afterEach(() => cluster.stop());
 
-  it("votes after a snapshot of entries that wait for room, so that the rest gets a leader [slow]", async () => {
+  it("votes after a snapshot covers its blocked entries, so that a leader is elected [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 5 });
     await cluster.startAll();
     await cluster.write("a");

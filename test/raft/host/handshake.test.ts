@@ -44,14 +44,14 @@ function refusal(changed: Partial<Hello>, who: Partial<Identity> = {}) {
 }
 
 describe("raft handshake", () => {
-  it("shows itself to who looks for a member, itself too", () => {
+  it("identifies itself to any node looking for a member, including itself", () => {
     const shown = answer({ purpose: "address", nodeId: "node-1", name: "master-1" });
     assert.equal(shown.kind === "accepted" && shown.nodeId, "node-1");
     assert.match(refusal({ purpose: "address", to: "master-3" }).reason, /but reached "master-1"/);
     assert.match(refusal({ nodeId: "node-1" }).reason, /its data is a copy/);
   });
 
-  it("refuses a node of another cluster for good, whatever it wants", () => {
+  it("permanently rejects any request from another cluster", () => {
     for (const purpose of ["messages", "snapshot", "bootstrap", "admission"] as const) {
       const { reason, permanent } = refusal({ purpose, clusterId: "cluster-2" });
       assert.match(reason, /its data is of cluster cluster-2, expected cluster-1/);
@@ -64,7 +64,7 @@ describe("raft handshake", () => {
     assert.match(refusal({ nodeId: "node-1" }).reason, /a copy of that of "master-1"/);
   });
 
-  it("hears a node that its configuration does not have: it may be the one that lags", () => {
+  it("accepts a node missing from its configuration, which may be outdated", () => {
     assert.equal(answer({ nodeId: "node-3", name: "master-3", knownAt: 41 }).kind, "accepted");
     assert.equal(
       answer({ nodeId: "node-3", name: "master-3", knownAt: undefined }).kind,
@@ -79,13 +79,13 @@ describe("raft handshake", () => {
     assert.deepEqual({ removed, permanent }, { removed: true, permanent: true });
   });
 
-  it("takes no messages from who has no data, and tells it whom its name is bound to", () => {
+  it("rejects messages from an empty node and reports the node bound to its name", () => {
     assert.equal(refusal({ clusterId: undefined, nodeId: undefined }).permanent, true);
     const reply = answer({ purpose: "bootstrap", clusterId: undefined, nodeId: undefined });
     assert.equal(reply.kind === "accepted" && reply.boundTo, "node-2");
   });
 
-  it("lets masters wait that come before the cluster is formed", () => {
+  it("makes masters wait until the cluster is bootstrapped", () => {
     assert.equal(refusal({}, { stage: "forming" }).permanent, false);
     const empty = { stage: "empty", nodeId: undefined, clusterId: undefined } as const;
     const early = {

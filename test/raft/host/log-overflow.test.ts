@@ -58,7 +58,7 @@ describe("the overflow of the log", () => {
     return links.filter((_, place) => paths[place]!.startsWith(directory));
   }
 
-  it("gives what follows a follower's last entry, as appends that fit each other", async () => {
+  it("returns the entries after a follower's last one as consecutive appends", async () => {
     keep(16, 20);
     keep(21, 23);
     const all = [
@@ -73,7 +73,7 @@ describe("the overflow of the log", () => {
     assert.deepEqual(follows, [false, true, true, false]);
   });
 
-  it("forgets the parts that nobody needs, and all behind a gap or with a full disk", () => {
+  it("drops unneeded parts, and everything after a gap or on a full disk", () => {
     keep(16, 20);
     keep(21, 23);
     overflow.forget(22);
@@ -86,14 +86,14 @@ describe("the overflow of the log", () => {
     assert.ok(!overflow.follows(17));
   });
 
-  it("gives nothing that its disk has damaged, and has nothing from then on", async () => {
+  it("never returns corrupt data and is empty afterwards", async () => {
     keep(16, 20);
     await behind(17);
     await writeFile((await openFiles())[0]!, Buffer.from("\0\0\0\x10damaged"), { flag: "r+" });
     assert.deepEqual([await behind(17), overflow.follows(17)], [[], false]);
   });
 
-  it("is filling from half of what it may take, until that is forgotten", async () => {
+  it("reports filling up from half its limit until entries are dropped", async () => {
     overflow = open(directory, 12 * large(16).payload.length);
     keep(16, 20);
     await behind(17);
@@ -105,13 +105,13 @@ describe("the overflow of the log", () => {
     await eventually("its room to be given back", () => !overflow.isFilling);
   });
 
-  it("leaves the room that is free to the journal and the state", async () => {
+  it("reserves free space for the journal and the state", async () => {
     overflow = open(directory, Number.MAX_SAFE_INTEGER);
     keep(16, 20);
     assert.deepEqual([await behind(17), overflow.follows(17)], [[], false]);
   });
 
-  it("has nothing where it cannot write", async () => {
+  it("is empty if it cannot write", async () => {
     overflow = open("/dev/null/nowhere");
     keep(16, 20);
     await eventually("it to be given up", () => !overflow.follows(17));

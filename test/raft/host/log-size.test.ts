@@ -3,8 +3,8 @@ import fc from "fast-check";
 import { LogSize } from "../../../src/raft/host/log-size.ts";
 import type { Index } from "../../../src/raft/types.ts";
 
-describe("raft host: weight of the log", () => {
-  it("keeps what is asked for and little more, whatever the sizes, and never goes beyond a limit or back", () => {
+describe("raft host: log size", () => {
+  it("retains little more than requested, and never passes the limit or moves backwards", () => {
     const dirtyBytes = 1600;
     const sizes = fc.array(fc.record({ bytes: fc.nat(400), limit: fc.nat(300) }), {
       maxLength: 200,
@@ -31,7 +31,7 @@ describe("raft host: weight of the log", () => {
     );
   });
 
-  it("forgets nothing of a log that is small", () => {
+  it("does not compact a small log", () => {
     const weight = new LogSize(1000);
     for (let index = 1; index <= 100; index++) weight.add(index as Index, 9);
     assert.equal(weight.compactableIndex(100), 0);

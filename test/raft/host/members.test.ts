@@ -10,7 +10,7 @@ const learning = (...learners: NodeId[]): Configuration => ({
   learners,
 });
 
-/** What n2 knows of its membership from entries that came in one turn, of which so many are committed as it is told. */
+/** Returns n2's view of its membership after one batch of entries, committed up to `commit`. */
 function known(commit: number, ...configurations: readonly Configuration[]) {
   const start = { index: zeroIndex, configuration: learning() };
   const core = makeCore({ id: "n2", voters: ["n1"], configuration: start.configuration });
@@ -32,25 +32,25 @@ function known(commit: number, ...configurations: readonly Configuration[]) {
   return { isRemoved, knownAt: members.knownAt, wasMember: members.wasMember };
 }
 
-describe("raft members, as one knows itself that reads its log in one turn", () => {
+describe("raft: a node that reads its configurations in one batch", () => {
   const added = learning("n2");
   const removed = learning();
 
-  it("is one as soon as another configuration follows the one that added it, and not before", () => {
+  it("is a member only once another configuration follows the one that added it", () => {
     assert.deepEqual(known(0, added), { isRemoved: false, knownAt: undefined, wasMember: false });
     assert.deepEqual(known(0, added, learning("n2", "n3")), {
       ...{ isRemoved: false, knownAt: 1, wasMember: true },
     });
   });
 
-  it("was one up to the configuration that removed it, whatever else was changed then", () => {
+  it("was a member until the configuration that removed it, despite other changes", () => {
     for (const later of [[], [learning("n3")], [learning("n3"), learning("n3", "n4")]]) {
       const told = known(0, added, removed, ...later);
       assert.deepEqual(told, { isRemoved: false, knownAt: 1, wasMember: true });
     }
   });
 
-  it("is removed for good by one that is committed, however many follow it", () => {
+  it("is permanently removed by a committed configuration, however many follow", () => {
     for (const later of [[], [learning("n3")], [learning("n3"), learning("n3", "n4")]]) {
       const told = known(2 + later.length, added, removed, ...later);
       assert.deepEqual(told, { isRemoved: true, knownAt: undefined, wasMember: true });

@@ -11,7 +11,7 @@ import type { Index, Term } from "../../../src/raft/types.ts";
 import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 import { LoopbackCluster } from "../support/loopback-cluster.ts";
 
-/** Keeps what is said loudly. */
+/** Returns a logger that records warnings and errors. */
 function listening(): { logger: Logger; said: string[] } {
   const said: string[] = [];
   const note = (_fields: object, message: string) => said.push(message);
@@ -27,7 +27,7 @@ describe("raft node: members", function () {
   async function roles(): Promise<string[]> {
     return (await cluster.leading()).members().map(({ name, role }) => `${name}: ${role}`);
   }
-  /** Waits for these members, and until nobody else decides any more: in the middle of a change more are needed. */
+  /** Waits for these roles and for the end of joint consensus, which needs more voters. */
   function rolesToBe(...wanted: string[]): Promise<unknown> {
     return eventually(`the members ${wanted.join(", ")}`, async () => {
       const { machine } = cluster.members[await cluster.leader()]!;
@@ -47,7 +47,7 @@ describe("raft node: members", function () {
     await (await cluster.leading()).addMember({ ...cluster.addressOf(place), promote });
     return place;
   }
-  /** Has the leader do what it refuses for as long as the change before, or its own beginning, is not committed. */
+  /** Retries a change until the previous change and the leader's no-op are committed. */
   function afterOtherChanges(change: (leader: RaftNode) => Promise<unknown>): Promise<unknown> {
     return eventually("no other change to be in flight", async () => {
       try {
@@ -78,7 +78,7 @@ describe("raft node: members", function () {
     await cluster.write("with three of four");
   });
 
-  it("tells where everybody listens, and who leads, from the log and not from the file [slow]", async () => {
+  it("reports addresses and the leader from the log, not the configuration file [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     const place = await add();
@@ -98,7 +98,7 @@ describe("raft node: members", function () {
     assert.ok(shown.every(({ matchIndex }) => matchIndex !== undefined));
   });
 
-  it("keeps a learner that was not to be promoted one, until it is asked to", async () => {
+  it("promotes a permanent learner only on request", async () => {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     await add(false);
@@ -131,7 +131,7 @@ describe("raft node: members", function () {
     assert.equal((await cluster.converged()).length, 51);
   });
 
-  it("does not begin anything with an empty master until it is added, and says what to run [slow]", async () => {
+  it("keeps an empty master idle until added, and logs the command to run [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -158,7 +158,7 @@ describe("raft node: members", function () {
     assert.equal(node.status.stage, "member");
   });
 
-  it("answers the same when asked again to add, and refuses a name that is taken", async () => {
+  it("adds idempotently and rejects a name that is taken", async () => {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     const place = await add(false);
@@ -177,7 +177,7 @@ describe("raft node: members", function () {
     await cluster.start(place);
     const leading = await cluster.leader();
     const leader = cluster.members[leading]!.node!;
-    // Nobody to commit it: the leader gives up, and a later one has never heard of it.
+    // Without a quorum the leader steps down, and the next one never sees the change.
     const others = [0, 1, 2].filter((each) => each !== leading);
     const asked = { ...cluster.addressOf(place), promote: true };
     const adding = leader.addMember(asked);
@@ -260,7 +260,7 @@ describe("raft node: members", function () {
     });
   });
 
-  it("refuses a master that has data of another cluster, or is another one than is meant", async () => {
+  it("rejects a master with another cluster's data or the wrong identity", async () => {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     const place = await cluster.addMaster();
@@ -284,7 +284,7 @@ describe("raft node: members", function () {
     assert.equal(leader.members().length, 1);
   });
 
-  it("ends a master that is removed, and goes on without it [slow]", async () => {
+  it("stops a removed master and continues without it [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -296,7 +296,7 @@ describe("raft node: members", function () {
     assert.match(fatal.message, new RegExp(`was removed from cluster "test".*cluster add ${name}`));
     await cluster.write("b");
     assert.equal((await roles()).length, 2);
-    // And again when it is started again, from what it holds, with nobody there to tell it.
+    // After a restart it stops again, based only on its own data.
     cluster.members[removed]!.machine.flush();
     for (let place = 0; place < 3; place++) await cluster.crash(place);
     await cluster.start(removed);
@@ -304,7 +304,7 @@ describe("raft node: members", function () {
     assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
-  it("ends a master that was added and removed when it is started again, with nobody there to tell it [slow]", async () => {
+  it("stops an added and then removed master at restart, without contacting peers [slow]", async () => {
     cluster = await LoopbackCluster.make(1, { retainedEntries: 5 });
     await cluster.startAll();
     const place = await add();
@@ -323,7 +323,7 @@ describe("raft node: members", function () {
     assert.match(again.message, /was removed from cluster "test", according to its stored state/);
   });
 
-  it("tells a master that was away while it was removed [slow]", async () => {
+  it("notifies a master that was removed while down [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -339,7 +339,7 @@ describe("raft node: members", function () {
     assert.equal((await cluster.leading()).status.term, term, "it disturbed the others");
   });
 
-  describe("one that crashed before its state knew that it was a member, and was removed while it was away", () => {
+  describe("a master that crashed before applying its membership and was removed while down", () => {
     /** It has the log and no state; those who removed it have forgotten it. */
     async function removeAway(promote: boolean): Promise<number> {
       cluster = await LoopbackCluster.make(3);
@@ -354,7 +354,7 @@ describe("raft node: members", function () {
       await afterOtherChanges((leader) => leader.removeMember("master-4"));
       await cluster.write("c");
       await cluster.converged();
-      // A leader of another leader term has no word for who has left.
+      // The leader of a later term does not notify removed members.
       for (const founder of [0, 1, 2]) {
         cluster.members[founder]!.machine.flush();
         await cluster.crash(founder);
@@ -364,14 +364,14 @@ describe("raft node: members", function () {
       return place;
     }
 
-    it("ends, where its log shows that it was one [slow]", async () => {
+    it("stops if its log shows that it was a member [slow]", async () => {
       const place = await removeAway(true);
       await cluster.start(place);
       const fatal = await eventually("its end", () => cluster.members[place]!.fatal);
       assert.match(fatal.message, /was removed from cluster "test", as "master-\d" says/);
     });
 
-    it("says what to do, where it may be yet to be added, and is added then [slow]", async () => {
+    it("logs a hint if it may be awaiting addition, and can then be added [slow]", async () => {
       const place = await removeAway(false);
       const { logger, said } = listening();
       await cluster.start(place, { logger });
@@ -391,7 +391,7 @@ describe("raft node: members", function () {
     });
   });
 
-  it("says nothing of the sort to a voter that has lost its majority, though who is left does not know it yet [slow]", async () => {
+  it("gives no such hint to a voter without a quorum whose remaining peer does not know it [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -417,7 +417,7 @@ describe("raft node: members", function () {
     await cluster.start(place, { clock, logger, electionTicks, heartbeatTicks: 2 });
     await eventually("it to have looked", () => looks >= 3);
     assert.deepEqual(said, []);
-    // It knows that it is one, and the others are told when they are back.
+    // It knows that it is a voter, and the others learn so when they return.
     for (const each of [0, 1, 2]) if (each !== behind) await cluster.start(each);
     await rolesToBe(...voters(4));
   });
@@ -434,7 +434,7 @@ describe("raft node: members", function () {
     assert.equal((await roles()).length, 2);
   });
 
-  it("R19: has a member that lags hear a leader that it does not know yet [slow]", async () => {
+  it("R19: lets a lagging member accept a leader that it does not know yet [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -442,7 +442,7 @@ describe("raft node: members", function () {
     await cluster.crash(behind);
     const place = await add();
     await eventually("it to be a voter", async () => (await roles()).includes("master-4: voter"));
-    // The heir's votes may come too late on a machine that is busy; another one leads then.
+    // On a busy machine the target's votes may be late, and another node wins.
     await eventually("it to lead", async () => {
       if ((await cluster.leader()) === place) return true;
       await (await cluster.leading()).transferLeadership("master-4").catch(() => undefined);
@@ -472,7 +472,7 @@ describe("raft node: members", function () {
     await rolesToBe("master-2: voter", "master-3: voter", "master-4: voter");
   });
 
-  it("finds members that have all moved since the log wrote down where they are, by the files [slow]", async () => {
+  it("uses the configuration files to find members that have all moved [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await add(false);
@@ -488,7 +488,7 @@ describe("raft node: members", function () {
     for (const place of [0, 1, 2]) await cluster.start(place, { peers, listen: peers[place]! });
     await cluster.write("b");
     assert.deepEqual(await cluster.converged(), ["a", "b"]);
-    // And the log learns it, of the leader too.
+    // The log records the new addresses, including the leader's.
     await eventually("the new addresses", () =>
       cluster.members
         .slice(0, 3)
@@ -502,7 +502,7 @@ describe("raft node: members", function () {
     );
   });
 
-  describe("one that has moved", () => {
+  describe("a member that has moved", () => {
     /** Starts a follower again as if on another machine: only its own file knows where it is now. */
     async function moveFollower(
       change: (other: Peer) => Partial<Peer> = () => ({}),
@@ -528,7 +528,7 @@ describe("raft node: members", function () {
         return member === undefined ? [] : [`${member.raftPort} ${member.rpcPort}`];
       });
 
-    it("is known where it is now to all, in one entry, though only its own file says so [slow]", async () => {
+    it("announces its address to all in one entry, although only its own file has it [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -556,7 +556,7 @@ describe("raft node: members", function () {
       assert.equal(changes.length, 4);
     });
 
-    it("may have exchanged addresses with others, and all know who is where [slow]", async () => {
+    it("can swap addresses with other members [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3, { logger });
       await cluster.startAll();
@@ -565,7 +565,7 @@ describe("raft node: members", function () {
       await cluster.write("a");
       await cluster.converged();
       for (let place = 0; place < 4; place++) await cluster.crash(place);
-      // Each but the last is where the next one was, as block files that are started again may be.
+      // Each but the last takes the next one's address, as restarted containers may.
       const peers = cluster.places.map(({ name }, place) => {
         return { ...cluster.places[place < 3 ? (place + 1) % 3 : place]!, name };
       });
@@ -584,7 +584,7 @@ describe("raft node: members", function () {
       );
     });
 
-    it("is known by the port for clients that it says, when only that one is another [slow]", async () => {
+    it("is updated when only its client port changes [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -599,7 +599,7 @@ describe("raft node: members", function () {
       );
     });
 
-    it("is refused an address that is another member's, in words [slow]", async () => {
+    it("gets a clear error for another member's address [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3, { logger });
       await cluster.startAll();
@@ -617,7 +617,7 @@ describe("raft node: members", function () {
       assert.ok(known(moved.name).includes(before[place]!));
     });
 
-    it("stays where the log has it as long as it is found there, whatever its file calls that [slow]", async () => {
+    it("keeps its logged address while reachable there, whatever its file says [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       const leader = await cluster.leader();
@@ -627,7 +627,7 @@ describe("raft node: members", function () {
       const peers = cluster.peers.map((peer) => (peer.name === alias.name ? alias : peer));
       await cluster.start(place, { peers });
       await cluster.write("a");
-      // Another one, which has moved, shows that the leader has looked.
+      // The move of another member proves that the leader has checked.
       const third = [0, 1, 2].find((each) => each !== leader && each !== place)!;
       const moved = { ...cluster.places[third]!, rpcPort: 20_004 };
       await cluster.crash(third);
@@ -642,7 +642,7 @@ describe("raft node: members", function () {
   });
 
   describe("a master that lost its data", () => {
-    it("is refused under its old id, says the way back, and comes back by a replacement [slow]", async () => {
+    it("is rejected under its old id, logs a hint, and rejoins by replacement [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -671,7 +671,7 @@ describe("raft node: members", function () {
       assert.equal(again.nodeId, member.nodeId);
     });
 
-    it("is replaced though the leader dies in the middle: the next one finishes it, and answers the same when asked [slow]", async () => {
+    it("is replaced idempotently even if the leader dies midway [slow]", async () => {
       cluster = await LoopbackCluster.make(5);
       await cluster.startAll();
       await cluster.write("a");
@@ -701,7 +701,7 @@ describe("raft node: members", function () {
       assert.deepEqual(await cluster.converged(), ["a"]);
     });
 
-    it("may be replaced by one at another place, even if the old one is still there [slow]", async () => {
+    it("can be replaced at another address while the old master still runs [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
       await cluster.write("a");
@@ -720,7 +720,7 @@ describe("raft node: members", function () {
     });
   });
 
-  describe("forming", () => {
+  describe("bootstrap", () => {
     it("begins no second cluster where some masters hold data and most lost theirs [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.startAll();
@@ -748,7 +748,7 @@ describe("raft node: members", function () {
       await (await cluster.leading()).removeMember("master-4");
       await cluster.crash(place);
       cluster.wipe(place);
-      // As a crash would leave it: who it is, and no term yet.
+      // The state after a crash: an identity but no term.
       await cluster.members[place]!.journal.initialize({
         nodeId: `${nodeId}-again`,
         clusterId: clusterId!,

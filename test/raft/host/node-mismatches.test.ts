@@ -1,18 +1,18 @@
-/** Masters among others that do not fit: mistyped names, data that is nobody's any more. */
+/** Tests masters with mistyped names or the data of a removed member. */
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { type Logger, silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LoopbackCluster } from "../support/loopback-cluster.ts";
 
-/** Keeps what is said loudly. */
+/** Returns a logger that records warnings and errors. */
 function listening(): { logger: Logger; said: string[] } {
   const said: string[] = [];
   const note = (_fields: object, message: string) => said.push(message);
   return { said, logger: { ...silentLogger, warn: note, error: note } };
 }
 
-describe("raft node: misfits", function () {
+describe("raft node: mismatched peers", function () {
   this.timeout(60_000);
   let cluster: LoopbackCluster;
   afterEach(() => cluster.stop());
@@ -27,7 +27,7 @@ describe("raft node: misfits", function () {
   }
 
   describe("that refuse it", () => {
-    it("do not end a master as long as a quorum takes it [slow]", async () => {
+    it("do not stop a master that a quorum accepts [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(5, { logger });
       await cluster.startAll();
@@ -46,7 +46,7 @@ describe("raft node: misfits", function () {
       assert.deepEqual(fatals, [undefined, undefined, undefined]);
     });
 
-    it("are forgotten when they do not any more [slow]", async () => {
+    it("are forgotten once they accept it [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
@@ -56,7 +56,7 @@ describe("raft node: misfits", function () {
         await cluster.crash(place);
         await startMistyped(place, said);
         await cluster.crash(place);
-        // Mended.
+        // Restart with the corrected file.
         await cluster.start(place);
         await cluster.write(`after ${place}`);
         await cluster.converged();
@@ -64,7 +64,7 @@ describe("raft node: misfits", function () {
       assert.equal(cluster.members[0]!.fatal, undefined);
     });
 
-    it("do not count when they have no data that could be right [slow]", async () => {
+    it("do not count if they have no valid data [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
@@ -105,7 +105,7 @@ describe("raft node: misfits", function () {
       assert.deepEqual(await cluster.converged(), ["a", "b"]);
     });
 
-    it("are not added where they came by an addition themselves", async () => {
+    it("are not added again if they originally joined by addition", async () => {
       cluster = await LoopbackCluster.make(1);
       await cluster.startAll();
       const place = await cluster.addMaster();

@@ -19,8 +19,8 @@ describe("raft node: snapshots", function () {
   });
 
   /**
-   * A cluster whose last `behind` members miss `count` large entries that the logs of the others have forgotten. All that
-   * is sent to one of those passes its proxy.
+   * Starts a cluster whose last `behind` members lack `count` large entries that the others have
+   * compacted. Traffic to those members goes through proxies.
    */
   async function withFollowersBehind(options: {
     masters: number;
@@ -70,8 +70,8 @@ describe("raft node: snapshots", function () {
   }
 
   /**
-   * A follower installs a snapshot while so many large entries come, of which memory holds four and the overflow 64; and until the
-   * leader has said what is `awaited`. Answers how many snapshots it needs.
+   * Writes `count` large entries while a follower installs a snapshot, and waits for the leader to
+   * log `awaited`. Memory holds 4 entries and the overflow 64. Returns the snapshot count.
    */
   async function snapshotsBeside(count: number, awaited = ""): Promise<number> {
     let warnings = "";
@@ -107,11 +107,11 @@ describe("raft node: snapshots", function () {
     return installs;
   }
 
-  it("goes on behind one with what has left the log meanwhile, and needs no other [slow]", async () => {
+  it("catches up from the log overflow without a second snapshot [slow]", async () => {
     assert.equal(await snapshotsBeside(40), 1);
   });
 
-  it("sends another one when too much has come meanwhile, and says what to do [slow]", async () => {
+  it("sends a second snapshot and logs a hint when the overflow is exceeded [slow]", async () => {
     assert.equal(await snapshotsBeside(90, "raise master.retainedBytes"), 2);
   });
 
@@ -127,7 +127,7 @@ describe("raft node: snapshots", function () {
     await cluster.write("meanwhile");
     await eventually("heartbeats", () => proxy.messagePieces > before + 10);
     assert.equal(proxy.openSnapshots, 1, "the snapshot was through before anything was seen");
-    // What the kernels of both ends hold, and what the sender and the proxy do.
+    // Bytes buffered by both kernels, the sender and the proxy.
     const ahead = leading.machine.snapshotBytesRead - proxy.allSnapshotBytes;
     assert.ok(ahead < 16 * 1024 * 1024, `the sender is ${ahead} bytes ahead of the connection`);
     assert.equal(leading.node!.status.term, term);
@@ -136,7 +136,7 @@ describe("raft node: snapshots", function () {
     assert.equal(proxy.snapshotBytes.length, 1);
   });
 
-  it("goes on at the chunk where the connection broke [slow]", async () => {
+  it("resumes at the chunk where the connection broke [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 100 });
     const proxy = proxies[0]!;
     proxy.cutAt = 4 * 1024 * 1024;
@@ -162,7 +162,7 @@ describe("raft node: snapshots", function () {
     assert.equal(proxy.flipAt, undefined);
     assert.equal(proxy.snapshotBytes.length, 2);
     const size = cluster.members[0]!.machine.snapshotBytes;
-    // What was in the kernels' buffers behind the damage went twice.
+    // Data buffered after the corrupt chunk was sent twice.
     assert.ok(proxy.snapshotBytes[1]! < size - 3 * 1024 * 1024);
   });
 
@@ -182,7 +182,7 @@ describe("raft node: snapshots", function () {
     await eventually("the file to be gone", () => !existsSync(spool));
   });
 
-  it("removes what came in when the receiver stops [slow]", async () => {
+  it("removes a partial snapshot when the receiver stops [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 300 });
     proxies[0]!.bytesPer10Ms = 64 * 1024;
     await startLate();
@@ -207,7 +207,7 @@ describe("raft node: snapshots", function () {
     for (const proxy of proxies) assert.equal(proxy.snapshotBytes.length, 1);
   });
 
-  it("is followed by the log, not by another one, though more is written meanwhile than is kept [slow]", async () => {
+  it("continues from the log even if writes during the transfer exceed retention [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 20 });
     proxies = [];
     await cluster.startAll();
@@ -242,7 +242,7 @@ describe("raft node: snapshots", function () {
       20_000,
     );
     assert.equal(installed.length, 1);
-    // It holds the log back no more.
+    // The transfer no longer blocks compaction.
     await eventually("the log to be compacted again", () => {
       return leading.journal.state.baseIndex > installed[0]!;
     });
@@ -250,7 +250,7 @@ describe("raft node: snapshots", function () {
     await writing;
   });
 
-  it("brings the members that were active where it was taken [slow]", async () => {
+  it("carries the configuration as of the snapshot index [slow]", async () => {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 20 });
     const place = await cluster.addMaster();
     await cluster.start(place);

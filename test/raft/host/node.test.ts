@@ -24,7 +24,7 @@ describe("raft node", function () {
     assert.ok((await node!.readIndex()) <= machine.appliedIndex);
   });
 
-  it("says that it leads though its disk was slow while it began [slow]", async () => {
+  it("reports leadership even if its disk was slow at startup [slow]", async () => {
     cluster = await LoopbackCluster.make(1);
     // Keeps all threads busy that reach the disk, until after the election.
     const busy = Array.from({ length: 8 }, () => derive("", "", 300_000, 64, "sha512"));
@@ -55,7 +55,7 @@ describe("raft node", function () {
     for (const { machine } of cluster.members) assert.deepEqual(machine.texts, after);
   });
 
-  it("keeps it on real files too [slow]", async () => {
+  it("keeps committed entries on real files too [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 5 });
     await cluster.useFiles();
     await cluster.startAll();
@@ -76,7 +76,7 @@ describe("raft node", function () {
     assert.equal(before.length, 20);
   });
 
-  it("forgets entries that are few but large, and no more of them after a restart [slow]", async () => {
+  it("compacts a few large entries by size, and no further after a restart [slow]", async () => {
     const retainedBytes = 160 * 1024;
     cluster = await LoopbackCluster.make(1, { retainedBytes });
     await cluster.startAll();
@@ -96,7 +96,7 @@ describe("raft node", function () {
     assert(member!.journal.state.baseIndex <= 47);
   });
 
-  it("applies after a crash what was not flushed, and of the log that it kept nothing more [slow]", async () => {
+  it("replays only unflushed entries after a crash [slow]", async () => {
     cluster = await LoopbackCluster.make(1, { retainedEntries: 1000 });
     await cluster.startAll();
     for (let i = 0; i < 60; i++) await cluster.write(`flushed ${i}`);
@@ -126,7 +126,7 @@ describe("raft node", function () {
     assert.deepEqual(machine.texts, texts);
   });
 
-  it("answers reads with a point at or behind everything acknowledged before", async () => {
+  it("returns a read index that covers all acknowledged writes", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("a");
@@ -187,7 +187,7 @@ describe("raft node", function () {
     }
   });
 
-  it("R24: what a leader could not flush before it lost the lead fails, and its log follows the others [slow]", async () => {
+  it("R24: fails a deposed leader's unflushed proposals and overwrites its log [slow]", async () => {
     cluster = await LoopbackCluster.make(3);
     await cluster.startAll();
     await cluster.write("start");
@@ -195,7 +195,7 @@ describe("raft node", function () {
     const old = cluster.members[place]!;
     assert.ok(old.journal instanceof MemoryJournal);
     const others = [0, 1, 2].filter((each) => each !== place);
-    // Nobody hears the old leader, and its own disk does not come to an end: nothing is decided.
+    // The old leader is isolated and its disk hangs, so nothing commits.
     for (const each of others) await cluster.crash(each);
     const stall = old.journal.stall();
     const proposed = [1, 2, 3].map((i) => old.node!.propose(Buffer.from(`lost ${i}`)));
@@ -222,7 +222,7 @@ describe("raft node", function () {
     assert.equal(old.fatal, undefined);
   });
 
-  it("brings a follower that is behind the log up by a snapshot [slow]", async () => {
+  it("catches up a lagging follower with a snapshot [slow]", async () => {
     cluster = await LoopbackCluster.make(3, { retainedEntries: 10 });
     await cluster.startAll();
     await cluster.write("start");
@@ -248,7 +248,7 @@ describe("raft node", function () {
     assert.deepEqual(cluster.members[behind]!.machine.texts, [...texts, "after"]);
   });
 
-  it("R17: starts the log anew behind a snapshot that was installed right before a crash", async () => {
+  it("R17: resets the log to a snapshot installed just before a crash", async () => {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     await cluster.write("a");
@@ -261,7 +261,7 @@ describe("raft node", function () {
     assert.ok(member.machine.items[0]!.index > index + 100);
   });
 
-  it("refuses entries while the disk is full, and goes on when there is room again", async () => {
+  it("rejects entries on a full disk and resumes once space is free", async () => {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     await cluster.write("a");
@@ -277,7 +277,7 @@ describe("raft node", function () {
     await cluster.write("c");
   });
 
-  describe("forming", () => {
+  describe("bootstrap", () => {
     it("waits until every listed master is there [slow]", async () => {
       const warnings: object[] = [];
       const logger = { ...silentLogger, warn: (fields: object) => warnings.push(fields) };
@@ -314,7 +314,7 @@ describe("raft node", function () {
       assert.equal(cluster.members[0]!.journal.state.nodeId, undefined);
     });
 
-    it("refuses a journal that was lost below a state that was not", async () => {
+    it("refuses to start with a state but no journal", async () => {
       cluster = await LoopbackCluster.make(1);
       cluster.members[0]!.machine = new ListMachine({ items: [], index: 7, term: 1 });
       await assert.rejects(

@@ -21,7 +21,7 @@ import { makeCore } from "../support/core-cluster.ts";
 import { ListMachine } from "../support/list-machine.ts";
 
 describe("raft: receiver of snapshots", () => {
-  it("says now and then that it is there while it installs", async () => {
+  it("sends keepalives while installing", async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-receiver-"));
     const clock = new ManualClock();
     const machine = new ListMachine();

@@ -21,7 +21,7 @@ import { ManualClock } from "../../support/manual-clock.ts";
 
 const nobody = Number.POSITIVE_INFINITY;
 
-/** A connection that tells how long its reader would wait. */
+/** A socket that records its read timeouts. */
 class WatchedSocket extends FramedSocket {
   readonly waits: number[] = [];
 
@@ -35,15 +35,15 @@ describe("raft: sender of snapshots", () => {
   let server: Server;
   let clock: ManualClock;
   let sender: SnapshotSender;
-  /** The state that the next snapshot is of. */
+  /** The index of the next snapshot. */
   let applied: number;
   let match: number | undefined;
   let over: number;
   let chunkBytes: number;
   let baseIndex: number;
-  /** It has what follows any index, and none of it arrives. */
+  /** The overflow has entries after any index, but none are delivered. */
   let hasOverflow: boolean;
-  /** It has what follows this index alone. */
+  /** The overflow has entries only after this index. */
   let overflowsBehind: number | undefined;
   let lastIndex: number;
   /** The log grows with each chunk. */
@@ -152,7 +152,7 @@ describe("raft: sender of snapshots", () => {
       floors.push(sender.floor(nobody));
     }
     for (const [minute, floor] of floors.entries()) {
-      // What is held is not older than the time that a transfer may stand still, and the attempt after it.
+      // Retention is limited to the stall timeout plus one more attempt.
       assert.ok(floor >= applied - (floors.length - minute + 2) * 60, `${floor} of ${applied}`);
     }
   });
@@ -168,7 +168,7 @@ describe("raft: sender of snapshots", () => {
     assert.equal(sender.floor(1000), Number.POSITIVE_INFINITY);
   });
 
-  it("holds nothing for a follower whose entries are gone, which would stand for all others", async () => {
+  it("retains nothing for a follower whose entries are gone, so it cannot mask others", async () => {
     follow = installAll;
     match = 100;
     await attempt();
@@ -177,10 +177,10 @@ describe("raft: sender of snapshots", () => {
     assert.equal(sender.floor(1000), Number.POSITIVE_INFINITY);
   });
 
-  it("holds the log for a follower that has installed one until that one has caught up", async () => {
+  it("retains the log after an install until the follower catches up", async () => {
     follow = installAll;
     await attempt();
-    // What it says of itself is on its way.
+    // The follower's progress report is still in flight.
     assert.equal(sender.floor(500), 100);
     match = 100;
     assert.equal(sender.floor(500), 100);
@@ -196,7 +196,7 @@ describe("raft: sender of snapshots", () => {
     assert.equal(sender.floor(500), nobody, "it was told once that it has caught up");
   });
 
-  it("does not hold it for one that gets no further, nor when this node leads no more", async () => {
+  it("releases the log when the follower stalls or leadership is lost", async () => {
     follow = installAll;
     await attempt();
     assert.equal(sender.floor(500), 100);
@@ -210,7 +210,7 @@ describe("raft: sender of snapshots", () => {
     assert.equal(sender.floor(500), nobody);
   });
 
-  it("waits for a follower that installs as long as it says that it is there", async () => {
+  it("waits for an installing follower while it sends keepalives", async () => {
     follow = async (socket) => {
       await takeAll(socket);
       for (let beat = 0; beat < 3; beat++) {
@@ -223,15 +223,15 @@ describe("raft: sender of snapshots", () => {
     };
     await attempt();
     assert.notEqual(sender.floor(500), nobody, "it was not heard to the end");
-    // A machine without power says nothing: that shows in seconds.
+    // A power loss must be detected within seconds.
     assert.ok(Math.max(...own.waits) <= 30_000, String(own.waits));
   });
 
-  it("waits the longer for a follower to install one, the larger it is", async () => {
+  it("scales the install timeout with the snapshot size", async () => {
     chunkBytes = 1024 * 1024;
     follow = async (socket) => {
       await takeAll(socket);
-      // Once it has been heard, the time of the install runs.
+      // The install timeout starts with the follower's first message.
       const waits = own.waits.length;
       socket.write([end]);
       await eventually("the beat to be heard", () => own.waits.length > waits);
@@ -244,7 +244,7 @@ describe("raft: sender of snapshots", () => {
     assert.equal(sender.floor(500), match, "it was given up");
   });
 
-  describe("beside commands", () => {
+  describe("with concurrent commands", () => {
     let arrived: number;
 
     beforeEach(() => {
@@ -258,7 +258,7 @@ describe("raft: sender of snapshots", () => {
       };
     });
 
-    /** What has arrived once nothing more does. */
+    /** Waits until the transfer is idle and returns the amount received. */
     async function settled(): Promise<number> {
       for (let before = -1, quiet = 0; quiet < 20; quiet++) {
         if (arrived !== before) quiet = 0;
@@ -268,7 +268,7 @@ describe("raft: sender of snapshots", () => {
       return arrived;
     }
 
-    it("sends so many bytes in a second, and no more", async () => {
+    it("obeys the rate limit", async () => {
       isBusy = true;
       sender.send("f");
       for (let chunks = 0; chunks < 4; chunks++) {
@@ -282,7 +282,7 @@ describe("raft: sender of snapshots", () => {
       assert.equal(arrived, 4);
     });
 
-    it("makes good what it was late, but not without end", async () => {
+    it("catches up after a delay with a bounded burst", async () => {
       isBusy = true;
       sender.send("f");
       await eventually("a chunk that waits", () => clock.waiting === 1);
@@ -311,25 +311,25 @@ describe("raft: sender of snapshots", () => {
       await attempt();
     });
 
-    it("sends at once when none come in", async () => {
+    it("is not rate limited when no commands arrive", async () => {
       await attempt();
       assert.equal(arrived, 4);
     });
 
-    it("keeps its pace while the log behind the snapshot overflows to a disk that has room", async () => {
+    it("keeps the rate limit while the log overflow has space", async () => {
       [isBusy, baseIndex, overflowsBehind] = [true, applied + 1, applied];
       sender.send("f");
       await eventually("a chunk that waits", () => clock.waiting === 1);
       assert.equal(await settled(), 0);
     });
 
-    it("sends at once when that overflow is filling up", async () => {
+    it("lifts the rate limit when the overflow is filling up", async () => {
       [isBusy, baseIndex, overflowsBehind, isFilling] = [true, applied + 1, applied, true];
       await attempt();
       assert.equal(arrived, 4);
     });
 
-    it("sends at once when there is no overflow for what has left the log", async () => {
+    it("lifts the rate limit when compacted entries have no overflow", async () => {
       [isBusy, baseIndex] = [true, applied + 1];
       await attempt();
       assert.equal(arrived, 4);

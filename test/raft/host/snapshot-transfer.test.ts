@@ -16,17 +16,17 @@ import { zeroIndex } from "../../../src/raft/types.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { wire, type WireFault } from "../support/wire.ts";
 
-/** What is done, or goes wrong, before and during one transfer. */
+/** Events and faults before and during one transfer. */
 interface Attempt {
   /** The state moves on. */
   readonly isNewer: boolean;
   readonly restarts: "nobody" | "sender" | "receiver";
-  /** Both sides have waited for so long that they keep nothing. */
+  /** Both sides have timed out and discarded the partial transfer. */
   readonly isLate: boolean;
   /** A byte of what the receiver has spooled changes on its disk. */
   readonly rotsAt: number | undefined;
   readonly fault: WireFault | undefined;
-  /** The pieces that the state comes in: those of one snapshot should be the same ones each time. */
+  /** The chunk size, which should stay the same for one snapshot. */
   readonly chunkBytes: number;
 }
 
@@ -70,16 +70,16 @@ function stateAt(index: number, isFiles = false): Buffer {
 }
 
 class Transfers {
-  /** Of the sender's state. */
+  /** The sender's applied index. */
   index = 10;
-  /** Of the receiver's. */
+  /** The receiver's applied index. */
   appliedIndex = 0;
   /** Snapshots that are held. */
   held = 0;
   attempt = clean;
   /** Why the receiver cannot install files. */
   refusal: ErrorCode | undefined;
-  /** What the receiver was to install, in order. */
+  /** The formats of the attempted installs, in order. */
   readonly forms: ("files" | "rows")[] = [];
   readonly #directory: string;
   readonly #timers = new Set<() => void>();
@@ -114,7 +114,7 @@ class Transfers {
     this.#sender.send("b");
     // A second call changes nothing while the first is at work.
     this.#sender.send("b");
-    // A length that arrives changed makes the other side wait for what never comes.
+    // A corrupt length makes the peer wait for bytes that never arrive.
     if (attempt.fault === undefined || attempt.fault.kind === "cut") await over;
     else await this.#givenUp(over);
   }
@@ -128,7 +128,7 @@ class Transfers {
     await this.#receiver.stop();
   }
 
-  /** Nobody is told that a connection hangs: who sends is restarted, as after a long time. */
+  /** Restarts the sender to simulate the timeout of a hung connection. */
   async #givenUp(over: Promise<void>): Promise<void> {
     for (let turn = 0; turn < 50; turn++) {
       await new Promise((resolve) => {
@@ -252,14 +252,14 @@ class Transfers {
     });
   }
 
-  /** What would have ended the receiver's process. */
+  /** An error that would have been fatal to the receiver. */
   failure: unknown;
 }
 
 describe("a snapshot's transfer", function () {
   this.timeout(60_000);
 
-  it("brings the whole state or nothing, through cuts, flips, restarts and rot, and ends when they do [slow]", async () => {
+  it("is atomic under disconnects, corruption and restarts, and completes once they stop [slow]", async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(attempt, { maxLength: 8 }), refusals, (attempts, refusal) =>
         withTempDir(async (directory) => {
@@ -280,7 +280,7 @@ describe("a snapshot's transfer", function () {
     );
   });
 
-  it("brings rows to who found the files damaged, who lives on, and files again the next time", () =>
+  it("falls back to rows once when the receiver finds the files corrupt", () =>
     withTempDir(async (directory) => {
       const transfers = new Transfers(directory);
       transfers.refusal = "Corrupt";
@@ -297,7 +297,7 @@ describe("a snapshot's transfer", function () {
       assert.deepEqual(transfers.forms, ["files", "rows", "files"]);
     }));
 
-  it("begins anew when the receiver's disk has changed what it spooled", async () => {
+  it("restarts when the receiver's spool file is corrupt", async () => {
     for (const rotsAt of [0, 7, 8, 50, 100]) {
       await withTempDir(async (directory) => {
         const transfers = new Transfers(directory);
@@ -314,7 +314,7 @@ describe("a snapshot's transfer", function () {
     }
   });
 
-  it("ends with the node at whatever moment that stops, also when all is there and not installed", async () => {
+  it("ends whenever the node stops, even between receiving and installing", async () => {
     for (let turns = 0; turns < 60; turns++) {
       await withTempDir(async (directory) => {
         const transfers = new Transfers(directory);

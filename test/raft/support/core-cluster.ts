@@ -22,7 +22,7 @@ export function makeCore(options: Partial<CoreOptions> & { voters: readonly Node
   });
 }
 
-/** An entry whose payload tells its place. */
+/** Returns an entry whose payload encodes its position. */
 export function entry(index: number, term: number): Entry {
   return {
     index: index as Index,
@@ -32,7 +32,7 @@ export function entry(index: number, term: number): Entry {
   };
 }
 
-/** A message with its numbers as plain ones. */
+/** Builds a message from unbranded numbers. */
 export function message(fields: object): Message {
   return fields as Message;
 }
@@ -66,7 +66,7 @@ export function leadingCore(
   return core;
 }
 
-/** What a core starts with whose log was compacted up to entry 50, of term 1. */
+/** Initial state of a core compacted up to entry 50, term 1. */
 export const compactedAt50 = {
   hardState: { term: 1 as Term, vote: undefined },
   baseIndex: 50 as Index,
@@ -79,7 +79,10 @@ export function persistAll(core: RaftCore, { persist }: Output): void {
   if (persist !== undefined) core.step({ kind: "persisted", sequence: persist.sequence });
 }
 
-/** Chance of the node at this place: neighbouring seeds begin too alike, and votes would be split again and again. */
+/**
+ * Returns a node's random source. Consecutive seeds start too similarly and would keep splitting
+ * votes.
+ */
 function randomOf(place: number): Random {
   return seededRandom((place + 1) * 0x9e3779b1);
 }
@@ -91,7 +94,7 @@ export class CoreCluster {
   readonly reads = new Map<NodeId, ReadResult[]>();
   /** Messages for which this returns true are lost. */
   drop: (message: Message) => boolean = () => false;
-  /** What was delivered or lost since the test cleared it. */
+  /** Messages delivered or dropped since the test last cleared this list. */
   log: Message[] = [];
   readonly #options: Partial<CoreOptions>;
 
@@ -139,7 +142,7 @@ export class CoreCluster {
     }
   }
 
-  /** The node comes back with what it had on disk; its state machine begins anew. */
+  /** Restarts the node from its disk with an empty state machine. */
   restart(id: NodeId): void {
     const core = this.core(id);
     const fresh = makeCore({

@@ -1,10 +1,11 @@
 /**
- * Cores with disks that lag, messages that wait to be delivered, lost or doubled, and nodes that crash: each step is the
- * test's, so that a property test can shrink what broke an invariant. After each step the invariants are checked:
+ * Raft cores with slow disks, crashes, and delayed, lost or duplicated messages. The test drives
+ * every step, so failures can be shrunk.
  *
- * 1. No term has two leaders, and each leader has everything in its log that was ever committed.
- * 2. What was committed or applied at an index is the same everywhere and for ever.
- * 3. A read is answered with an index at or behind everything that was committed when it arrived.
+ * Invariants, checked after each step
+ * 1. Each term has at most one leader, whose log holds all committed entries.
+ * 2. The entry committed or applied at an index is the same everywhere and never changes.
+ * 3. A read index covers every entry committed before the read arrived.
  */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
@@ -127,7 +128,7 @@ export class CoreWorld {
     this.#take();
   }
 
-  /** Asks `at` for a change; nothing comes of it where that does not lead. */
+  /** Requests a change from `at`. Does nothing unless `at` leads. */
   change(
     at: NodeId,
     kind: Exclude<MemberChange["kind"], "move">,
@@ -168,7 +169,7 @@ export class CoreWorld {
     this.#take();
   }
 
-  /** The first of the writes in flight is durable. */
+  /** Completes the oldest write in flight. */
   sync(id: NodeId): void {
     const node = this.#nodes.get(id)!;
     const write = node.writes.shift();
@@ -181,7 +182,7 @@ export class CoreWorld {
     this.#take();
   }
 
-  /** Delivers what waits at this place, or loses it; what a partition holds back is lost. */
+  /** Delivers or drops the queued message at `place`. Messages across a partition are lost. */
   deliver(place: number, isLost = false): void {
     if (this.#parcels.length === 0) return;
     const [parcel] = this.#parcels.splice(place % this.#parcels.length, 1);
@@ -235,7 +236,7 @@ export class CoreWorld {
     this.#take();
   }
 
-  /** The state machine is saved, and the log behind it forgotten. */
+  /** Flushes the state machine and compacts the log. */
   compact(id: NodeId): void {
     const node = this.#nodes.get(id)!;
     if (node.core === undefined) return;

@@ -1,4 +1,4 @@
-/** A state machine that keeps what it applied, on a disk of its own that `crash` keeps to the last flush. */
+/** A state machine that records applied entries. `crash` reverts it to the last flush. */
 import type { StateMachineHost } from "../../../src/raft/host/node.ts";
 import type { Entry } from "../../../src/raft/types.ts";
 
@@ -6,7 +6,7 @@ interface Item {
   readonly index: number;
   readonly term: number;
   readonly text: string;
-  /** Of an entry that changes the members: its payload in base64. */
+  /** The base64 payload of a configuration entry. */
   readonly configuration?: string;
 }
 
@@ -62,7 +62,7 @@ export class ListMachine implements StateMachineHost {
     this.#durable = { items: [...this.items], index: this.appliedIndex, term: this.appliedTerm };
   }
 
-  /** What a restart finds. */
+  /** Returns the machine as a restart would find it. */
   crash(): ListMachine {
     return new ListMachine(this.#durable);
   }

@@ -22,7 +22,7 @@ export interface Member {
 }
 
 export class LoopbackCluster {
-  /** Of the masters that the cluster begins with: what their configuration files list. */
+  /** The initial masters, as listed in their configuration files. */
   readonly peers: readonly Peer[];
   /** One for each of `peers`, then those that `addMaster` made. */
   readonly members: Member[];
@@ -44,7 +44,7 @@ export class LoopbackCluster {
     this.members = peers.map(newMember);
   }
 
-  /** Nothing runs yet. */
+  /** Creates the cluster without starting it. */
   static async make(
     count: number,
     options: Partial<RaftNodeOptions> = {},
@@ -91,7 +91,7 @@ export class LoopbackCluster {
     return member.node;
   }
 
-  /** An empty master that nobody's configuration file lists but its own, not started; returns its place. */
+  /** Creates an empty, stopped master listed only in its own configuration. Returns its index. */
   async addMaster(name = `master-${this.places.length + 1}`): Promise<number> {
     const [port] = await freePorts(1);
     const place = this.places.length;
@@ -100,23 +100,23 @@ export class LoopbackCluster {
     return place;
   }
 
-  /** What the leader is told to add the master at `place`. */
+  /** Returns the arguments for adding the master at `place`. */
   addressOf(place: number): { name: string; host: string; raftPort: number; rpcPort: number } {
     const { name, host, port: raftPort, rpcPort = 0 } = this.places[place]!;
     return { name, host, raftPort, rpcPort };
   }
 
-  /** The file that a snapshot to the master at `place` comes in. */
+  /** Returns the snapshot spool file of the master at `place`. */
   spoolOf(place: number): string {
     return join(this.#directory, String(place), "snapshot.part");
   }
 
-  /** The node of the one that leads. */
+  /** Returns the leader's node. */
   async leading(): Promise<RaftNode> {
     return this.members[await this.leader()]!.node!;
   }
 
-  /** Takes the data of a master that does not run. */
+  /** Erases the data of a stopped master. */
   wipe(place: number): void {
     Object.assign(this.members[place]!, newMember());
   }
@@ -179,7 +179,7 @@ export class LoopbackCluster {
     await rm(this.#directory, { recursive: true, force: true });
   }
 
-  /** Place of the node that leads, once all running members agree on it. */
+  /** Returns the leader's index once all running members agree on it. */
   leader(): Promise<number> {
     return eventually("a leader that all know", () => {
       const place = this.members.findIndex(

@@ -1,20 +1,17 @@
-/**
- * Stands before one master's Raft port and passes on what others send to it; connections that carry snapshots can be
- * slowed, cut and damaged.
- */
+/** A proxy for one master's Raft port that can throttle, cut and corrupt snapshot connections. */
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 
 export class RaftProxy {
-  /** Passed on towards the master, for each connection with a snapshot in turn. */
+  /** Bytes forwarded to the master, per snapshot connection. */
   readonly snapshotBytes: number[] = [];
   /** Pieces passed on towards the master on connections for messages. */
   messagePieces = 0;
   /** While set, at most so many bytes pass every 10 ms on each connection with a snapshot. */
   bytesPer10Ms: number | undefined;
-  /** Once so much has passed on one connection with a snapshot, it is cut; then forgotten. */
+  /** Cuts a snapshot connection after this many bytes. Applies once. */
   cutAt: number | undefined;
-  /** The byte at this place of the next connection with a snapshot is changed; then forgotten. */
+  /** Corrupts the byte at this offset of the next snapshot connection. Applies once. */
   flipAt: number | undefined;
   readonly #server: Server;
   readonly #target: number;

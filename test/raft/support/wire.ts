@@ -2,7 +2,7 @@
 import { Duplex } from "node:stream";
 import type { Socket } from "node:net";
 
-/** What happens when so many bytes went one way. */
+/** A fault triggered after a number of bytes in one direction. */
 export interface WireFault {
   /** `cut`: both ends see it end; `hang`: nothing passes any more, nobody is told; `flip`: one bit arrives changed. */
   readonly kind: "cut" | "hang" | "flip";

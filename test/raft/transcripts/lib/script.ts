@@ -221,7 +221,7 @@ function changeOf([kind = "", ...words]: readonly string[]): MemberChange {
   }
 }
 
-/** Of a list of nodes and ports. */
+/** Parses a list of node and port pairs. */
 function movesOf([nodeId, port = "", ...more]: readonly string[]): Move[] {
   if (nodeId === undefined) return [];
   const raftPort = wholeNumber(port);
@@ -241,7 +241,7 @@ function memberOf(nodeId: NodeId, promote: boolean): Member {
   };
 }
 
-/** Says of a link whether `pattern` names it. */
+/** Returns a predicate for the links that match `pattern`. */
 function chooser(pattern: string): (link: string) => boolean {
   const [from, to] = pattern.split("->");
   assert(from !== undefined && to !== undefined, `"${pattern}" is no link`);

@@ -58,24 +58,24 @@ interface Node {
   core: RaftCore | undefined;
   readonly disk: Disk;
   machine: Machine;
-  /** As its own disk has it. */
+  /** The durable state of the state machine. */
   flushed: Machine;
   isHeld: boolean;
   writes: Write[];
-  /** What was last told of it. */
+  /** The last state printed for this node. */
   told: { readonly role: string; readonly commit: number; readonly configuration: string };
 }
 
 export class Stage {
   readonly #options: StageOptions;
   readonly #nodes = new Map<NodeId, Node>();
-  /** On their links, in the order of sending. */
+  /** Messages in flight, in send order. */
   #messages: Message[] = [];
   readonly #cut = new Set<string>();
   readonly #slow = new Set<string>();
   readonly #snapshots = new Map<string, Machine>();
   #lines: string[] = [];
-  /** Messages and writes are not told. */
+  /** Suppresses output for messages and writes. */
   isQuiet = false;
 
   /** The configuration that all nodes begin with. */
@@ -125,7 +125,7 @@ export class Stage {
     this.#start(node);
   }
 
-  /** Starts a node anew with a log of commands of these terms, of which the last is its own term unless one is given. */
+  /** Restarts a node with entries of these terms. Its own term defaults to the last one. */
   setLog(id: NodeId, terms: readonly number[], term = terms.at(-1) ?? 0): void {
     const node = this.#node(id);
     node.disk.hardState = { term: term as Term, vote: undefined };
@@ -155,7 +155,7 @@ export class Stage {
     if (core.role === "follower") this.#say(`${id} does not campaign`);
   }
 
-  /** Makes a leader of a node whose others hear none, and delivers everything. */
+  /** Elects the node in a leaderless cluster and delivers all messages. */
   elect(id: NodeId): void {
     const before = this.#lines.length;
     this.campaign(id);
@@ -261,7 +261,7 @@ export class Stage {
 
   // Links
 
-  /** Delivers what lies on the links that match, or the first `count` of it. What that sets off stays on its link. */
+  /** Delivers up to `count` messages on matching links. Resulting messages stay queued. */
   deliver(isChosen: (link: string) => boolean, count = Number.POSITIVE_INFINITY): number {
     const chosen = this.#messages.filter((each) => isChosen(linkOf(each))).slice(0, count);
     this.#messages = this.#messages.filter((each) => !chosen.includes(each));
@@ -280,20 +280,20 @@ export class Stage {
     }
   }
 
-  /** Loses what lies on the links that match, or the first `count` of it. */
+  /** Drops up to `count` messages on matching links. */
   drop(isChosen: (link: string) => boolean, count = Number.POSITIVE_INFINITY): void {
     const chosen = this.#messages.filter((each) => isChosen(linkOf(each))).slice(0, count);
     this.#messages = this.#messages.filter((each) => !chosen.includes(each));
     for (const message of chosen) this.#tell(`lost: ${messageWords(message)}`);
   }
 
-  /** Puts what lies on the links that match there a second time. */
+  /** Duplicates the messages on matching links. */
   duplicate(isChosen: (link: string) => boolean): void {
     const chosen = this.#messages.filter((each) => isChosen(linkOf(each)));
     this.#messages.push(...chosen.map((each) => ({ ...each })));
   }
 
-  /** Cuts these links; what lies on them is lost. */
+  /** Cuts these links and drops their messages. */
   cut(links: readonly string[]): void {
     for (const link of links) this.#cut.add(link);
     this.#messages = this.#messages.filter((each) => !this.#cut.has(linkOf(each)));
@@ -318,7 +318,7 @@ export class Stage {
     this.#say(`${from} takes a snapshot at ${machine.index}@${machine.term}`);
   }
 
-  /** The receiver has it all, and changes over to it when it brings it forward. */
+  /** Installs the snapshot if it is newer than the receiver's state. */
   installSnapshot(from: NodeId, to: NodeId): void {
     const snapshot = this.#snapshots.get(`${from}->${to}`);
     assert(snapshot !== undefined, `no snapshot is on its way from ${from} to ${to}`);
@@ -330,13 +330,13 @@ export class Stage {
     this.step(to, { kind: "installed", from, ...snapshot });
   }
 
-  /** The sender's transfer is over, well or not. */
+  /** Ends the sender's transfer, whether or not it succeeded. */
   endSnapshot(from: NodeId, to: NodeId): void {
     this.#snapshots.delete(`${from}->${to}`);
     this.step(from, { kind: "snapshotDone", to, ok: false, index: 0 as Index });
   }
 
-  // Words
+  // Printing
 
   show(ids: readonly NodeId[]): void {
     for (const id of ids) {
@@ -345,7 +345,7 @@ export class Stage {
     }
   }
 
-  /** What a leader knows of the others. */
+  /** Prints the leader's replication progress for each peer. */
   showProgress(id: NodeId): void {
     const core = this.#running(id);
     for (const other of this.ids) {
@@ -365,7 +365,7 @@ export class Stage {
     this.#lines.push(`  ${text}`);
   }
 
-  // Carrying out
+  // Output processing
 
   #node(id: NodeId): Node {
     const node = this.#nodes.get(id);
@@ -537,7 +537,7 @@ function roleWords({ id, role, term, leader }: RaftCore): string {
   }
 }
 
-/** Role, the log with a bar behind what is committed, and the members when they are not the first ones any more. */
+/** Formats the role, the log with a bar after the commit index, and the members if changed. */
 function stateWords(core: RaftCore): string {
   const places: string[] = [];
   if (core.baseIndex > 0) places.push(`(${core.baseIndex}@${core.termAt(core.baseIndex)!})`);

@@ -1,8 +1,8 @@
-/** How transcripts put entries, messages and configurations: short enough for one line each, the paper's terms. */
+/** Formats entries, messages and configurations as single lines, in the Raft paper's terms. */
 import { decodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
 import type { Configuration, Entry, Message } from "../../../../src/raft/types.ts";
 
-/** `4@2 "x"`: place, term, and what it is. */
+/** `4@2 "x"`: index, term and content. */
 export function entryWords({ index, term, kind, payload }: Entry): string {
   return `${index}@${term} ${contentWords(kind, payload)}`;
 }

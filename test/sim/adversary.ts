@@ -1,4 +1,4 @@
-/** Who does harm to a simulated cluster, within the limits in which nothing may be lost. */
+/** Injects faults into a simulated cluster, within the limits that it must survive without loss. */
 import type { NodeId } from "../../src/raft/types.ts";
 import type { Harm } from "./faults.ts";
 import type { Network } from "./environment/network.ts";
@@ -21,19 +21,19 @@ export class Adversary {
     this.#waitAndHarm();
   }
 
-  /** A crash, and a new start some time after. */
+  /** Crashes the node and schedules its restart. */
   crash(node: SimulatedNode, losesPower: boolean): void {
     if (!node.isUp) return;
     const { world } = this.#options;
     world.count(losesPower ? "power losses" : "kills");
     node.crash(losesPower);
     this.#tellOfEnd(node, world.faults.toldOfEndPercent);
-    // At once, while the election that it took part in goes on, or later.
+    // Restart either during the current election or later.
     const downMs = world.random.below(2) === 0 ? 30 : 1000;
     world.timeline.after(1 + world.random.below(downMs), () => node.start());
   }
 
-  /** Tells the others that its process has ended, as the machine does on which it ran. */
+  /** Notifies the other nodes that the process has exited, as its operating system would. */
   #tellOfEnd(node: SimulatedNode, percent: number): void {
     const { world, network } = this.#options;
     for (const other of this.#running()) {
@@ -133,7 +133,7 @@ export class Adversary {
     }
   }
 
-  /** Changes what the node's disk holds; the node finds out when it starts again. */
+  /** Corrupts the node's disk. The node detects this at its next start. */
   #damage(harm: "bitFlip" | "misdirectedWrite", node: SimulatedNode): void {
     const { world, operator } = this.#options;
     if (harm === "misdirectedWrite") {
@@ -151,7 +151,7 @@ export class Adversary {
     if (world.random.below(2) === 0) this.crash(node, world.random.below(2) === 0);
   }
 
-  /** Rather the leader than another one. */
+  /** Picks a node, preferring the leader. */
   #victim(): SimulatedNode | undefined {
     const { random } = this.#options.world;
     const nodes = this.#running();

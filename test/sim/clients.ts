@@ -1,12 +1,12 @@
 /**
- * Clients of a simulated cluster. Each has a session and does a few things at a time: writes, which it sends again, to
- * another node, until it gets an answer; and linearizable reads, on leaders and followers. Copies of what it sends may
- * come late, when it has long got its answer.
+ * Simulated clients. Each has a session and runs a few operations concurrently: writes, retried on
+ * other nodes until answered, and linearizable reads on leaders and followers. Duplicate requests
+ * may arrive long after the response.
  *
- * Invariants that they check
- * 1. Exactly once: a request is executed at one position of the log, on every node, and that is what its client is told;
- *    no request is refused of which the client has not acknowledged the answer.
- * 2. Linearizability: whatever begins after something was answered takes effect behind it.
+ * Invariants checked
+ * 1. Exactly once: every node executes a request at the same single log position, which the client
+ *    is told. A request is never rejected before the client has acknowledged its response.
+ * 2. Linearizability: an operation that starts after another has completed takes effect after it.
  */
 import type { Entry, NodeId } from "../../src/raft/types.ts";
 import type { Invariants } from "./invariants.ts";
@@ -16,10 +16,10 @@ import { require } from "./violation.ts";
 import type { World } from "./world.ts";
 
 const retryMs = 400;
-/** One request in so many has a copy that comes late. */
+/** One in this many requests gets a delayed duplicate. */
 const lateCopyOneIn = 8;
 
-/** A client, as it knows itself. */
+/** A client's local state. */
 interface Client {
   readonly session: number;
   nextSequence: number;
@@ -27,7 +27,7 @@ interface Client {
   readonly waiting: Set<number>;
 }
 
-/** Something that it asks for. */
+/** A client request. */
 interface Asked {
   readonly sequence: number;
   readonly encode: (request: ClientRequest) => Uint8Array;
@@ -43,13 +43,13 @@ export interface ClientsOptions {
 
 export class Clients {
   readonly #options: ClientsOptions;
-  /** By session: where its requests were executed, one after the other. */
+  /** Log positions of each session's executed requests, in order. */
   readonly #executed = new Map<number, number[]>();
-  /** They begin nothing new; what they have begun they bring to its end. */
+  /** When set, clients finish their operations and start no new ones. */
   areEnding = false;
-  /** What they have begun. */
+  /** Number of unfinished operations. */
   #inFlight = 0;
-  /** Position of the last thing that anybody was told of. */
+  /** The highest log position reported to any client. */
   #answered = 0;
   writes = 0;
   reads = 0;
@@ -64,7 +64,7 @@ export class Clients {
     }
   }
 
-  /** Everything that they have begun was answered. */
+  /** Whether all started operations have completed. */
   get areDone(): boolean {
     return this.areEnding && this.#inFlight === 0;
   }
@@ -132,13 +132,13 @@ export class Clients {
     world.timeline.after(isTaken === true ? retryMs : 20, () => {
       if (isOver && isTaken === true) return;
       if (isTaken === true) world.count("requests sent again");
-      // Answers that come late are not listened to, as by a client that has moved on.
+      // Ignore late responses, as a real client would.
       isOver = true;
       this.#write(client, asked, whenDone);
     });
   }
 
-  /** A copy of a request that was on its way for long: nobody waits for what comes of it. */
+  /** Sends a delayed duplicate and ignores its result. */
   #sendLate(payload: Uint8Array): void {
     const { world } = this.#options;
     world.timeline.after(world.random.below(4 * retryMs), () => {

@@ -1,10 +1,10 @@
 /**
- * How hostile the world of one seed is. Each seed draws which kinds of faults it has at all, and how many of each: worlds
- * with one kind of trouble find other bugs than those with everything at once (swarm testing, Groce et al. 2012).
+ * Fault settings for one seed. Each seed draws which kinds of fault occur and how often, because
+ * runs with few kinds find different bugs than runs with all (swarm testing, Groce et al. 2012).
  */
 import type { Random } from "../../src/lib/clock.ts";
 
-/** What is done to the cluster from time to time. */
+/** The kinds of fault that are injected periodically. */
 export const harms = [
   "kill",
   "powerLoss",
@@ -29,7 +29,7 @@ export const harms = [
 ] as const;
 export type Harm = (typeof harms)[number];
 
-/** Harms that find most where there are many of their kind. */
+/** Groups of faults that find the most bugs when they are frequent. */
 const families: readonly (readonly Harm[])[] = [
   ["addMember", "removeMember", "replaceMember", "kill"],
   ["partition", "partialPartition", "oneWay", "clog"],
@@ -43,35 +43,35 @@ export interface Faults {
   duplicatePercent: number;
   /** Messages of one link may overtake each other. */
   reorders: boolean;
-  /** Longest delay of most messages, and of one in fifty. */
+  /** Maximum delay of most messages. One in fifty uses the longer limit. */
   delayMs: number;
   longDelayMs: number;
   syncMs: number;
-  /** One sync in so many takes fifty times as long; during one in so many the node loses power. */
+  /** One in N syncs takes fifty times as long; one in N is interrupted by a power loss. */
   stallOneIn: number;
   crashInSyncOneIn: number;
-  /** Longest time between two uses of the cluster: with less use, as many steps see more faults. */
+  /** Maximum time between client operations. Less load means more faults per step. */
   useEveryMs: number;
   /** Range of the speed of the nodes' clocks, in percent: no two run alike. */
   clockPercent: readonly [from: number, to: number];
-  /** Mean time between two harms. */
+  /** Mean time between faults. */
   harmEveryMs: number;
   harms: readonly Harm[];
   /** Bytes of a journal's segment: short ones are rolled and removed often. */
   segmentBytes: number;
   retainedEntries: number;
-  /** One chunk of a snapshot in so many ends its transfer, or is not what was sent. */
+  /** One in N snapshot chunks aborts its transfer or is corrupted. */
   breakOneIn: number;
   damageOneIn: number;
   /** Messages go through their encoded form. */
   encodes: boolean;
-  /** Percent of the other nodes that are told of the end of a process. */
+  /** Percentage of the other nodes that are notified of a process exit. */
   toldOfEndPercent: number;
 }
 
 export function drawFaults(random: Random): Faults {
   const oneIn = (count: number) => random.below(count) === 0;
-  // Of each kind that there is, some seeds have a lot: a kind may be drawn more than once.
+  // A kind may be drawn more than once, which makes it frequent for some seeds.
   const drawn = harms.filter(() => random.below(5) < 2);
   if (oneIn(4) && drawn.length > 0) {
     const often = drawn[random.below(drawn.length)]!;
@@ -99,7 +99,7 @@ export function drawFaults(random: Random): Faults {
   };
 }
 
-/** The same world with a lot of harms of one kind. */
+/** Returns the settings with one family of faults made frequent. */
 export function emphasized(faults: Faults, random: Random): Faults {
   const family = families[random.below(families.length)]!;
   return {
@@ -109,14 +109,14 @@ export function emphasized(faults: Faults, random: Random): Faults {
   };
 }
 
-/** What may happen to snapshots that travel in chunks. */
+/** Draws fault rates for chunked snapshot transfers. */
 export function drawSnapshotFaults(random: Random): Pick<Faults, "breakOneIn" | "damageOneIn"> {
   const draw = () => (random.below(2) === 0 ? Number.POSITIVE_INFINITY : 2 + random.below(12));
-  // Few travel in a run: of those that are damaged at all, many are.
+  // Snapshots are rare, so use a high corruption rate when corruption is enabled.
   return { breakOneIn: draw(), damageOneIn: Math.max(2, Math.ceil(draw() / 3)) };
 }
 
-/** A world in which nothing goes wrong any more. */
+/** Returns the settings with all faults disabled. */
 export function calm(faults: Faults): Faults {
   return {
     ...faults,

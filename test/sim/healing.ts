@@ -1,11 +1,11 @@
 /**
- * The end of a simulation, when nothing goes wrong any more and things have to go on: first for a core of the cluster, while
- * the rest stays broken; then for all.
+ * The liveness phase of a simulation. It first heals a quorum (the "core") while the other nodes
+ * stay broken, then heals all nodes.
  *
- * What is demanded
- * 1. A healed core commits, applies and answers.
- * 2. A healed cluster decides about its members, promotes its learners, and answers everything that clients have begun.
- * 3. When nobody asks for anything any more, all sound members come to the same state, and the leader stays the leader.
+ * Requirements
+ * 1. The healed core commits, applies and responds.
+ * 2. The healed cluster finishes membership changes, promotes learners and completes all requests.
+ * 3. Once idle, all healthy members converge and the leader stays stable.
  */
 import { membersOf } from "../../src/raft/configuration.ts";
 import type { Configuration, NodeId } from "../../src/raft/types.ts";
@@ -15,17 +15,17 @@ import type { RaftSimulation } from "./raft-simulation.ts";
 import type { SimulatedNode } from "./environment/simulated-node.ts";
 import { require } from "./violation.ts";
 
-/** A healed core has not done its work before so many commands were committed. */
+/** Number of commands that the healed core must commit. */
 const progressCommands = 10;
-/** For how long a leader that is left alone must not be replaced. */
+/** How long the leader of an idle cluster must stay in place. */
 const quietMs = 1000;
-/** Clocks of nodes that differ by more, in percent, may outrun the heartbeats. */
+/** With more clock drift than this, election timers may outrun heartbeats. */
 const steadyClockPercent = 20;
 
-/** What may be the matter with a node that is not healed; a deaf one hears nobody, a mute one is heard by nobody. */
+/** Failure modes of unhealed nodes. A deaf node cannot receive, and a mute node cannot send. */
 const brokenWays = ["down", "paused", "stalled", "deaf", "mute", "apart"] as const;
 
-/** @throws Violation when there is no progress where there must be some, or it leads to different states */
+/** @throws Violation if the cluster makes no progress or the states diverge */
 export async function healAndDemandProgress(simulation: RaftSimulation): Promise<void> {
   await demandProgressOfCore(simulation);
   await demandProgressOfAll(simulation);
@@ -48,8 +48,8 @@ async function demandProgressOfCore(simulation: RaftSimulation): Promise<void> {
     files.misdirectsNextWrite = undefined;
   }
   const core = chooseCore(simulation);
-  // With links of the rest to only some of the core, one of the rest may lead, and a node of the core that it does not
-  // reach is left behind for as long as the others hear that leader: then progress of the cluster is all there can be.
+  // With partial links, a node outside the core may lead. A core node that it cannot reach then
+  // lags indefinitely, so only progress of the cluster as a whole can be required.
   const isPartial = world.random.below(4) === 0;
   for (const node of nodes.filter((each) => !core.includes(each))) {
     leaveBroken(simulation, node, isPartial);
@@ -64,7 +64,7 @@ async function demandProgressOfCore(simulation: RaftSimulation): Promise<void> {
     const configuration = operator.latest;
     return configuration !== undefined && membersOf(configuration).includes(id);
   };
-  // A learner of a change that came to nothing may be switched off, while a node that is cut off still goes by it.
+  // The learner of an abandoned change may be retired while an isolated node still lists it.
   const fitsBelowWatermark = ({ id, machine, isRetired }: SimulatedNode) =>
     machine.index >= goal || isRetired || !isMember(id);
   await simulation.until(
@@ -77,8 +77,8 @@ async function demandProgressOfCore(simulation: RaftSimulation): Promise<void> {
 }
 
 /**
- * Nodes that decide alone in every configuration that may be in force, as few as chance finds, and all learners: they
- * may become voters while nobody looks.
+ * Picks a small random set that is a quorum in every possibly active configuration, plus all
+ * learners, since they may be promoted at any time.
  */
 function chooseCore({ world, nodes }: RaftSimulation): readonly SimulatedNode[] {
   const { random } = world;
@@ -103,7 +103,7 @@ function configurationsInForce(nodes: readonly SimulatedNode[]): readonly Config
   return nodes.filter(({ isRetired, isLost }) => !isRetired && !isLost).map(({ known }) => known);
 }
 
-/** Leaves a node outside the core as badly off as it may be. */
+/** Puts a node outside the core into a lasting failure mode. */
 function leaveBroken(simulation: RaftSimulation, node: SimulatedNode, isPartial: boolean): void {
   const { network, world, nodes } = simulation;
   const { random } = world;
@@ -137,7 +137,7 @@ async function demandProgressOfAll(simulation: RaftSimulation): Promise<void> {
   });
 }
 
-/** The members that can be expected to take part; undefined while the cluster is deciding who that is. */
+/** Returns the healthy members, or undefined during a membership change. */
 function soundMembers({ operator, nodes }: RaftSimulation): readonly SimulatedNode[] | undefined {
   const configuration = operator.latest;
   if (configuration === undefined || configuration.outgoing.length > 0) return undefined;
@@ -155,7 +155,7 @@ async function demandQuiet(simulation: RaftSimulation): Promise<void> {
       return machine.index === lastCommitted && core?.lastIndex === lastCommitted;
     });
   };
-  // A leader may give up for a write that began while things went wrong: an election may be in flight.
+  // A leader may still step down over a write from the fault phase, causing an election.
   const areLed = () => {
     const cores = soundMembers(simulation)?.map(({ core }) => core);
     const [leader, term] = [cores?.[0]?.leader, cores?.[0]?.term];
@@ -172,9 +172,9 @@ async function demandQuiet(simulation: RaftSimulation): Promise<void> {
   require(hashes.size === 1, () => `the members hold ${hashes.size} states`);
   const [slowest, fastest] = world.faults.clockPercent;
   if (fastest - slowest > steadyClockPercent) return;
-  // One that is not healed may be in a later term, of an election that it lost: the leader follows it there when they meet.
+  // An unhealed node may have a higher term from a lost election, which the leader will adopt.
   if (nodes.some(({ core }) => core !== undefined && core.term > members[0]!.core!.term)) return;
-  // A change of the members, as after damage, may still be to come, and with it another leader.
+  // A pending membership change, for example after corruption, may change the leader.
   const configuration = operator.latest;
   const terms = invariants.leaders.size;
   const untilMs = world.timeline.nowMs + quietMs;

@@ -5,7 +5,7 @@ import { seededRandom } from "../../src/lib/clock.ts";
 import { RaftSimulation } from "./raft-simulation.ts";
 import type { SimulatedNode } from "./environment/simulated-node.ts";
 
-/** A cluster to which nothing happens but what a test does; by a few seeds, as chance draws times everywhere. */
+/** Returns a cluster without random faults. Timing is still random, so tests use several seeds. */
 function calmCluster(seed: number, nodes = 3): RaftSimulation {
   const faults = { ...calm(drawFaults(seededRandom(seed))), clockPercent: [99, 102] as const };
   return new RaftSimulation({ seed, steps: 0, nodes, faults });
@@ -17,7 +17,7 @@ async function leaderOf(simulation: RaftSimulation, not?: SimulatedNode): Promis
   return find()!;
 }
 
-/** Demands that clients are answered, so many times, within `limitMs`. */
+/** Requires a number of client responses within `limitMs`. */
 async function answers(simulation: RaftSimulation, limitMs: number): Promise<void> {
   const goal = simulation.clients.writes + 5;
   await simulation.until("clients are answered", () => simulation.clients.writes >= goal, limitMs);
@@ -43,7 +43,7 @@ describe("the host of a simulated master", function () {
   this.timeout(60_000);
   const seeds = [1, 2, 3, 4, 5];
 
-  it("R25: a follower that was stopped reads what waits for it before it campaigns [slow]", async () => {
+  it("R25: a paused follower reads pending messages before it campaigns [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       const leader = await leaderOf(simulation);
@@ -59,7 +59,7 @@ describe("the host of a simulated master", function () {
     }
   });
 
-  it("R25: a clock that jumps forward makes nobody campaign [slow]", async () => {
+  it("R25: a forward clock jump triggers no election [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       await leaderOf(simulation);
@@ -85,7 +85,7 @@ describe("the host of a simulated master", function () {
     }
   });
 
-  it("a follower whose disk stalls, fills up or is slow holds nobody up, and catches up [slow]", async () => {
+  it("a follower with a stalled, full or slow disk blocks no other node and catches up [slow]", async () => {
     for (const seed of seeds) {
       const simulation = calmCluster(seed);
       const leader = await leaderOf(simulation);

@@ -13,7 +13,7 @@ function entry(index: number, term: number, text = "command", kind: EntryKind = 
   return { index: index as Index, term: term as Term, kind, payload: Buffer.from(text) };
 }
 
-/** As much of a node as the invariants look at, with entries from index 1 on. */
+/** Returns a fake node with only the fields that the invariants read. Entries start at index 1. */
 function node(
   id: NodeId,
   fields: { role?: string; term?: number; commitIndex?: number; terms?: number[] } = {},
@@ -72,7 +72,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse a term or a commit index that falls", () => {
+  it("reject a decreasing term or commit index", () => {
     const core = node("n1", { term: 5, commitIndex: 0, terms: [5] });
     invariants.checkNode(core);
     invariants.checkNode(changed(core, { commitIndex: 1 }));
@@ -84,7 +84,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse two entries with one index and term, or behind different predecessors", () => {
+  it("reject entries with the same index and term but different payloads or predecessors", () => {
     invariants.checkEntries(node("n1", { terms: [1, 2] }), [entry(1, 1), entry(2, 2)]);
     invariants.checkEntries(node("n2", { terms: [1, 2] }), [entry(1, 1), entry(2, 2)]);
     refused(/n3 has another entry 2 of term 2/u, () => {
@@ -107,7 +107,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse a commit that is not on the disks of a quorum, or leaves them", () => {
+  it("reject a committed entry that is not, or no longer, durable on a quorum", () => {
     holders = new Set(["n1"]);
     refused(/not on the disks of a quorum/u, () => {
       invariants.checkNode(node("n1", { role: "leader", commitIndex: 1, terms: [1] }));
@@ -137,7 +137,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse two states at one index, and a read of the past", () => {
+  it("reject two states at one index, and a stale read", () => {
     invariants.checkNode(node("n1", { role: "leader", commitIndex: 1, terms: [1] }));
     invariants.checkApplied("n1", entry(1, 1), 7);
     refused(/n2 holds another state at 1/u, () => {
@@ -151,7 +151,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse a configuration or a commit index beyond the own log", () => {
+  it("reject a configuration or commit index beyond the node's log", () => {
     refused(/goes by a configuration of entry 2/u, () => {
       invariants.checkNode(Object.assign(node("n1", { terms: [1] }), { configurationIndex: 2 }));
     });
@@ -160,7 +160,7 @@ describe("invariants of the simulation", () => {
     });
   });
 
-  it("refuse a journal that forgets what it has promised, or finds what it was never given", () => {
+  it("reject a journal that loses acknowledged writes or invents entries", () => {
     const state = (entries: readonly Entry[], term: number) => ({
       nodeId: "n1",
       clusterId: "simulated",
@@ -182,7 +182,7 @@ describe("invariants of the simulation", () => {
     refused(/starts with/u, () => {
       promised.recover("n1", state([entry(1, 1), entry(2, 1)], 0));
     });
-    // Of what was in flight, it may find all or nothing.
+    // A write in flight may be recovered fully or not at all.
     promised.begin((shape) => void shape.terms.push(2));
     promised.recover("n1", state([entry(1, 1), entry(2, 2)], 0));
     assert.equal(promised.holds(2, 2), true);
@@ -191,7 +191,7 @@ describe("invariants of the simulation", () => {
 });
 
 describe("state machine of the simulation", () => {
-  it("executes a request once, however often it comes, and refuses what was acknowledged", () => {
+  it("executes a repeated request once and rejects it after acknowledgement", () => {
     const request = { session: 1, sequence: 1, acknowledgedBelow: 0 };
     const payload = encodeRequest(request, 3);
     const first = applied(emptyState, { ...entry(1, 1), payload });

@@ -1,18 +1,20 @@
 /**
- * What must hold at every step, whatever happens: figure 3 of the Raft paper, the invariants of etcd's TLA+ model, and
- * more. It sees all nodes at once, which no node can, and looks only at what has changed since it looked last.
+ * Safety invariants, checked incrementally across all nodes at every step. They include figure 3 of
+ * the Raft paper and the invariants of etcd's TLA+ model.
  *
  * 1. Election safety: one leader per term.
- * 2. One vote per node and term, also across restarts; a node's term never falls.
- * 3. Log matching: an (index, term) stands for one payload behind one predecessor.
- * 4. Leader completeness: a new leader's log holds what was committed in earlier terms. A leader only appends to its log.
- * 5. State machine safety: an index is committed, and applied, with one term and payload everywhere.
- * 6. Quorum log: what is committed is on the disks of every quorum of the configuration that decided, of both halves of
- *    a joint one; and later on the disk of at least one node of every quorum that could elect a leader.
- * 7. Committed is durable: a node's commit index and configuration never pass or leave its own log; no node applies what
- *    its own disk does not hold.
+ * 2. One vote per node and term, across restarts. A node's term never decreases.
+ * 3. Log matching: an (index, term) identifies one payload and one predecessor.
+ * 4. Leader completeness: a new leader holds all entries committed in earlier terms, and only
+ *    appends.
+ * 5. State machine safety: an index is committed and applied with the same term and payload
+ *    everywhere.
+ * 6. Quorum log: a committed entry is durable on a quorum of the deciding configuration (both
+ *    halves if joint), and later on at least one node of every quorum that could elect a leader.
+ * 7. Committed is durable: a node's commit index and configuration stay within its log, and it
+ *    applies only entries on its own disk.
  * 8. Nodes that have applied the same index hold the same state.
- * 9. A read's point is at or behind everything that was committed when it was asked for.
+ * 9. A read index covers every entry committed before the read was requested.
  */
 import { hasQuorum } from "../../src/raft/configuration.ts";
 import type { RaftCore } from "../../src/raft/core.ts";
@@ -21,18 +23,18 @@ import { require } from "./violation.ts";
 
 interface Committed {
   readonly term: Term;
-  /** Term of the node that showed it first. */
+  /** Term of the first node seen to commit the entry. */
   readonly byTerm: Term;
 }
 
-/** Entries that one leader has made: their indexes follow each other. */
+/** The consecutive entries created by one leader. */
 interface LeaderTerm {
   readonly first: number;
   readonly prevTerm: Term | undefined;
   readonly payloads: Uint8Array[];
 }
 
-/** What was seen of a node when it was looked at last. */
+/** A node's state at its last check. */
 interface Seen {
   core: RaftCore;
   term: number;
@@ -61,7 +63,7 @@ export class Invariants {
     return this.committed.length - 1;
   }
 
-  /** To be called after each turn of a node. */
+  /** Checks a node. Call after each of its event loop iterations. */
   checkNode(core: RaftCore): void {
     const { id, term, role, commitIndex, lastIndex } = core;
     const seen = this.#seen.get(id);
@@ -72,7 +74,7 @@ export class Invariants {
       `${id} goes by a configuration of entry ${core.configurationIndex}, its log ends at ${lastIndex}`);
     if (role === "leader") this.#checkLeader(core, isSame ? seen : undefined);
     if (isSame) {
-      // What a restart may forget of the term is what the journal had not promised: that is looked at there.
+      // The term across restarts is checked by the journal wrapper instead.
       require(term >= seen.term, () => `the term of ${id} falls from ${seen.term} to ${term}`);
       require(commitIndex >= seen.commitIndex, () =>
         `the commit index of ${id} falls from ${seen.commitIndex} to ${commitIndex}`);
@@ -88,7 +90,7 @@ export class Invariants {
     }
   }
 
-  /** New entries of a node's log, before they are on its disk, or those that it starts with. */
+  /** Checks a node's initial entries, or new entries before they are persisted. */
   checkEntries(core: RaftCore, entries: readonly Entry[]): void {
     for (const { index, term, payload } of entries) {
       const prevTerm = core.termAt(index - 1);
@@ -137,7 +139,7 @@ export class Invariants {
     else require(known === hash, () => `${id} holds another state at ${index}`);
   }
 
-  /** A state that came from elsewhere: a snapshot, or the own disk at a start. */
+  /** Checks a state loaded from a snapshot or from disk. */
   checkState(id: NodeId, index: number, hash: number | string): void {
     require((this.#hashes[index] ?? hash) === hash, () => `${id} holds another state at ${index}`);
   }
@@ -147,8 +149,8 @@ export class Invariants {
   }
 
   /**
-   * The whole of invariant 6: no quorum of `configuration` may do without all of those that hold what is committed. To be
-   * called now and then with the configuration of the present leader.
+   * Checks invariant 6 fully: every quorum of `configuration` must include a node with the
+   * committed entries. Call periodically with the current leader's configuration.
    */
   checkQuorumLog(configuration: Configuration): void {
     const index = this.lastCommitted;
@@ -160,7 +162,7 @@ export class Invariants {
 
   #checkCommitted(core: RaftCore, above: number): void {
     const { id, commitIndex } = core;
-    // Behind the base, after a snapshot, nothing is known.
+    // Entries before the base are unknown after a snapshot.
     for (let index = Math.max(above + 1, core.baseIndex); index <= commitIndex; index++) {
       const term = core.termAt(index)!;
       const known = this.committed[index];

@@ -1,6 +1,6 @@
 /**
- * Runs seeds of the simulation and prints what was simulated. A seed that breaks an invariant, or does not come to an end,
- * ends it with status 1 and the command that replays it. A run of many that is interrupted prints what it has found so far.
+ * Runs simulation seeds and prints statistics. If a seed violates an invariant or hangs, prints its
+ * replay command and exits with status 1. An interrupted run prints its results so far.
  */
 import { constants } from "node:os";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
@@ -37,7 +37,7 @@ const jobs = values.jobs === undefined ? undefined : wholeNumber("jobs", values.
 if (seeds === 1) await runOne();
 else await runMany();
 
-/** In this process, with the whole trace of what fails. */
+/** Runs one seed in this process, with a full trace on failure. */
 async function runOne(): Promise<void> {
   const startMs = performance.now();
   try {
@@ -55,7 +55,7 @@ async function runOne(): Promise<void> {
 
 async function runMany(): Promise<void> {
   const interruption = new AbortController();
-  // Once: the second ends it at once.
+  // A second signal terminates immediately.
   process.once("SIGINT", () => interruption.abort("SIGINT"));
   process.once("SIGTERM", () => interruption.abort("SIGTERM"));
   const { signal } = interruption;

@@ -1,6 +1,6 @@
 /**
- * The product's namespace as the state machine of a simulated node: the machine as the host drives it, over a store in
- * memory that keeps to the contract of the one on disk. Snapshots of it are the real chunks.
+ * Runs the real namespace state machine in a simulated node, on an in-memory metastore. Snapshots
+ * use the real chunk format.
  */
 import { indexOfPosition, rootInodeId, type SessionId, type WorkerId } from "../../src/lib/ids.ts";
 import { decodeConfiguration } from "../../src/raft/configuration-codec.ts";
@@ -15,7 +15,7 @@ import { sessionCount } from "./session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine } from "./state-machine.ts";
 import { require } from "./violation.ts";
 
-/** The worker that keeps what is written. */
+/** The worker that holds all written data. */
 export const registered: Extract<Command, { kind: "registerWorker" }> = {
   kind: "registerWorker",
   uuid: "worker",
@@ -25,7 +25,7 @@ export const registered: Extract<Command, { kind: "registerWorker" }> = {
 };
 export const workerId = 1 as WorkerId;
 
-/** What every cluster begins with, as if index 0 had made it: the root, a worker, and sessions 1 to `sessionCount`. */
+/** Returns the state at index 0: the root, a worker, and sessions 1 to `sessionCount`. */
 function begin(): MemoryMetastore {
   const metastore = new MemoryMetastore();
   const open: Command = { kind: "openSession", clientName: "client", timeoutMs: 10_000 };
@@ -41,7 +41,7 @@ function begin(): MemoryMetastore {
       gid: 0,
     },
     ...Array.from({ length: sessionCount }, () => open),
-    // Behind the sessions: their ids are their places.
+    // Comes after the sessions, whose ids are their positions.
     registered,
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex: 1, last: true },
   ];
@@ -68,12 +68,12 @@ export function entryOf(
   return encode(entryPayload, { ...time, requests: [request] });
 }
 
-/** Results as text: undefined fields are none. */
+/** Formats results as text, omitting undefined fields. */
 export function answerOf(results: readonly CommandResult[]): string {
   return JSON.stringify(results);
 }
 
-/** With which the session table refuses what its session is past. */
+/** Error codes with which the session table rejects outdated requests. */
 const refusals: readonly string[] = ["SessionExpired", "SequenceForgotten"];
 
 export class NamespaceMachine implements StateMachine {

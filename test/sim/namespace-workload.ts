@@ -1,12 +1,11 @@
 /**
- * Clients of the namespace: a few names in a few directories, so that their commands meet; and what is looked at when the
- * history is over.
+ * The namespace workload and its final checks. Clients share a few names so that commands conflict.
  *
  * Invariants
- * 1. Each request of the committed log was answered as a plain tree answers it that executes every request once; and
- *    every client was told that answer, however often it asked.
+ * 1. Each committed request has the same result as in a reference tree that executes it once, and
+ *    every retry returns that result.
  * 2. A linearizable read sees the tree as of its index.
- * 3. What is there in the end is what the plain tree has.
+ * 3. The final namespace equals the reference tree.
  */
 import {
   type InodeId,
@@ -31,11 +30,11 @@ import { require } from "./violation.ts";
 import type { World } from "./world.ts";
 
 const names = ["a", "b", "c"];
-/** Inodes that clients take from are the root and the latest of those that they were told of. */
+/** Clients choose from the root and this many recently returned inodes. */
 const knownInodes = 12;
 const fewInodes = 6;
 
-/** Write leases that clients try to use are the latest that any of them was given. */
+/** Clients choose from this many recently granted write leases. */
 const knownWrites = 8;
 const blockSizeBytes = 100;
 
@@ -47,14 +46,14 @@ interface Write {
   readonly writeId: WriteId;
 }
 
-/** What a read saw. */
+/** The result of a read. */
 interface Look {
   readonly parent: InodeId;
   readonly name: string;
   readonly child: number | undefined;
 }
 
-/** A committed request, as the first node that applied it answered. */
+/** A committed request with its result on the first node that applied it. */
 interface Executed {
   readonly request: Request;
   readonly served: Outcome["served"];
@@ -157,7 +156,7 @@ export class NamespaceWorkload implements Workload {
     await this.#checkAsFsckDoes(machine);
   }
 
-  /** Bytes may well be lost: the one worker is, now and then. */
+  /** Runs the fsck checks. Lost data is allowed, because the only worker is sometimes lost. */
   async #checkAsFsckDoes({ metastore, index }: NamespaceMachine): Promise<void> {
     const rows = await metastore.iterate(everything, Number.MAX_SAFE_INTEGER);
     const found = checkRows(rows, { index: index + 1, buckets: 16 });
@@ -165,7 +164,7 @@ export class NamespaceWorkload implements Workload {
     require(damage.length === 0, () => `the checker finds ${JSON.stringify(damage)}`);
   }
 
-  /** Executes a request of the log; `tree` is not used any more. */
+  /** Replays a logged request. The caller must not reuse `tree`. */
   #replay(
     tree: PlainTree,
     { request, served, answer }: Executed,
@@ -185,7 +184,7 @@ export class NamespaceWorkload implements Workload {
     answered.set(key, answer);
     if (session === 0) return tree;
     const results = JSON.parse(answer) as CommandResult[];
-    // What an atomic request did before one of its commands was refused is taken back.
+    // An atomic request is rolled back if any of its commands fails.
     const culprit = atomic
       ? results.findIndex((result) => !result.ok && result.code !== "Cancelled")
       : -1;
@@ -216,7 +215,7 @@ export class NamespaceWorkload implements Workload {
     return names[this.#world.random.below(names.length)]!;
   }
 
-  /** Rather one in which the others look too; seldom one that is none. */
+  /** Draws a directory, preferring shared ones. Occasionally returns a non-directory. */
   #drawDirectory(): InodeId {
     const { random } = this.#world;
     if (random.below(2) === 0) return rootInodeId;
@@ -238,7 +237,7 @@ export class NamespaceWorkload implements Workload {
     const name = this.#drawName();
     const isHeld = random.below(4) === 0;
     const isNew = this.#files.length + this.#directories.length < fewInodes;
-    // Until there is something, something is made.
+    // Only create while the namespace is empty.
     switch (random.below(isNew ? 5 : 15)) {
       case 0:
       case 1:
@@ -324,10 +323,10 @@ export class NamespaceWorkload implements Workload {
     };
   }
 
-  /** Of sessions that are none of the clients'. */
+  /** Draws a leader command that does not affect the clients' sessions. */
   #drawLeaderCommand(): Command {
     const { random } = this.#world;
-    // One that was opened by an entry of its own, or none.
+    // A session opened by its own entry, or a nonexistent one.
     const session = (random.below(this.#lastIndex + 2) * 1024 + 1024) as SessionId;
     switch (random.below(8)) {
       case 0:

@@ -1,4 +1,4 @@
-/** The real core, looked at after every turn; where a bug is planted, what it says is changed first. */
+/** Wraps the real core to check invariants after every iteration and to apply planted bugs. */
 import { type Output, RaftCore } from "../../src/raft/core.ts";
 import type { CoreOptions } from "../../src/raft/state.ts";
 

@@ -1,6 +1,6 @@
 /**
- * Who changes the members of a simulated cluster: adds, removes and replaces nodes at will, and replaces those whose disk
- * was damaged, by new ones that join as learners.
+ * The simulated operator. It adds, removes and replaces nodes at random, and replaces nodes with
+ * corrupt disks by new learners.
  */
 import { hasQuorum, membersOf } from "../../src/raft/configuration.ts";
 import type { MemberChange } from "../../src/raft/member-change.ts";
@@ -17,14 +17,14 @@ export interface OperatorOptions {
   readonly addNode: () => SimulatedNode;
 }
 
-/** How a configuration names a node. */
+/** Returns the configuration record for a node. */
 export function memberOf(nodeId: NodeId, promote: boolean): Member {
   return { nodeId, name: nodeId, host: "127.0.0.1", raftPort: 1, rpcPort: 1, promote };
 }
 
 export class Operator {
   readonly #options: OperatorOptions;
-  /** A new node by the member that it replaces. */
+  /** Replacement nodes, keyed by the member that they replace. */
   readonly #replacements = new Map<NodeId, SimulatedNode>();
 
   constructor(options: OperatorOptions) {
@@ -32,7 +32,7 @@ export class Operator {
     this.#look();
   }
 
-  /** The latest configuration that any running node goes by. */
+  /** The latest configuration active on any running node. */
   get latest(): Configuration | undefined {
     let best: SimulatedNode["core"];
     for (const { core } of this.#options.nodes()) {
@@ -46,7 +46,7 @@ export class Operator {
     return best?.configuration;
   }
 
-  /** Whether everything that is acknowledged survives when this node forgets what it has. */
+  /** Returns whether all acknowledged data would survive the loss of this node's disk. */
   mayLose(node: SimulatedNode): boolean {
     const nodes = this.#options.nodes();
     return nodes.every(({ known: configuration, isLost, isRetired }) => {
@@ -65,7 +65,7 @@ export class Operator {
     const { voters, learners } = leader.core.configuration;
     const members = [...voters, ...learners];
     const nodeId = members[random.below(members.length)]!;
-    // With fewer voters, those that are damaged could be too many.
+    // With fewer voters, corrupt nodes could prevent a quorum.
     if (members.some((id) => !this.#isSound(id))) return;
     switch (kind) {
       case "addMember": {
@@ -89,7 +89,7 @@ export class Operator {
     }
   }
 
-  /** Looks after the cluster now and then, as whoever runs one does. */
+  /** Performs periodic cluster maintenance. */
   #look(): void {
     const { world } = this.#options;
     world.timeline.after(300 + world.random.below(300), () => {
@@ -100,7 +100,7 @@ export class Operator {
     });
   }
 
-  /** Learners that nobody promotes by itself. */
+  /** Promotes learners that are not promoted automatically. */
   #promote(): void {
     const leader = this.#leader();
     const nodeId = leader?.core?.configuration.learners[0];
@@ -128,7 +128,7 @@ export class Operator {
     });
   }
 
-  /** Nodes that a committed configuration knows no more are switched off, after they had time to be a nuisance. */
+  /** Shuts down removed nodes, after a delay in which they could disrupt the cluster. */
   #switchOff(): void {
     const leader = this.#leader();
     const { world, nodes } = this.#options;
@@ -154,7 +154,7 @@ export class Operator {
     return true;
   }
 
-  /** The leader that a quorum could follow: of the highest term. */
+  /** Returns the leader with the highest term. */
   #leader(): SimulatedNode | undefined {
     let best: SimulatedNode | undefined;
     for (const node of this.#options.nodes()) {
@@ -165,7 +165,7 @@ export class Operator {
   }
 }
 
-/** Whether these nodes decide alone under a configuration. */
+/** Returns whether these nodes form a quorum of the configuration. */
 export function decide(configuration: Configuration, ids: readonly NodeId[]): boolean {
   return hasQuorum(configuration, (id) => ids.includes(id));
 }

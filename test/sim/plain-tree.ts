@@ -1,21 +1,21 @@
 /**
- * What the namespace ought to be, as plainly as it can be said: files and directories with names, without stores, leases,
- * versions or times. It executes each command of the committed log and says what it must have answered.
+ * A reference model of the namespace: only files and directories, with no UFS, leases, versions or
+ * times. It executes each committed command and returns the expected result.
  */
 import type { ErrorCode } from "../../src/lib/errors.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../src/rpc/protocol/commands.ts";
 
-/** What a command must answer: a code, or that it is done; undefined where this model does not know. */
+/** A command's expected result, or undefined if the model cannot predict it. */
 export type Expected = ErrorCode | "done" | undefined;
 
 interface Node {
   readonly isDirectory: boolean;
   mode: number;
-  /** Of a directory: children by name. */
+  /** A directory's children by name. */
   readonly children: Map<string, number>;
-  /** Of a directory: where it is; undefined for the root, and for one that was removed with all below. */
+  /** A directory's parent. Undefined for the root and for a removed tree. */
   parent: number | undefined;
   nlink: number;
 }
@@ -56,7 +56,7 @@ export class PlainTree {
     return copy;
   }
 
-  /** Executes a command; `result` is what the product answered, and gives a new inode its number. */
+  /** Executes a command. `result` is the real result, which supplies new inode ids. */
   execute(command: Command, result: CommandResult): Expected {
     const { kind } = command;
     if (kind === "create") return this.#create(command, result);
@@ -91,7 +91,7 @@ export class PlainTree {
     if (existing !== undefined) return "AlreadyExists";
     if (!this.#isInTree(at)) return "NotFound";
     const made = result.ok ? result.status?.inode : undefined;
-    // One that was taken back: no name can be told of it.
+    // A rolled-back create has no real id, so use a placeholder.
     const id = made ?? -1 - this.#nodes.size;
     const isDirectory = fileKind === "directory";
     parent.children.set(name, id);
@@ -180,7 +180,7 @@ export class PlainTree {
   #setAttributes({ inode, mode }: Of<"setAttributes">): Expected {
     const node = this.#nodes.get(inode);
     if (node === undefined) return "NotFound";
-    // Without a name it may be there for as long as somebody holds it.
+    // An unlinked file may exist for as long as it is held open.
     if (!node.isDirectory && node.nlink === 0) return undefined;
     if (mode !== undefined) node.mode = mode;
     return "done";

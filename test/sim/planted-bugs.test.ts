@@ -3,10 +3,10 @@ import { type PlantedBug, plantedBugs } from "./planted-bugs.ts";
 import { simulateRaft } from "./raft-simulation.ts";
 
 const steps = 5000;
-/** A bug that so many seeds do not show would get through. */
+/** Each bug must be detected within this many seeds. */
 const seeds = 60;
 
-/** What the simulation says of a bug, and with which seed. */
+/** Returns the first seed that detects the bug, and the violation. */
 async function found(bug: PlantedBug): Promise<{ seed: number; claim: string } | undefined> {
   for (let seed = 1; seed <= seeds; seed++) {
     try {

@@ -1,7 +1,4 @@
-/**
- * Bugs that can be planted into the parts around a core, to show that the simulation finds them: a check that cannot fail
- * is none.
- */
+/** Bugs injected around the Raft core to prove that the simulation's checks can fail. */
 import { decode, encode } from "../../src/lib/codec/schema.ts";
 import { decodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
 import { entryPayload, type Request } from "../../src/rpc/protocol/commands.ts";
@@ -12,15 +9,15 @@ import type { Journal } from "../../src/raft/journal.ts";
 import type { Entry, Index, NodeId } from "../../src/raft/types.ts";
 
 export interface PlantedBug {
-  /** A world in which it shows soon, where most would have to be looked at for long. */
+  /** Fault settings that expose the bug quickly. */
   readonly faults?: Partial<Faults>;
-  /** What the host does with its journal goes through this. */
+  /** Wraps the host's journal. */
   readonly journal?: (journal: Journal) => Journal;
-  /** What the core says is changed to this. */
+  /** Alters the core's output. */
   readonly output?: (output: Output, core: RaftCore) => Output;
-  /** What the state machine is given instead. */
+  /** Alters an entry before it is applied. */
   readonly entry?: (entry: Entry, id: NodeId) => Entry;
-  /** What it installs in place of a snapshot. */
+  /** Alters a snapshot before it is installed. */
   readonly image?: (image: Image) => Image;
   /** The state machine is the product's namespace. */
   readonly namespace?: boolean;
@@ -28,7 +25,7 @@ export interface PlantedBug {
   readonly remembers?: boolean;
 }
 
-/** A journal of which some methods are others. */
+/** Returns the journal with some methods overridden. */
 function altered(journal: Journal, changes: Partial<Journal>): Journal {
   return {
     get state() {
@@ -48,7 +45,7 @@ function altered(journal: Journal, changes: Partial<Journal>): Journal {
   };
 }
 
-/** An entry of which the requests of sessions are others. */
+/** Returns the entry with its session requests altered. */
 function changed(entry: Entry, change: (request: Request) => Request): Entry {
   if (entry.kind !== "command") return entry;
   const payload = decode(entryPayload, entry.payload, "entry");
@@ -137,7 +134,7 @@ export const plantedBugs = {
         for (const chunk of image.chunks) decodeChunk(chunk);
         return { ...image, hash: "" };
       } catch {
-        // What its crc tells is another check.
+        // Checksum failures are covered by another check.
         return image;
       }
     },

@@ -1,7 +1,7 @@
 /**
- * A whole cluster in one process, on simulated time, network and disks, replayed by one seed. First anything may go wrong
- * and nothing unsafe may happen; then a core of the cluster is healed, and progress is demanded while the rest stays
- * broken; then everything is healed, and all nodes must come to one state.
+ * A deterministic cluster simulation with simulated time, network and disks. It first checks safety
+ * under arbitrary faults, then heals a quorum and requires progress, and finally heals all nodes
+ * and requires convergence.
  */
 import { seededRandom } from "../../src/lib/clock.ts";
 import type { Output } from "../../src/raft/core.ts";
@@ -23,9 +23,9 @@ import type { Workload } from "./state-machine.ts";
 import { require } from "./violation.ts";
 import { World } from "./world.ts";
 
-/** Longest simulated time that what must happen may take. */
+/** Timeout for required progress, in simulated time. */
 const progressMs = 30_000;
-/** The whole log of the quorum is looked at once in so many events. */
+/** Number of events between full quorum log checks. */
 const auditEvery = 64;
 
 export interface Report {
@@ -41,7 +41,7 @@ export interface Report {
   readonly reads: number;
   /** Equal for two runs of one seed. */
   readonly digest: number;
-  /** What happened how often. */
+  /** Event counts by name. */
   readonly counts: ReadonlyMap<string, number>;
   /** Hashes of the situations that the cluster was in. */
   readonly situations: ReadonlySet<number>;
@@ -52,16 +52,16 @@ export interface SimulationOptions {
   /** Events until everything heals. */
   readonly steps: number;
   readonly bug?: PlantedBug | undefined;
-  /** In place of what the seed would draw. */
+  /** Overrides the settings drawn from the seed. */
   readonly faults?: Partial<Faults>;
   readonly nodes?: number;
-  /** Whether the nodes hold the product's namespace; by the seed unless told. */
+  /** Whether nodes run the real namespace. By default the seed decides. */
   readonly namespace?: boolean;
 }
 
-/** One seed in so many has a cluster of the product's namespace: that takes twice as long. */
+/** One in this many seeds runs the real namespace, which takes twice as long. */
 const namespaceOneIn = 4;
-/** One seed in so many has a lot of one kind of harm. */
+/** One in this many seeds concentrates on one family of faults. */
 const emphasizedOneIn = 5;
 
 /**
@@ -157,7 +157,7 @@ export class RaftSimulation {
     };
   }
 
-  /** Lets the next thing happen, and looks whether everything still holds. */
+  /** Runs the next event and checks the invariants. */
   async step(): Promise<void> {
     const { world } = this;
     const settled = world.step();
@@ -166,7 +166,7 @@ export class RaftSimulation {
     if (world.timeline.steps % auditEvery === 0) this.#audit();
   }
 
-  /** Lets things happen until `holds`, for a while at most. */
+  /** Runs events until `holds` returns true, for at most `limitMs`. */
   async until(what: string, holds: () => boolean, limitMs = progressMs): Promise<void> {
     const untilMs = this.world.timeline.nowMs + limitMs;
     while (!holds()) {
@@ -221,7 +221,7 @@ export class RaftSimulation {
     this.#coverage.observe(this.nodes, this.invariants);
   }
 
-  /** Commands that nobody waits for, many at once. */
+  /** Proposes bursts of fire-and-forget commands. */
   #proposeBursts(): void {
     const { world } = this;
     world.timeline.after(1 + world.random.below(3 * world.faults.useEveryMs), () => {

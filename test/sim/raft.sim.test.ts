@@ -7,17 +7,17 @@ import { runSwarm } from "./swarm/swarm.ts";
 import { describeTotals } from "./swarm/totals.ts";
 
 const run = promisify(execFile);
-/** Twice as many show no more situations in the same time. */
+/** Doubling this does not improve coverage per second. */
 const steps = 2500;
-/** Other seeds at each run, which it names; `npm run sim -- --seed N --seeds K` runs them again. */
+/** Each run prints its fresh seeds. Replay with `npm run sim -- --seed N --seeds K`. */
 const seeds = 3000;
-/** On a machine that is busy, fewer. */
+/** The minimum on a busy machine. */
 const fewestSeeds = 350;
 const budgetMs = 30_000;
-/** Seeds that stay the same, so that a bug that comes back with one of them has a name; each with a long history. */
+/** Fixed regression seeds, each run with a long history. */
 const regressionSeeds = [5, 55, 302, 329, 777, 910, 1029, 100990, 101889];
 const longSteps = 8000;
-/** What must have happened to some cluster of a swarm, or the simulation has lost some of its bite. */
+/** Events that must occur in every swarm, to guard against lost coverage. */
 const wanted = [
   "lost",
   "duplicated",
@@ -65,7 +65,7 @@ const wanted = [
 describe("raft simulation", function () {
   this.timeout(600_000);
 
-  it("keeps every invariant and makes progress, whatever a swarm of seeds does to its clusters", async () => {
+  it("keeps every invariant and makes progress over a swarm of seeds", async () => {
     const first = Math.floor(Math.random() * 1e9);
     const { totals, situations, seconds } = await runSwarm({
       first,

@@ -1,6 +1,5 @@
 /**
- * The rows of the product's session table in a simulated state: a value that is never changed, so that a whole state can
- * be kept, sent and gone back to at no cost.
+ * Immutable session table rows, so that simulated states can be saved and restored without copying.
  */
 import assert from "node:assert/strict";
 import type { Position, SessionId } from "../../src/lib/ids.ts";
@@ -13,13 +12,13 @@ import type { Request } from "../../src/rpc/protocol/commands.ts";
 
 export type Rows = ReadonlyMap<string, unknown>;
 
-/** Sessions that every simulated cluster begins with: 1 to this. */
+/** Every simulated cluster starts with sessions 1 to this number. */
 export const sessionCount = 4;
 
-/** What came of a request: executed now, answered as before, or refused. */
+/** Whether a request was executed, replayed or rejected. */
 export type Served = ReturnType<typeof admit>["kind"];
 
-/** Takes a request to the product's session table; `position`: where it was executed, now or before. */
+/** Passes a request to the real session table. `position` is the index of its first execution. */
 export function serve(
   rows: Rows,
   request: Pick<Request, "session" | "sequence" | "acknowledgedBelow">,
@@ -36,7 +35,7 @@ export function serve(
   return { rows: state.rows, kind: admission.kind, position };
 }
 
-/** What the session table writes to: puts values into a copy. */
+/** A copy-on-write target for the session table. */
 class ChangedRows implements StateWriter {
   rows: Rows;
   #copy: Map<string, unknown> | undefined;

@@ -1,7 +1,4 @@
-/**
- * Snapshots on their way between nodes, chunk by chunk: a transfer may break off, go on where it stopped, and bring chunks
- * that are not those that were sent.
- */
+/** Simulates chunked snapshot transfers, which may break off, resume or deliver corrupt chunks. */
 import type { NodeId } from "../../src/raft/types.ts";
 import type { Network } from "./environment/network.ts";
 import type { SimulatedNode } from "./environment/simulated-node.ts";
@@ -12,7 +9,7 @@ interface Transfer {
   readonly from: NodeId;
   readonly to: NodeId;
   readonly image: Image;
-  /** In which the sender leads. */
+  /** The sender's leader term. */
   readonly term: number;
   readonly whenOver: () => void;
 }
@@ -28,7 +25,7 @@ export class SnapshotTraffic {
     this.#nodeOf = nodeOf;
   }
 
-  /** Brings an image from node to node, or not; calls back when the attempt is over. */
+  /** Attempts to transfer an image and calls back when the attempt ends. */
   carry(from: NodeId, to: NodeId, image: Image, whenOver: () => void): void {
     const transfer = { from, to, image, term: this.#nodeOf(from)?.core?.term ?? 0, whenOver };
     if (image.chunks.length === 0) {
@@ -62,7 +59,7 @@ export class SnapshotTraffic {
     });
   }
 
-  /** The receiver has all, if it is heard that this is the end. */
+  /** Completes the transfer if the end marker reaches the receiver. */
   #finish({ from, to, image, whenOver }: Transfer): void {
     if (!this.#isLost(from, to)) this.#nodeOf(to)?.install(image, from);
     this.#world.timeline.after(this.#network.delayMs(), whenOver);
@@ -73,7 +70,7 @@ export class SnapshotTraffic {
     return this.#network.isCut(from, to) || random.below(100) < faults.lossPercent;
   }
 
-  /** A chunk as it arrives: with a flipped bit, or another one of the same snapshot in its place. */
+  /** Returns the chunk as received, possibly with a flipped bit or swapped for another. */
   #arrived(image: Image, chunk: Uint8Array): Uint8Array {
     const { random, faults } = this.#world;
     if (!this.#world.oneIn(faults.damageOneIn)) return chunk;

@@ -1,35 +1,35 @@
 /**
- * What a simulated cluster is used for: the state machine that its nodes have, and what clients ask of it. There are two:
- * a plain one, which is fast, and the product's namespace.
+ * Interfaces for simulation workloads: a state machine and its client requests. There is a fast
+ * minimal workload and one that uses the real namespace.
  */
 import type { Configuration, Entry } from "../../src/raft/types.ts";
 
-/** What a client asks for. Session 0: to be executed however often it comes. */
+/** A client request. Requests of session 0 are not deduplicated. */
 export interface ClientRequest {
   readonly session: number;
   readonly sequence: number;
-  /** The client has the answers of all sequences below. */
+  /** The client has received the responses for all lower sequence numbers. */
   readonly acknowledgedBelow: number;
 }
 
-/** What came of an entry. */
+/** The result of applying an entry. */
 export interface Outcome {
-  /** The request that it carried; undefined for one of session 0, and for no command. */
+  /** The entry's request. Undefined for session 0 and for non-command entries. */
   readonly of: Pick<ClientRequest, "session" | "sequence"> | undefined;
   /** Whether it was executed now, answered as before, or refused; only for the request of a session. */
   readonly served: "execute" | "replay" | "refuse" | undefined;
   /** Index of the entry that executed the request, now or before. */
   readonly position: number;
-  /** What its client is told, as text. */
+  /** The response to the client, as text. */
   readonly answer: string;
 }
 
-/** A whole state on its way to another node, as of one applied index. */
+/** A snapshot of the state at one applied index. */
 export interface Image {
   readonly index: number;
   readonly term: number;
   readonly hash: number | string;
-  /** What travels, piece by piece; none where the image travels as it is. */
+  /** The chunks to transfer. Empty if the image is passed directly. */
   readonly chunks: readonly Uint8Array[];
 }
 
@@ -40,31 +40,31 @@ export interface StateMachine {
   /** Equal for equal states at one index. */
   readonly hash: number | string;
   readonly configuration: { readonly index: number; readonly value: Configuration } | undefined;
-  /** What a restart finds. */
+  /** The position that survives a restart. */
   readonly flushed: { readonly index: number; readonly term: number };
-  /** Goes back to what is flushed. */
+  /** Reverts to the flushed state. */
   restart(): void;
   apply(entry: Entry): Promise<Outcome>;
-  /** Begins to make durable what is applied now; done when the returned function is called. */
+  /** Starts flushing the applied state. Calling the returned function completes the flush. */
   flush(): () => void;
-  /** Calls back with what is flushed, at once or soon. */
+  /** Calls back with a snapshot of the flushed state, possibly asynchronously. */
   snapshot(whenTaken: (image: Image) => void): void;
-  /** Rejects with `Corrupt`, its state unchanged, where the chunks are not those that were sent. */
+  /** Rejects with `Corrupt` and leaves the state unchanged if the chunks are corrupt. */
   install(image: Image): Promise<void>;
 }
 
 export interface Workload {
   newMachine(): StateMachine;
-  /** Something that a session asks for: encoded as often as it is sent. */
+  /** Draws a session request and returns an encoder to call for each send. */
   draw(session: number): (request: ClientRequest) => Uint8Array;
-  /** What nobody waits for. */
+  /** Draws a fire-and-forget command. */
   drawUnanswered(): Uint8Array;
-  /** A node has applied this. */
+  /** Called when a node has applied an entry. */
   onApplied(entry: Entry, outcome: Outcome): void;
-  /** A client was told this of the request that the entry at `position` executed. */
+  /** Called when a client receives the response to the request executed at `position`. */
   onAnswered(position: number, answer: string): void;
-  /** A linearizable read has come to see the state of this machine. */
+  /** Called when a linearizable read observes this machine. */
   look(machine: StateMachine): void;
-  /** Looks at the whole history, once all nodes are in one state. */
+  /** Checks the whole history after all nodes have converged. */
   check(machine: StateMachine): Promise<void>;
 }

@@ -1,4 +1,4 @@
-/** Simulated time: events in the order of their moments, equal moments in the order in which they were asked for. */
+/** An event in simulated time. Events run in time order, with ties in scheduling order. */
 
 interface Event {
   readonly atMs: number;
@@ -25,7 +25,7 @@ export class Timeline {
     heap[at] = event;
   }
 
-  /** Lets the next thing happen; false when there is none. */
+  /** Runs the next event. Returns false if there is none. */
   step(): boolean {
     const heap = this.#heap;
     const event = heap[0];

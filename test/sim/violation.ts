@@ -1,7 +1,7 @@
-/** What a simulation ends with when something does not hold that must. */
+/** Thrown when a simulation invariant is violated. */
 export class Violation extends Error {}
 
-/** @throws Violation with the claim, which is put together only then */
+/** @throws Violation if `holds` is false; the message is built lazily */
 export function require(holds: boolean, claim: () => string): asserts holds {
   if (!holds) throw new Violation(claim());
 }

@@ -1,8 +1,8 @@
 /**
- * What all parts of one simulated cluster share: time, chance, the measure of its hardships, and what was counted.
+ * State shared by a simulated cluster: time, randomness, fault settings and counters.
  *
- * Everything that happens is an event of the timeline. The product's code under simulation uses promises; whoever resolves
- * one says so (`stir`), and the next event waits until everything that follows from it has run. So one seed is one history.
+ * Everything runs as a timeline event. Code that resolves a promise calls `stir`, and the next
+ * event waits until all continuations have run. This makes each seed deterministic.
  */
 import type { Random } from "../../src/lib/clock.ts";
 import type { Faults } from "./faults.ts";
@@ -12,11 +12,11 @@ export class World {
   readonly timeline = new Timeline();
   readonly random: Random;
   faults: Faults;
-  /** How often what happened, by name. */
+  /** Event counts by name. */
   readonly counts = new Map<string, number>();
-  /** Sum over the whole history: two runs of a seed have the same one. */
+  /** A hash of the whole history, equal for two runs of one seed. */
   digest = 0;
-  /** What the product reported by a promise or a callback that must not happen. */
+  /** An unexpected error reported through a promise or callback. */
   failure: Error | undefined;
   #isStirred = false;
 
@@ -38,12 +38,12 @@ export class World {
     this.digest = (Math.imul(this.digest, 0x01000193) ^ value) >>> 0;
   }
 
-  /** A promise was resolved: what waits for it runs before the next event. */
+  /** Notes that a promise was resolved, so that its continuations run before the next event. */
   stir(): void {
     this.#isStirred = true;
   }
 
-  /** Lets the next thing happen; or all that follows at once from what has happened, which comes first. */
+  /** Runs pending promise continuations if there are any, otherwise the next event. */
   step(): Promise<void> | undefined {
     if (!this.#isStirred) this.timeline.step();
     if (!this.#isStirred) return undefined;

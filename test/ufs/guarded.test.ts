@@ -15,7 +15,7 @@ import { StubbornStore } from "../support/stubborn-store.ts";
 
 const limits = { callMs: 10_000, stepMs: 30_000, watchMs: 30_000, inFlight: 4 };
 
-describe("a store under guard", () => {
+describe("a guarded UFS", () => {
   const made: string[] = [];
   const openFresh = async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-guard-"));
@@ -26,7 +26,7 @@ describe("a store under guard", () => {
     for (const directory of made) await rm(directory, { recursive: true, force: true });
   });
 
-  describe("by the contract", () => {
+  describe("UFS contract", () => {
     describeUfsContract({
       open: async () => {
         const ufs = await openFresh();
@@ -37,7 +37,7 @@ describe("a store under guard", () => {
     });
   });
 
-  describe("that does not answer", () => {
+  describe("that does not respond", () => {
     let clock: ManualClock;
     let stubborn: StubbornStore;
     let guarded: GuardedUfs;
@@ -61,7 +61,7 @@ describe("a store under guard", () => {
       await guarded.close();
     });
 
-    /** What the promise fails with, once that much time is over. */
+    /** Advances the clock by `ms` and returns the promise's error. */
     const failureAfter = async (ms: number, promise: Promise<unknown>): Promise<WeirError> => {
       const failed = promise.then(
         () => assert.fail("it was answered"),
@@ -73,7 +73,7 @@ describe("a store under guard", () => {
       assert(thrown instanceof WeirError, String(thrown));
       return thrown;
     };
-    /** Until what was called is at the store. */
+    /** Waits until the call has reached the UFS. */
     const reached = () =>
       eventually("the calls to be at the store", async () => {
         await turn();
@@ -87,7 +87,7 @@ describe("a store under guard", () => {
       }
     };
 
-    it("ends each kind of call by a deadline that names the store and the path", async () => {
+    it("times out every kind of call with an error naming the UFS and the path", async () => {
       const calls: [() => Promise<unknown>, number, RegExp][] = [
         [() => guarded.list("", { limit: 1 }), limits.callMs, /list ""/],
         [() => guarded.stat("f"), limits.callMs, /stat "f"/],
@@ -109,7 +109,7 @@ describe("a store under guard", () => {
       }
     });
 
-    it("lets a listing go on for as long as the store gets on with it", async () => {
+    it("lets a listing continue while it makes progress", async () => {
       let tell: (() => void) | undefined;
       let finish: (() => void) | undefined;
       const slow = new GuardedUfs({
@@ -136,7 +136,7 @@ describe("a store under guard", () => {
       assert.equal(error.code, "DeadlineExceeded");
     });
 
-    it("refuses at once after three failures in a row, with the reason and the time since", async () => {
+    it("fails fast after three consecutive failures, reporting the cause and duration", async () => {
       await makeUnhealthy();
       const before = stubborn.calls.length;
       clock.advance(1000);
@@ -173,7 +173,7 @@ describe("a store under guard", () => {
       assert.equal((await readWhole(guarded, "f")).toString(), "content");
     });
 
-    it("takes a refusal for an answer, and forgets failures before it", async () => {
+    it("treats a rejection as a response and resets the failure count", async () => {
       for (let round = 0; round < 3; round++) {
         stubborn.mood = "away";
         await assert.rejects(guarded.stat("f"));
@@ -184,7 +184,7 @@ describe("a store under guard", () => {
       assert.equal(guarded.health.unhealthy, undefined);
     });
 
-    it("keeps more than the bound out of the store, and calls them busy when they waited too long", async () => {
+    it("queues calls over the concurrency limit and fails them as busy after a timeout", async () => {
       stubborn.mood = "silent";
       const calls = Array.from({ length: 10 }, () => guarded.stat("f").catch((e: unknown) => e));
       await reached();
@@ -196,7 +196,7 @@ describe("a store under guard", () => {
       assert.equal(stubborn.inFlight, 0);
     });
 
-    it("counts calls that were given up and still hang", async () => {
+    it("counts abandoned calls that still hang", async () => {
       stubborn.mood = "silent";
       const all = Array.from({ length: 4 }, () => guarded.stat("f").catch((e: unknown) => e));
       await eventually("all to be there", async () => {
@@ -216,7 +216,7 @@ describe("a store under guard", () => {
       assert.equal((await waiting)?.size, 7);
     });
 
-    it("does not count the time in which a write waits for what it is to write", async () => {
+    it("does not count the time that a write waits for its input", async () => {
       let go: () => void = () => undefined;
       const slow = async function* () {
         yield Buffer.from("12");
@@ -238,7 +238,7 @@ describe("a store under guard", () => {
       assert.equal((await readWhole(guarded, "slow")).toString(), "1234");
     });
 
-    it("is closed when it is not mounted any more, but not under who reads it", async () => {
+    it("is closed after unmounting, but not during a read", async () => {
       let closed = 0;
       const { ufs } = stubborn;
       const close = () => {
@@ -281,7 +281,7 @@ describe("a store under guard", () => {
       await full.close();
     });
 
-    it("ends a write that waits when others find that the store is away", async () => {
+    it("fails a waiting write when other calls find the UFS unavailable", async () => {
       const away = () => Promise.reject(new WeirError("Unavailable", "Cannot reach the store"));
       const write = (_: string, __: unknown, { aside }: WriteOptions) =>
         aside!(new Promise<never>(() => undefined));
@@ -295,7 +295,7 @@ describe("a store under guard", () => {
       of.health.close();
     });
 
-    it("blames no store for a source that fails, nor for a reader that goes away at once", async () => {
+    it("does not blame the UFS for a failing source or a reader that cancels", async () => {
       const failing = async function* (): AsyncIterable<Uint8Array> {
         yield* chunksOf("1");
         throw new WeirError("Unavailable", "Cannot read the source: it is away");
@@ -308,7 +308,7 @@ describe("a store under guard", () => {
       assert.equal(guarded.health.unhealthy, undefined);
     });
 
-    it("asks while a tree is moved or removed whether the store still answers, and gives it up if not", async () => {
+    it("probes the UFS during a tree move or removal, and aborts if it is unresponsive", async () => {
       stubborn.mood = "silent";
       const removing = guarded.delete("f", { of: "file" });
       removing.catch(() => undefined);
@@ -322,7 +322,7 @@ describe("a store under guard", () => {
       await assert.rejects(removing, (thrown) => hasCode(thrown, "DeadlineExceeded"));
     });
 
-    it("lets a removal take as long as it takes while the store answers [slow]", async () => {
+    it("does not time out a removal while the UFS responds [slow]", async () => {
       stubborn.mood = "silent";
       const removing = guarded.delete("f", { of: "file" });
       await reached();
@@ -340,7 +340,7 @@ describe("a store under guard", () => {
       assert.equal(await guarded.stat("f"), undefined);
     });
 
-    it("asks no more when a removal ends while the store is asked", async () => {
+    it("stops probing when a removal ends during a probe", async () => {
       const answers = new Map<string, (answer: unknown) => void>();
       const slow = (call: string) => () =>
         new Promise((resolve) => {
@@ -361,7 +361,7 @@ describe("a store under guard", () => {
       assert.equal(clock.waiting, before);
     });
 
-    it("opens the store with the first call, once, and again when that failed", async () => {
+    it("opens the UFS once on first use, and retries after a failure", async () => {
       assert.equal(opened, 1);
       await Promise.all([guarded.stat("f"), guarded.stat("f")]);
       assert.equal(opened, 1);

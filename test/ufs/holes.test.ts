@@ -1,4 +1,4 @@
-/** What becomes of sparse files in stores that have no holes. */
+/** Tests sparse files on a UFS that does not support holes. */
 import assert from "node:assert/strict";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import { maxHoleBytes, requireHolesWithinLimit } from "../../src/ufs/holes.ts";
@@ -6,8 +6,8 @@ import { maxHoleBytes, requireHolesWithinLimit } from "../../src/ufs/holes.ts";
 const refuse = (why: string) => new WeirError("InvalidArgument", why);
 const gibibyte = 1024 ** 3;
 
-describe("holes of a file for a store that has none", () => {
-  it("are written up to the bound of the mount, and a file with more of them is refused before it is read", async () => {
+describe("holes written to a UFS without sparse files", () => {
+  it("are allowed up to the mount's limit, above which the file is rejected unread", async () => {
     const write = (size: number, holes: number) =>
       requireHolesWithinLimit({ size, holeBytes: async () => holes }, gibibyte, "Cannot write");
     await write(1024 * gibibyte, gibibyte);
@@ -16,12 +16,12 @@ describe("holes of a file for a store that has none", () => {
     );
   });
 
-  it("are not looked for in a file that has no room for too many", async () => {
+  it("are not searched for in a file smaller than the limit", async () => {
     const holeBytes = () => assert.fail("the layout of a small file was gone through");
     await requireHolesWithinLimit({ size: gibibyte, holeBytes }, gibibyte, "Cannot write");
   });
 
-  it("are bounded by an option that is a number of bytes", () => {
+  it("are limited by an option in bytes", () => {
     assert.equal(maxHoleBytes({}, refuse), gibibyte);
     assert.equal(maxHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
     assert.throws(

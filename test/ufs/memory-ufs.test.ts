@@ -1,6 +1,6 @@
 import { describeUfsContract } from "../contract/ufs.ts";
 import { MemoryUfs } from "../support/fakes/memory-ufs.ts";
 
-describe("a store in the heap as under storage", () => {
+describe("the in-memory UFS", () => {
   describeUfsContract({ open: () => Promise.resolve(new MemoryUfs()) });
 });

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { type ErrorCode, WeirError } from "../../src/lib/errors.ts";
 import { validateUri } from "../../src/ufs/open.ts";
 
-describe("the address of a store", () => {
+describe("a UFS address", () => {
   const refused = async (
     uri: string,
     code: ErrorCode,
@@ -21,7 +21,7 @@ describe("the address of a store", () => {
       return true;
     });
 
-  it("is refused with what would be right", async () => {
+  it("is rejected with the expected form if invalid", async () => {
     await refused("/data", "InvalidArgument", /not a UFS URI, expected file:\/\/\/DIRECTORY/);
     await refused(
       "ftp://host/x",
@@ -50,7 +50,7 @@ describe("the address of a store", () => {
     });
   });
 
-  it("is refused when a file is at the place of the directory", async () => {
+  it("is rejected if it names a file instead of a directory", async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-ufs-"));
     await writeFile(join(directory, "file"), "");
     await refused(`file://${directory}/file`, "NotDirectory", /no directory/);
@@ -58,7 +58,7 @@ describe("the address of a store", () => {
     await rm(directory, { recursive: true });
   });
 
-  it("opens a bucket without a word on standard error, and leaves the environment as it was [slow]", () => {
+  it("opens a bucket without writing to stderr or changing the environment [slow]", () => {
     const script = `
       import { openUfs } from ${JSON.stringify(new URL("../../src/ufs/open.ts", import.meta.url))};
       const before = JSON.stringify(process.env);
@@ -70,13 +70,13 @@ describe("the address of a store", () => {
     assert.deepEqual([ended.status, ended.stderr], [0, ""]);
   });
 
-  it("is refused with what to give where a bucket wants credentials and has none [slow]", () => {
+  it("is rejected with a hint if bucket credentials are missing [slow]", () => {
     const script = `
       import { validateUri } from ${JSON.stringify(new URL("../../src/ufs/open.ts", import.meta.url))};
       await validateUri("s3://bucket", { endpoint: "http://127.0.0.1:1" })
         .catch((thrown) => console.log(thrown.code, thrown.message));`;
     const args = ["--import=tsx", "--input-type=module", "--eval", script];
-    // Nothing but the environment is asked then, and that has none.
+    // This leaves the environment as the only credential source, and it has none.
     const env = { HOME: "/nonexistent", AWS_EC2_METADATA_DISABLED: "true" };
     const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8", env });
     assert.match(

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { Retries } from "../../src/ufs/retries.ts";
 
-describe("the pauses before a request is repeated", () => {
-  /** All pauses in milliseconds until it gives up. */
+describe("retry delays", () => {
+  /** Returns all delays in milliseconds until the retries are exhausted. */
   async function pauses(errorType: string, random: () => number, retryAfterHint?: Date) {
     const retries = new Retries(random);
     const found: number[] = [];
@@ -17,7 +17,7 @@ describe("the pauses before a request is repeated", () => {
     }
   }
 
-  it("grow, differ by chance, and end before the deadline of a call", async () => {
+  it("grow with jitter and end before the call's deadline", async () => {
     for (const kind of ["TRANSIENT", "THROTTLING"]) {
       const [short, long] = [await pauses(kind, () => 0), await pauses(kind, () => 0.999)];
       assert.ok(short.length >= 4 && long.length >= 3, `${kind}: ${String(long)}`);
@@ -29,13 +29,13 @@ describe("the pauses before a request is repeated", () => {
     );
   });
 
-  it("are as long as the store asks for, unless that is too long", async () => {
+  it("follow the server's Retry-After unless it is too long", async () => {
     const [first = 0] = await pauses("THROTTLING", () => 0, new Date(Date.now() + 3000));
     assert.ok(first > 2000 && first <= 3000, String(first));
     assert.deepEqual(await pauses("THROTTLING", () => 0, new Date(Date.now() + 60_000)), []);
   });
 
-  it("are one for a server that keeps silent, which takes long to notice", async () => {
+  it("allow only one retry after a timeout", async () => {
     const retries = new Retries(() => 0);
     const silent = { errorType: "TRANSIENT", error: { name: "TimeoutError" } };
     const first = await retries.acquireInitialRetryToken();
@@ -43,7 +43,7 @@ describe("the pauses before a request is repeated", () => {
     await assert.rejects(retries.refreshRetryTokenForRetry(second, silent));
   });
 
-  it("are none for what would fail again", async () => {
+  it("allow no retry after a permanent error", async () => {
     assert.deepEqual(await pauses("CLIENT_ERROR", () => 0), []);
   });
 });

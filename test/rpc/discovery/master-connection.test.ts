@@ -58,7 +58,7 @@ describe("MasterConnection", () => {
     assert.deepEqual(calls, [1, 0, 2]);
   });
 
-  it("goes on looking while there is no leader", async () => {
+  it("keeps searching while there is no leader", async () => {
     leader = undefined;
     const call = connection.call(who, {}, { deadlineMs: 5000, idempotent: false });
     setTimeout(() => {
@@ -67,7 +67,7 @@ describe("MasterConnection", () => {
     assert.equal((await call).name, "1");
   });
 
-  it("passes over masters that are down", async () => {
+  it("skips masters that are down", async () => {
     await servers[0]!.close();
     leader = 1;
     assert.equal(
@@ -76,7 +76,7 @@ describe("MasterConnection", () => {
     );
   });
 
-  it("does not send a call again whose outcome is unknown, unless it is idempotent", async () => {
+  it("retries a call of unknown outcome only if it is idempotent", async () => {
     behave = async (place) => {
       if (place === 0) {
         await servers[0]!.close();
@@ -99,7 +99,7 @@ describe("MasterConnection", () => {
     );
   });
 
-  it("tries again when the leader is busy, and says so at the deadline", async () => {
+  it("retries a busy leader and reports Busy at the deadline", async () => {
     behave = async () => {
       if (calls[0]! < 3) throw new WeirError("Busy", "the quota is exceeded");
       return { name: "0" };
@@ -121,7 +121,7 @@ describe("MasterConnection", () => {
     );
   });
 
-  it("says that nobody led, whichever end sees first that time is over", async () => {
+  it("reports that there was no leader, whichever side times out first", async () => {
     behave = async (place) => {
       if (place === 0) throw notLeader(undefined);
       throw new WeirError("DeadlineExceeded", "time is over", { outcome: "unknown" });
@@ -132,7 +132,7 @@ describe("MasterConnection", () => {
     );
   });
 
-  it("asks again what became of an idempotent call when the lead was lost under it", async () => {
+  it("retries an idempotent call interrupted by a loss of leadership", async () => {
     behave = async (place) => {
       if (place === 1) return { name: "1" };
       throw new WeirError("Unavailable", "who knows", { outcome: "unknown" });
@@ -142,7 +142,7 @@ describe("MasterConnection", () => {
     connection.close();
   });
 
-  it("passes on at once what the leader answered", async () => {
+  it("returns the leader's response without retrying", async () => {
     behave = async () => {
       throw new WeirError("Unavailable", "no worker is registered: start one with: weir worker");
     };
@@ -161,10 +161,10 @@ describe("MasterConnection", () => {
   });
 
   describe("with a leader that falls silent", () => {
-    /** Stands before the first master; while `isStopped` it takes what comes, as a stopped process does, and passes it on later. */
+    /** A proxy for the first master. While `isStopped` it buffers input, like a paused process. */
     let relay: Relay;
     let silent: MasterConnection;
-    /** Whom the other masters follow, how often they were asked, and how many of these questions are over. */
+    /** The leader that the other masters report, and counts of started and finished queries. */
     let followed: string;
     let asked: number;
     let over: number;
@@ -206,8 +206,8 @@ describe("MasterConnection", () => {
       await relay.close();
     });
 
-    it("sends again to the leader that the others elect, what may be sent again", async () => {
-      // The deadline comes long before the connection would be given up for its silence alone.
+    it("resends retryable calls to the newly elected leader", async () => {
+      // The deadline is much shorter than the connection's own silence timeout.
       const call = silent.call(who, {}, options);
       const other = silent.call(who, {}, { ...options, idempotent: false });
       const refused = assert.rejects(other, (error) => {
@@ -223,7 +223,7 @@ describe("MasterConnection", () => {
       assert.equal(calls[1], 0);
     });
 
-    it("goes to who was elected while nobody called", async () => {
+    it("switches to a leader elected while the client was idle", async () => {
       followed = `127.0.0.1:${String(servers[1]!.port)}`;
       assert.equal((await silent.call(who, {}, options)).name, "1");
     });
@@ -236,7 +236,7 @@ describe("MasterConnection", () => {
       assert.deepEqual(calls, [2, 0, 0]);
     });
 
-    it("is not left when the news of another one comes after a sign of life", async () => {
+    it("stays with it if it responds before another leader is reported", async () => {
       const call = silent.call(who, {}, { deadlineMs: 10_000, idempotent: true });
       await eventually("the others to be asked", () => asked >= 2);
       relay.isStopped = false;
@@ -267,21 +267,21 @@ describe("MasterConnection", () => {
 
     afterEach(() => reading.close());
 
-    it("asks its own one for reads, and the leader for all else", async () => {
+    it("sends reads to its preferred master and everything else to the leader", async () => {
       behave = (place) => Promise.resolve({ name: String(place) });
       assert.equal((await reading.call(who, {}, options)).name, "1");
       assert.equal((await reading.call(who, {}, { ...options, from: "leader" })).name, "0");
       assert.equal((await reading.call(who, {}, options)).name, "1");
     });
 
-    it("asks the leader what its own one does not answer", async () => {
+    it("falls back to the leader when its preferred master cannot serve a read", async () => {
       assert.equal((await reading.call(who, {}, options)).name, "2");
       assert.deepEqual(calls, [1, 1, 1]);
       assert.equal((await reading.call(who, {}, options)).name, "2");
       assert.deepEqual(calls, [1, 2, 2]);
     });
 
-    it("takes another one when its own one is away", async () => {
+    it("picks another master when its preferred one is down", async () => {
       await servers[1]!.close();
       behave = (place) => Promise.resolve({ name: String(place) });
       assert.equal((await reading.call(who, {}, options)).name, "0");
@@ -290,7 +290,7 @@ describe("MasterConnection", () => {
   });
 });
 
-/** A TCP relay to a port of this machine that can stand still. */
+/** A pausable TCP relay to a local port. */
 class Relay {
   readonly port: number;
   readonly #server: Server;

@@ -61,7 +61,7 @@ describe("access by mode", () => {
     });
   }
 
-  it("lets the superuser do all but execute what nobody may execute", () => {
+  it("lets the superuser do everything except execute a file with no execute bit", () => {
     const nobody = file(0);
     assert.ok(mayAccess(undefined, nobody, 6));
     assert.ok(!mayAccess(undefined, nobody, 1));
@@ -71,7 +71,7 @@ describe("access by mode", () => {
   });
 });
 
-describe("access by a list", () => {
+describe("access by ACL", () => {
   const list =
     "user::rwx,user:2:r--,user:4:rw-,group::r--,group:30:rw-,group:31:--x,mask::r-x,other::--x";
   const cases: readonly (readonly [string, Caller, string])[] = [
@@ -96,7 +96,7 @@ describe("access by a list", () => {
     });
   }
 
-  it("grants what one entry of the groups grants, and not what two of them grant together", () => {
+  it("requires a single group entry to grant all requested permissions", () => {
     const acl = aclOf("user::---,group::r--,group:30:-w-,mask::rwx,other::---");
     const inBoth = { uid: 9, gid: 10, groups: [30] };
     assert.ok(mayAccess(inBoth, file(0o070), 4, acl));
@@ -131,7 +131,7 @@ describe("access", () => {
       ];
     });
 
-  /** The text of POSIX 1003.1e, 23.1.7, for one inode and one caller, as sets of letters. */
+  /** Reference implementation of POSIX 1003.1e, 23.1.7, using sets of permission letters. */
   function plainAnswer(
     who: Caller,
     inode: AccessAttributes,
@@ -170,7 +170,7 @@ describe("access", () => {
     gid,
   });
 
-  it("is what the standard's text says, whatever the list and the caller", () => {
+  it("matches the standard for any ACL and caller", () => {
     fc.assert(
       fc.property(caller, list, id, id, wanted, (who, acl, uid, gid, asked) => {
         const node = inode(modeOfAcl(acl, 0), uid, gid);
@@ -181,7 +181,7 @@ describe("access", () => {
     );
   });
 
-  it("is the same by a mode and by the list that says the same", () => {
+  it("is the same for a mode and its equivalent ACL", () => {
     const mode = fc.integer({ min: 0, max: 0o7777 });
     fc.assert(
       fc.property(caller, mode, id, id, wanted, (who, bitsOf, uid, gid, asked) => {
@@ -196,19 +196,19 @@ describe("access", () => {
 });
 
 describe("ownership", () => {
-  it("is that of the owner and of the superuser, and no group's", () => {
+  it("applies to the owner and the superuser, but not to groups", () => {
     assert.ok(isOwner(owner, file(0)));
     assert.ok(isOwner(undefined, file(0)));
     assert.ok(!isOwner(member, file(0)));
   });
 
-  it("a caller belongs to his own group and to his further ones", () => {
+  it("a caller belongs to its primary and supplementary groups", () => {
     assert.ok(isMember(member, 99));
     assert.ok(isMember(member, 7));
     assert.ok(!isMember(member, 2));
   });
 
-  it("a sticky directory leaves names to the owners of files, of the directory, and the superuser", () => {
+  it("a sticky directory restricts removal to the file owner, directory owner and superuser", () => {
     const directory = { mode: 0o1777, uid: 1 };
     assert.ok(isDeniedBySticky(stranger, directory, { uid: 2 }));
     assert.ok(!isDeniedBySticky(stranger, directory, { uid: 3 }));
@@ -217,13 +217,13 @@ describe("ownership", () => {
     assert.ok(!isDeniedBySticky(stranger, { ...directory, mode: 0o777 }, { uid: 2 }));
   });
 
-  it("nobody sets a group id that is not his", () => {
+  it("setgid requires membership in the group", () => {
     assert.equal(chmodMode(owner, 0o6755, 10), 0o6755);
     assert.equal(chmodMode(owner, 0o6755, 11), 0o4755);
     assert.equal(chmodMode(undefined, 0o6755, 11), 0o6755);
   });
 
-  it("what somebody else has changed runs with nobody's rights", () => {
+  it("a change by another user clears setuid and setgid", () => {
     assert.equal(withoutSetId(file(0o6755)), 0o755);
     // Without execution by the group, setgid asks for mandatory locks.
     assert.equal(withoutSetId(file(0o6745)), 0o2745);

@@ -1,4 +1,4 @@
-/** Access control lists as values: the kernel's binary form, and what a mode and a list make of each other. */
+/** Tests the kernel's binary ACL format and the interaction of ACLs with modes. */
 import { deepEqual, equal, match } from "node:assert/strict";
 import fc from "fast-check";
 import {
@@ -54,11 +54,11 @@ describe("access control lists", () => {
     deepEqual(decodeAcl(encodeAcl(list)), { acl: list });
   });
 
-  it("come back from their binary form as they were", () => {
+  it("round-trip through their binary form", () => {
     fc.assert(fc.property(acl, (list) => deepEqual(decodeAcl(encodeAcl(list)), { acl: list })));
   });
 
-  it("of any bytes are refused or valid, and never throw", () => {
+  it("are parsed or rejected without throwing, for any bytes", () => {
     const damaged = fc
       .tuple(acl, fc.nat(), fc.integer({ min: 0, max: 255 }))
       .map(([list, at, byte]) => {
@@ -77,11 +77,11 @@ describe("access control lists", () => {
     );
   });
 
-  it("without entries mean that there is none", () => {
+  it("without entries mean no ACL", () => {
     deepEqual(decodeAcl(Uint8Array.of(2, 0, 0, 0)), { acl: [] });
   });
 
-  it("say what is wrong with them", () => {
+  it("are rejected with a reason if invalid", () => {
     const [owner, group, other] = aclOfMode(0o640) as [Acl[0], Acl[0], Acl[0]];
     const mask = { tag: "mask", permissions: 7 } as const;
     const user = { tag: "user", id: 5, permissions: 7 } as const;
@@ -138,7 +138,7 @@ describe("access control lists", () => {
     deepEqual(changed.slice(1, 3), list.slice(1, 3));
   });
 
-  it("are inherited within what the maker asked for", () => {
+  it("are inherited, limited by the creation mode", () => {
     fc.assert(
       fc.property(acl, fc.integer({ min: 0, max: 0o7777 }), (defaults, wanted) => {
         const made = inheritedAcl(defaults, wanted);
@@ -148,7 +148,7 @@ describe("access control lists", () => {
         const list = made.acl ?? aclOfMode(made.mode);
         equal(modeOfAcl(list, made.mode), made.mode);
         equal(validateAcl(list), undefined);
-        // What the mask does not bound stays as it is.
+        // Named entries are inherited unchanged.
         const named = ({ tag }: Acl[0]) => tag === "user" || tag === "group";
         deepEqual(list.filter(named), defaults.filter(named));
       }),

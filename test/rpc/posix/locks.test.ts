@@ -1,4 +1,4 @@
-/** Lists of locks against a plain model: what each owner has of each byte. */
+/** Compares lock lists with a model that tracks each owner's lock on each byte. */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { SessionId } from "../../../src/lib/ids.ts";
@@ -24,8 +24,8 @@ const step = fc.record({
   does: fc.constantFrom("read", "write", "unlock"),
 });
 
-describe("Locks on ranges of bytes", () => {
-  it("are what each owner has of each byte, joined where they are alike", () => {
+describe("byte-range locks", () => {
+  it("match a per-byte model and merge adjacent ranges of the same type", () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
         let held: readonly FileLock[] = [];
@@ -64,7 +64,7 @@ describe("Locks on ranges of bytes", () => {
     );
   });
 
-  it("reach behind every byte that a file may ever have", () => {
+  it("can extend past the largest file offset", () => {
     const lock = {
       session: 1 as SessionId,
       family: "fcntl",
@@ -78,7 +78,7 @@ describe("Locks on ranges of bytes", () => {
   });
 });
 
-/** The stretches of equal bytes, as the list is to have them. */
+/** Returns the runs of equally locked bytes that the list should contain. */
 function runsOf([name, bytes]: readonly [string, readonly number[]]): string[] {
   const runs: string[] = [];
   for (let from = 0, to = 0; from < bytes.length; from = to) {

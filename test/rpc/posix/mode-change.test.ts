@@ -8,7 +8,7 @@ import {
 } from "../../../src/rpc/posix/mode-change.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 
-/** Text, mode before, mode after; of files unless said otherwise. As GNU chmod does it, with a umask of 0. */
+/** Expression, old mode and new mode, for a file unless marked. Matches GNU chmod with umask 0. */
 const cases: readonly (readonly [string, number, number, "directory"?])[] = [
   ["755", 0o600, 0o755],
   ["0", 0o7777, 0],
@@ -40,7 +40,7 @@ const cases: readonly (readonly [string, number, number, "directory"?])[] = [
 
 describe("changes of permission bits", () => {
   for (const [text, before, after, kind] of cases) {
-    it(`${text} makes ${before.toString(8)} to ${after.toString(8)}${kind ? " of a directory" : ""}`, () => {
+    it(`${text} changes ${before.toString(8)} to ${after.toString(8)}${kind ? " of a directory" : ""}`, () => {
       const change = decode(modeChange, encode(modeChange, parseModeChange(text)), "change");
       assert.equal(
         changedMode(change, before, kind === "directory").toString(8),
@@ -49,7 +49,7 @@ describe("changes of permission bits", () => {
     });
   }
 
-  it("refuse what is no mode, and say what is one", () => {
+  it("reject an invalid mode and describe the valid syntax", () => {
     for (const text of [
       "",
       "8",
@@ -71,7 +71,7 @@ describe("changes of permission bits", () => {
     }
   });
 
-  it("stay within twelve bits, and are the same when they are made twice unless they copy", () => {
+  it("stay within twelve bits and are idempotent unless they copy bits", () => {
     const part = fc.tuple(
       fc.constantFrom("", "u", "g", "o", "ug", "a", "uo"),
       fc.constantFrom("+", "-", "="),
@@ -94,7 +94,7 @@ describe("changes of permission bits", () => {
     );
   });
 
-  it("of a stranger are looked at before they are taken", () => {
+  it("from an untrusted source are validated", () => {
     const validationError = (who: number, permissions: number) =>
       validateModeChange({
         absolute: undefined,

@@ -22,13 +22,13 @@ function payloadOf(...commands: Command[]): Buffer {
   });
 }
 
-describe("credentials of stores", () => {
-  it("are not among the options that may be shown, and what is unknown counts as one", () => {
+describe("UFS credentials", () => {
+  it("are excluded from displayable options, as are unknown options", () => {
     const more = { ...options, pathStyle: "true", sessionToken: "hush", futureKey: "hush" };
     assert.deepEqual(withoutCredentials(more), { endpoint: "http://x", pathStyle: "true" });
   });
 
-  it("are hidden in every command that has any, of which all else stays", () => {
+  it("are redacted from every command without changing other fields", () => {
     const layer = { name: "hot", uri: "s3://b", readOnly: false };
     const mount = { kind: "mount" as const, parent: rootInodeId, name: "m", readOnly: false };
     const update = {
@@ -57,7 +57,7 @@ describe("credentials of stores", () => {
     assert.deepEqual(decode(entryPayload, hidden, "it"), decode(entryPayload, wanted, "it"));
   });
 
-  it("are sealed in every command, and opened by who has the same secret alone", () => {
+  it("are encrypted in every command and decrypt only with the same secret", () => {
     const [secret, other] = [1, 2].map((byte) => createSecretKey(Buffer.alloc(32, byte)));
     const update: Command = {
       ...{ kind: "updateMount", mount: 2 as MountId, set: options, unset: [] },
@@ -78,12 +78,12 @@ describe("credentials of stores", () => {
     assert.throws(() => decryptedOptions({ ...store, options: exchanged }, secret), /"accessKey"/);
   });
 
-  it("are read in the clear where they were given before there was a secret", () => {
+  it("are read as plaintext if stored before a secret was set", () => {
     const secret = createSecretKey(Buffer.alloc(32, 1));
     assert.deepEqual(decryptedOptions({ uri: "s3://b", options }, secret), options);
   });
 
-  it("leave an entry without any as it is, to the byte", () => {
+  it("leave an entry without credentials byte-identical", () => {
     const payload = payloadOf({ kind: "touchSessions", sessions: [] });
     assert.equal(payloadWithoutCredentials(payload), payload);
   });

@@ -1,4 +1,4 @@
-/** What connects to an RPC port and is no client. */
+/** Tests connections to an RPC port that do not come from a client. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
@@ -14,7 +14,7 @@ import { eventually } from "../../support/eventually.ts";
 
 const length = method("length", struct({ body: bytes }), struct({ value: unsigned() }));
 
-describe("RPC server among strangers", function () {
+describe("RPC server with foreign peers", function () {
   this.timeout(30_000);
   let server: RpcServer;
   let said: string[];
@@ -70,7 +70,7 @@ describe("RPC server among strangers", function () {
     return header;
   };
 
-  it("closes on a first frame that announces more than a message may have, before its bytes, and says so", async () => {
+  it("logs and closes on an oversized first frame without reading it", async () => {
     for (const announced of [2 ** 30, maxMessageBytes + 1]) {
       said.length = 0;
       const one = stranger();
@@ -83,19 +83,19 @@ describe("RPC server among strangers", function () {
     }
   });
 
-  it("takes a client whose first frame is a request of megabytes", async () => {
+  it("accepts a first request of several megabytes", async () => {
     for (const size of [2 ** 17, maxMessageBytes - 2 ** 10]) {
       assert(await serves(new Uint8Array(size)));
     }
     assert.deepEqual(said, []);
   });
 
-  it("takes one whose first frame comes slowly, as long as it comes [slow]", async () => {
+  it("accepts a slow first frame while it makes progress [slow]", async () => {
     const body = encodeBody(length.request, { body: Buffer.alloc(2 ** 20) });
     const request = { kind: "request", id: 1, method: "length", deadlineMs: 20_000, body } as const;
     const bytes = framed(encodeFrame(request));
     const slow = stranger();
-    // Longer altogether than a connection may be silent.
+    // The total time exceeds the idle timeout.
     for (let at = 0; at < bytes.length; at += 2 ** 17) {
       slow.socket.write(bytes.subarray(at, at + 2 ** 17));
       await sleep(800);
@@ -104,25 +104,25 @@ describe("RPC server among strangers", function () {
     assert(!slow.isClosed);
   });
 
-  it("holds a bounded part of first frames: the oldest of too many go, said once, and clients are served [slow]", async () => {
+  it("bounds memory for first frames by dropping the oldest, logs once, and keeps serving [slow]", async () => {
     const part = Buffer.concat([announcing(maxMessageBytes), Buffer.alloc(2 ** 20)]);
     const crowd: Stranger[] = [];
     for (let i = 0; i < 90; i++) {
       const one = stranger();
       one.socket.write(part);
       crowd.push(one);
-      // One after the other, so that it is known who is oldest.
+      // Connect sequentially so that the oldest connection is known.
       await once(one.socket, "drain");
       if (i % 30 === 29) assert(await serves(new Uint8Array(2 ** 20)));
     }
-    // 64 MiB have room: of 90, the first 26 at least are too many.
+    // The limit is 64 MiB, so at least the first 26 of 90 are dropped.
     await eventually("the oldest to end", () => crowd.slice(0, 26).every((each) => each.isClosed));
     assert(await serves(new Uint8Array(2 ** 20)));
     assert(crowd.slice(-60).every((each) => !each.isClosed));
     assert.deepEqual(said, ["closed a connection: first frames take more than 67108864 bytes"]);
   });
 
-  it("ends a connection that sends no whole frame in time, however busily it sends [slow]", async () => {
+  it("closes an active connection that does not complete a frame in time [slow]", async () => {
     const silent = stranger();
     const slow = stranger();
     const known = stranger();
@@ -140,7 +140,7 @@ describe("RPC server among strangers", function () {
     assert.match(said[0]!, /it sent no whole frame within 5000 ms/);
   });
 
-  it("drops the oldest of too many that say nothing, says so once, and serves its clients", async () => {
+  it("drops the oldest of too many silent connections, logs once, and keeps serving", async () => {
     const first = Array.from({ length: 256 }, stranger);
     await eventually("all to be connected", () => first.every(({ socket }) => !socket.connecting));
     assert(await serves(Buffer.from("a")));

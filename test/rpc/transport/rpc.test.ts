@@ -61,7 +61,7 @@ describe("RPC", () => {
     await server.close();
   });
 
-  it("answers calls, and many at once", async () => {
+  it("serves single and concurrent calls", async () => {
     const answers = await Promise.all(
       Array.from({ length: 200 }, (_, value) =>
         client.call(double, { value }, { deadlineMs: 5000 }),
@@ -117,7 +117,7 @@ describe("RPC", () => {
     }
   });
 
-  it("takes 200 clients that come at once in slow turns, each by its first connection [slow]", async function () {
+  it("accepts 200 simultaneous clients on a slow event loop without reconnects [slow]", async function () {
     this.timeout(60_000);
     const connections: number[] = [];
     server.handle(double, ({ value }, { connection }) => {
@@ -128,7 +128,7 @@ describe("RPC", () => {
       { length: 200 },
       () => new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger }),
     );
-    // Node accepts one connection in a turn of its event loop.
+    // Node accepts one connection per event loop iteration.
     let isBusy = true;
     const turn = () => {
       const endMs = performance.now() + 20;
@@ -156,7 +156,7 @@ describe("RPC", () => {
     await eventually("the handler to be aborted", () => hanging[0]?.signal.aborted === true);
   });
 
-  it("ends many calls with deadlines of their own", async () => {
+  it("times out many calls at their individual deadlines", async () => {
     const ended: number[] = [];
     const deadlines = [400, 40, 250, 90, 150];
     const calls = deadlines.map((deadlineMs) =>
@@ -181,11 +181,11 @@ describe("RPC", () => {
     await assert.rejects(client.call(double, { value: 1 }, { deadlineMs: 30 }));
     await eventually("the server to see it", () => late[0]?.aborted === true);
     assert.ok(late[0]!.signal.aborted);
-    // Either end may see first that time is over.
+    // Either side may time out first.
     assert(hasCode(late[0]!.signal.reason, "DeadlineExceeded", "Cancelled"));
   });
 
-  it("answers at once from handlers that need not wait, and with what they throw", async () => {
+  it("returns results and errors of synchronous handlers immediately", async () => {
     server.handle(double, ({ value }) => {
       if (value === 0) throw new WeirError("NotFound", "Cannot double nothing");
       return { value: value * 2 };
@@ -251,7 +251,7 @@ describe("RPC", () => {
     assert.equal(produced, before);
   });
 
-  it("says notApplied when nobody listens, and unknown when the connection is lost under a call", async () => {
+  it("reports notApplied for a refused connection and unknown for one lost mid-call", async () => {
     const nobody = new RpcClient({ host: "127.0.0.1", port: 1, logger: silentLogger });
     await assert.rejects(nobody.call(double, { value: 1 }, { deadlineMs: 5000 }), (error) => {
       assert(hasCode(error, "Unavailable"));
@@ -332,7 +332,7 @@ describe("RPC with a half-open peer", () => {
     client.close();
   });
 
-  it("gives the connection up when its probes stay unanswered after a first word [slow]", async function () {
+  it("closes the connection when probes go unanswered after the first message [slow]", async function () {
     this.timeout(15_000);
     const client = new RpcClient({ host: "127.0.0.1", port, logger: silentLogger });
     const answer = client.call(double, { value: 1 }, { deadlineMs: 60_000 });
@@ -416,7 +416,7 @@ describe("RPC server under hostile input", () => {
     await assertAlive();
   });
 
-  it("answers NotSupported to an unknown method, also to names of every object", async () => {
+  it("returns NotSupported for unknown methods, including Object.prototype names", async () => {
     for (const name of ["nothing", "constructor", "__proto__"]) {
       const head = { kind: "request", id: 1, method: name, deadlineMs: 0 } as const;
       const request = encodeFrame({ ...head, body: pack([]) });
@@ -426,7 +426,7 @@ describe("RPC server under hostile input", () => {
     }
   });
 
-  it("cuts an error that is larger than a message, in a call and in a stream, and goes on", async () => {
+  it("truncates an oversized error in a call or stream and keeps serving", async () => {
     const long = "\x01".repeat(maxMessageBytes);
     const fail = () => {
       throw new WeirError("NotFound", `Cannot find "${long}": no such file or directory`);
@@ -457,7 +457,7 @@ describe("RPC server under hostile input", () => {
     await assertAlive();
   });
 
-  it("answers with an error for that call alone when an answer or an item is too large", async () => {
+  it("fails only the affected call when a response or item is too large", async () => {
     const big = method("big", struct({}), struct({ body: bytes }));
     const bigItems = streamMethod("bigItems", struct({}), struct({ body: bytes }));
     const answer = { body: new Uint8Array(maxMessageBytes) };
@@ -481,7 +481,7 @@ describe("RPC server under hostile input", () => {
     client.close();
   });
 
-  it("quotes little of a hostile field in the error", async () => {
+  it("truncates a malicious field in the error message", async () => {
     for (const body of [["\x01".repeat(3_000_000)], [Array(100_000).fill("x")]]) {
       const head = { kind: "request", id: 1, method: "double", deadlineMs: 1000 } as const;
       const [payload] = await send(framed(encodeFrame({ ...head, body: pack(body) })), 1);

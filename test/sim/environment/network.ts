@@ -1,4 +1,4 @@
-/** The simulated network: what becomes of a message between two nodes. */
+/** The simulated network, which delays, drops and reorders messages between nodes. */
 import { decodeMessage, encodeMessage } from "../../../src/raft/messages.ts";
 import type { Message, NodeId } from "../../../src/raft/types.ts";
 import type { World } from "../world.ts";
@@ -6,11 +6,11 @@ import type { World } from "../world.ts";
 export class Network {
   readonly #world: World;
   readonly #deliver: (message: Message) => void;
-  /** "from to" of the directions that carry nothing. */
+  /** Cut links, keyed by "from to". */
   readonly #cut = new Set<string>();
-  /** Directions that hold back what they carry, until then. */
+  /** The time until which each clogged link holds its messages. */
   readonly #cloggedUntilMs = new Map<string, number>();
-  /** Arrival of the last message of each direction, where they keep their order. */
+  /** The last arrival time on each link, used to preserve order. */
   readonly #lastArrivalMs = new Map<string, number>();
 
   constructor(world: World, deliver: (message: Message) => void) {
@@ -26,7 +26,7 @@ export class Network {
     this.#cut.add(`${from} ${to}`);
   }
 
-  /** Carries everything again, what was clogged at once. */
+  /** Restores all cut and clogged links immediately. */
   heal(): void {
     this.#cut.clear();
     this.#cloggedUntilMs.clear();
@@ -53,7 +53,7 @@ export class Network {
     }
   }
 
-  /** Time that something takes from node to node. */
+  /** Draws a one-way latency. */
   delayMs(): number {
     const { faults, random } = this.#world;
     return random.below(50) === 0

@@ -1,25 +1,24 @@
 /**
- * The disk under one simulated journal: what was written and not reported as durable may be lost at a power cut, sector by
- * sector, and so may names that the directory was not synced for.
+ * The disk of one simulated journal. A power loss may drop any unsynced sector or directory entry.
  *
  * Invariants
- * 1. A sector of 512 bytes is written whole or not at all.
- * 2. What was reported as durable is found after a power cut, unless the disk itself is at fault: a flipped bit, or a
- *    write that went elsewhere. A killed process loses nothing that it has handed over.
+ * 1. Writes of a 512-byte sector are atomic.
+ * 2. Durable data survives a power loss, except for injected bit flips and misdirected writes.
+ *    Killing a process loses none of its completed writes.
  */
 import type { JournalFiles } from "../../../src/journal/files.ts";
 import type { World } from "../world.ts";
 
 const sectorBytes = 512;
-/** How often a write looks whether the disk moves again. */
+/** Polling interval of a write on a stalled disk. */
 const stallCheckMs = 20;
-/** Longest time that a write takes when the disk is slow, but moves. */
+/** Maximum write latency on a disk that is slow but not stalled. */
 const slowestMs = 3000;
 
 interface Inode {
-  /** As programs see it. */
+  /** Contents in the page cache. */
   bytes: Buffer;
-  /** As the platters have it. */
+  /** Contents on stable storage. */
   durable: Buffer;
 }
 
@@ -29,7 +28,7 @@ interface Write {
   readonly position: number;
 }
 
-/** Names that come or go together. */
+/** An atomic change of directory entries. */
 type Change = readonly { readonly name: string; readonly inode: Inode | undefined }[];
 
 export class SimulatedFiles {
@@ -39,16 +38,16 @@ export class SimulatedFiles {
   /** Changes of names since the last sync of the directory. */
   #changes: Change[] = [];
   readonly #writing = new Set<Write>();
-  /** Counts restarts: what was in flight before one is void. */
+  /** Incremented at each restart to invalidate calls in flight. */
   #generation = 0;
-  /** How long writes take now, times. */
+  /** Multiplier for write latency. */
   slowness = 1;
-  /** No write is done before. */
+  /** No write completes before this time. */
   stalledUntilMs = 0;
   isFull = false;
   /** The next write ends with an error. */
   failsNextWrite = false;
-  /** The next write goes elsewhere, if this says that it may. */
+  /** The next write is misdirected if this returns true. */
   misdirectsNextWrite: (() => boolean) | undefined;
   /** Called when a write begins. */
   onWrite: (durationMs: number) => void = () => undefined;
@@ -64,7 +63,10 @@ export class SimulatedFiles {
     return size;
   }
 
-  /** What a process that starts now sees; calls of earlier ones never settle any more, nor do anything. */
+  /**
+   * Opens the files for a new process. Calls from earlier processes never settle and have no
+   * effect.
+   */
   open(directory: string): JournalFiles {
     const generation = this.#generation;
     const never = new Promise<never>(() => undefined);
@@ -99,7 +101,7 @@ export class SimulatedFiles {
     };
   }
 
-  /** The process is gone; what it wrote stays, of a write in flight perhaps a part. */
+  /** Simulates a kill. Completed writes survive, and a write in flight may survive partly. */
   kill(): void {
     this.#generation++;
     for (const write of this.#writing) this.#writeSome(write);
@@ -120,7 +122,7 @@ export class SimulatedFiles {
     for (const inode of this.#entries.values()) this.#forgetCache(inode);
   }
 
-  /** Flips one bit of what was written to a segment; false when nothing was. */
+  /** Flips one written bit of a segment. Returns false if nothing was written. */
   flipBit(): boolean {
     const { random } = this.#world;
     const segments = [...this.#entries].filter(([name]) => name.endsWith(".wal"));
@@ -176,7 +178,7 @@ export class SimulatedFiles {
     });
   }
 
-  /** Does it when the disk gets there, unless the process is killed before. */
+  /** Runs the callback after the disk latency, unless the process is killed first. */
   #later(writebackEntry: () => void): Promise<void> {
     const world = this.#world;
     const { syncMs, stallOneIn } = world.faults;
@@ -203,7 +205,7 @@ export class SimulatedFiles {
     });
   }
 
-  /** Where a write ends up: a misdirected one on other sectors of the same file. */
+  /** Returns the actual write offset. A misdirected write hits other sectors of the same file. */
   #destinationOf({ inode, bytes, position }: Write): number {
     const report = this.misdirectsNextWrite;
     const sectors = Math.floor((inode.bytes.length - bytes.length) / sectorBytes);
@@ -214,7 +216,10 @@ export class SimulatedFiles {
     return report() ? elsewhere : position;
   }
 
-  /** A write that was cut off: nothing of it, all, its beginning, or any of its sectors; durable or only in the cache. */
+  /**
+   * Applies none, all, a prefix or random sectors of an interrupted write, durably or only to the
+   * cache.
+   */
   #writeSome({ inode, bytes, position }: Write): void {
     const { random } = this.#world;
     const way = random.below(4);
@@ -235,7 +240,7 @@ export class SimulatedFiles {
     else if (written < sectors) this.#world.count("torn writes");
   }
 
-  /** Of what only the cache has, each sector is lost or not. */
+  /** Randomly keeps or loses each unsynced sector. */
   #forgetCache(inode: Inode): void {
     if (inode.bytes.equals(inode.durable)) return;
     for (let at = 0; at < inode.bytes.length; at += sectorBytes) {

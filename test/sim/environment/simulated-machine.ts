@@ -1,7 +1,6 @@
 /**
- * The plain state machine of a simulated node. The product's session table, in its state, tells which requests of which session
- * it has executed, so that one that was proposed twice is executed once; a hash over everything that it did tells whether
- * two states are equal.
+ * The minimal state machine of a simulated node. It deduplicates requests with the real session
+ * table and keeps a running hash for comparing states.
  */
 import { indexOfPosition, positionOf, type SessionId } from "../../../src/lib/ids.ts";
 import { decodeConfiguration } from "../../../src/raft/configuration-codec.ts";
@@ -10,7 +9,7 @@ import { openedRows, type Rows, serve, type Served } from "../session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine, Workload } from "../state-machine.ts";
 import type { World } from "../world.ts";
 
-/** A whole state; never changed. */
+/** An immutable state. */
 export interface MachineState {
   readonly index: number;
   readonly term: number;
@@ -47,7 +46,10 @@ export function encodeRequest(request: ClientRequest, paddingBytes: number): Buf
   return payload;
 }
 
-/** What an entry did: `served` only for the request of a session, `position` is where that was executed, now or before. */
+/**
+ * The result of an entry. `served` is set only for session requests; `position` is the index of the
+ * first execution.
+ */
 export interface Applied {
   readonly state: MachineState;
   readonly position: number;
@@ -79,7 +81,7 @@ export function applied(state: MachineState, entry: Entry, remembers = true): Ap
   return { state: next, position, served: served.kind };
 }
 
-/** States are values: one that is kept, sent or gone back to is the value itself. */
+/** States are immutable, so flushes, snapshots and restarts need no copies. */
 class PlainMachine implements StateMachine {
   readonly #remembers: boolean;
   #state = emptyState;
@@ -136,7 +138,7 @@ interface PlainImage extends Image {
   readonly state: MachineState;
 }
 
-/** Requests without content. `remembers`: false for a session table that forgets what was executed. */
+/** Returns a workload of empty requests. `remembers = false` disables deduplication. */
 export function plainWorkload({ random }: World, remembers = true): Workload {
   let unanswered = 0;
   return {

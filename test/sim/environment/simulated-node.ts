@@ -1,7 +1,7 @@
 /**
- * One master's part in consensus, simulated: the product's core, host loop and journal in a simulated process, on a
- * simulated disk, with the state machine of a workload. It can be killed at any moment and started again; a journal that refuses
- * to open leaves it out for good.
+ * A simulated master: the real Raft core, host loop and journal with a simulated process and disk,
+ * and a workload's state machine. It can be killed and restarted at any time. If its journal fails
+ * to open, it stays down permanently.
  */
 import { openJournal } from "../../../src/journal/journal.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
@@ -35,19 +35,19 @@ const heartbeatTicks = 2;
 export interface NodeOptions {
   readonly world: World;
   readonly id: NodeId;
-  /** What a node that has no log yet goes by. */
+  /** The configuration used while the log is empty. */
   readonly configuration: Configuration;
   readonly invariants: Invariants;
   readonly machine: StateMachine;
   readonly send: (message: Message) => void;
-  /** Carries a state to another node; calls back when that is over, well or not. */
+  /** Sends a snapshot and calls back when the attempt succeeds or fails. */
   readonly sendSnapshot: (from: NodeId, to: NodeId, image: Image, whenOver: () => void) => void;
   readonly onApplied: (id: NodeId, entry: Entry, outcome: Outcome) => void;
   readonly onOutput: (node: SimulatedNode, output: Output) => void;
   readonly bug: PlantedBug | undefined;
 }
 
-/** What came of a command; `lost`: another took its place in the log. */
+/** A command's result. `lost` means that its log entry was overwritten. */
 export type Answer = Outcome | "lost";
 
 interface Proposal {
@@ -55,7 +55,7 @@ interface Proposal {
   readonly whenApplied: (answer: Answer) => void;
 }
 
-/** A snapshot on its way to a follower; undefined image: it is being taken. */
+/** An outgoing snapshot. The image is undefined while it is being taken. */
 interface Outgoing {
   image: Image | undefined;
   isGoing: boolean;
@@ -68,7 +68,7 @@ export class SimulatedNode {
   readonly id: NodeId;
   readonly files: SimulatedFiles;
   readonly promised = new Promised();
-  /** How often the disk was made to break its promises since the journal was opened last. */
+  /** Number of disk corruptions injected since the journal was last opened. */
   #damages = 0;
   /** The journal has refused to open: this node is gone for good. */
   isLost = false;
@@ -82,9 +82,9 @@ export class SimulatedNode {
   readonly #speed: number;
   #proposals = new Map<number, Proposal>();
   #waiters: { index: number; resolve: () => void }[] = [];
-  /** Snapshots that go out, or wait for another attempt. */
+  /** Snapshots being sent or awaiting a retry. */
   #outgoing = new Map<NodeId, Outgoing>();
-  /** What has come in of a snapshot. */
+  /** The partly received snapshot. */
   #incoming:
     | { readonly image: Image; readonly term: number; readonly chunks: Uint8Array[] }
     | undefined;
@@ -113,26 +113,26 @@ export class SimulatedNode {
   get isPaused(): boolean {
     return this.process?.isPaused ?? false;
   }
-  /** The disk may break its promises: the journal may refuse to open. */
+  /** Whether the disk may be corrupt, so that the journal may fail to open. */
   get isDamaged(): boolean {
     return this.#damages > 0;
   }
-  /** It could be started and would find what it has promised. */
+  /** Whether the node could restart with all its durable data. */
   get isSound(): boolean {
     return !this.isLost && !this.isRetired && !this.isDamaged;
   }
 
-  /** The configuration that it goes by, or will when it is started. */
+  /** The active configuration, or the one that a restart would use. */
   get known(): Configuration {
     return this.#core?.configuration ?? this.#lastKnown;
   }
 
-  /** Whether this version of the entry would be found after a crash, in the log or in what the state machine keeps. */
+  /** Returns whether this entry would survive a crash, in the log or in the flushed state. */
   holds(index: number, term: Term): boolean {
     return index <= this.machine.flushed.index || this.promised.holds(index, term);
   }
 
-  /** The disk was made to break its promises. */
+  /** Records an injected disk corruption. */
   damage(): void {
     this.#damages++;
   }
@@ -146,7 +146,7 @@ export class SimulatedNode {
     this.#boot(process).catch((error: unknown) => this.#fail(process, error));
   }
 
-  /** Ends the process, with or without the machine below it. */
+  /** Kills the process, optionally with a power loss. */
   crash(losesPower: boolean): void {
     if (!this.isUp) return;
     this.#end();
@@ -158,12 +158,14 @@ export class SimulatedNode {
     this.process?.arrive(() => this.#driver?.receive(message));
   }
 
-  /** It is told that another node's process has ended, rightly or not; it may not listen. */
+  /**
+   * Reports, possibly falsely, that another node's process has exited. The report may be missed.
+   */
   tellGone(node: NodeId): void {
     this.process?.arrive(() => this.#driver?.peerGone(node));
   }
 
-  /** Puts a command into the log, if this node leads; calls back when its place in the log is applied. */
+  /** Proposes a command if this node leads. Calls back when its log index is applied. */
   propose(payload: Uint8Array, whenApplied?: (answer: Answer) => void): boolean {
     const proposed = this.#driver?.propose(payload);
     if (proposed?.ok !== true) return false;
@@ -206,7 +208,7 @@ export class SimulatedNode {
     this.#driver?.step({ kind: "transfer", to: undefined });
   }
 
-  /** Asks the core itself; the host's turn that follows carries it out. */
+  /** Calls the core directly. The host's next iteration processes the output. */
   ask<T>(question: (core: RaftCore) => T): T | undefined {
     if (this.#core === undefined || this.#driver === undefined) return undefined;
     const answer = question(this.#core);
@@ -219,7 +221,10 @@ export class SimulatedNode {
     return this.#incoming?.image === image ? this.#incoming.chunks.length : 0;
   }
 
-  /** The next chunk of an image comes in from the leader of `term`; false when nobody takes it: a later one may send too. */
+  /**
+   * Receives the next chunk from the leader of `term`. Returns false if rejected, since a newer
+   * leader may also be sending.
+   */
   receiveChunk(image: Image, term: number, chunk: Uint8Array): boolean {
     if (this.#core === undefined || this.isPaused) return false;
     if (this.#incoming?.image !== image) {
@@ -230,7 +235,7 @@ export class SimulatedNode {
     return true;
   }
 
-  /** An image from `from` has arrived whole: installed while the state machine is free, if it brings this node forward. */
+  /** Installs a fully received image once the state machine is idle, if the image is newer. */
   install(image: Image, from: NodeId): void {
     const { process, machine } = this;
     const { world, invariants } = this.#options;
@@ -298,7 +303,7 @@ export class SimulatedNode {
     const watched = new WatchedJournal(opened, this.promised);
     const journal: Journal = bug?.journal?.(watched) ?? watched;
     this.promised.recover(id, journal.state);
-    // It has looked at every byte that counts, so what was changed before is overwritten by now, or never counted.
+    // Recovery verified all live bytes, so earlier corruption was overwritten or harmless.
     this.#damages -= damages;
     if (journal.state.nodeId === undefined) {
       await journal.initialize({ nodeId: id, clusterId: "simulated" });
@@ -411,7 +416,7 @@ export class SimulatedNode {
     });
   }
 
-  /** Makes the state durable now and then, as the metadata store does. */
+  /** Flushes the state periodically, as the metastore does. */
   #flushOften(process: SimulatedProcess): void {
     const { random } = this.#options.world;
     process.after(20 + random.below(60), () => {
@@ -447,7 +452,7 @@ export class SimulatedNode {
     } else send(outgoing.image);
   }
 
-  /** An attempt is over: one that is made soon goes on with the same image. */
+  /** Ends an attempt but keeps the image briefly for a retry. */
   #letGo(process: SimulatedProcess, to: NodeId, outgoing: Outgoing): void {
     outgoing.isGoing = false;
     if (outgoing.image?.chunks.length === 0) {
@@ -459,7 +464,7 @@ export class SimulatedNode {
     });
   }
 
-  /** What ends a process by itself: a damaged journal, a failing disk; anything else is a bug. */
+  /** Handles a fatal error. Anything other than journal corruption or a disk failure is a bug. */
   #fail(process: SimulatedProcess, error: unknown): void {
     if (!process.isAlive) return;
     const { world } = this.#options;
@@ -473,7 +478,7 @@ export class SimulatedNode {
           : new Violation(`${this.id}: ${String(error)}`, { cause: error });
     }
     this.crash(false);
-    // Whoever supervises it starts it again.
+    // Simulate a restart by a supervisor.
     world.timeline.after(1 + world.random.below(1000), () => this.start());
   }
 
@@ -491,7 +496,7 @@ export class SimulatedNode {
   }
 }
 
-/** Whether an error comes of a write that the disk failed. */
+/** Returns whether an error was caused by a failed disk write. */
 function isOfDisk(error: unknown): boolean {
   if (!(error instanceof Error)) return false;
   return ("code" in error && error.code === "EIO") || isOfDisk(error.cause);

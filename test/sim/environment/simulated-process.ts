@@ -1,9 +1,7 @@
 /**
- * A process of a simulated machine: Node's event loop, with a clock that runs at a speed of its own. A turn runs the
- * timers that are due, then what came from sockets and files, then the callbacks of `setImmediate`; so a process that was
- * stopped for a while runs late timers before it reads what waits for it, as the real one does.
- *
- * Once killed it does nothing any more.
+ * A simulated Node event loop with its own clock rate. Each iteration runs due timers, then I/O
+ * callbacks, then `setImmediate` callbacks. As in Node, a paused process therefore runs overdue
+ * timers before it reads pending input. A killed process runs nothing.
  */
 import type { Clock } from "../../../src/lib/clock.ts";
 import type { World } from "../world.ts";
@@ -64,7 +62,7 @@ export class SimulatedProcess implements Clock {
     this.#wake();
   }
 
-  /** Something came from outside: it is read in the next turn. */
+  /** Queues an I/O callback for the next iteration. */
   arrive(callback: () => void): void {
     if (!this.#isAlive) return;
     this.#arrived.push(callback);
@@ -95,7 +93,7 @@ export class SimulatedProcess implements Clock {
     this.#wake();
   }
 
-  /** Its clock goes forward all at once, as after the sleep of a machine. */
+  /** Advances the clock abruptly, as after a suspend. */
   jump(ms: number): void {
     this.#jumpedMs += ms;
   }
@@ -121,7 +119,7 @@ export class SimulatedProcess implements Clock {
 
   #turn(): void {
     if (this.#timers.length > 0) {
-      // Promises that a timer settles, which is rare, may wait for the next event that stirs.
+      // Timers rarely settle promises. Those that do may wait for the next `stir` call.
       const due = this.#timers;
       this.#timers = [];
       this.#run(due);

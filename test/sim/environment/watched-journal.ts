@@ -1,6 +1,6 @@
 /**
- * Stands between the product's journal and its user, and knows what the journal has promised: everything that it has
- * reported as written must be found again, and nothing may be found that was never handed to it.
+ * Wraps the real journal to check durability: recovery must find every acknowledged write and
+ * nothing that was never submitted.
  */
 import type {
   Journal,
@@ -17,13 +17,13 @@ interface LogShape {
   hardState: HardState;
   baseIndex: number;
   baseTerm: number;
-  /** Terms of the entries behind the base. */
+  /** Terms of the entries after the base. */
   terms: number[];
 }
 
 type Change = (shape: LogShape) => void;
 
-/** What one machine's journal has promised, over all restarts. */
+/** The writes that one node's journal has acknowledged, across restarts. */
 export class Promised {
   #shape: LogShape = {
     hardState: { term: 0 as Term, vote: undefined },
@@ -57,7 +57,7 @@ export class Promised {
     change(this.#shape);
   }
 
-  /** A restart found this: all that was promised, and of what was in flight a part from the front. */
+  /** Checks that recovery found all acknowledged writes plus a prefix of those in flight. */
   recover(id: string, state: JournalState): void {
     const found: LogShape = { ...state, terms: state.entries.map(({ term }) => term) };
     const promised = shown(this.#shape);
@@ -161,7 +161,7 @@ export class WatchedJournal implements Journal {
     try {
       await work();
     } catch (error) {
-      // A full disk is told before anything is written.
+      // DiskFull is reported before anything is written.
       if (hasCode(error, "DiskFull")) this.#promised.drop(change);
       throw error;
     }

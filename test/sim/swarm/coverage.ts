@@ -1,7 +1,7 @@
 /**
- * How many different situations a simulation has been in. A situation is, of all members: role, term against the highest
- * one, log against what is committed (does its end hold it, how far is it behind or ahead, is it durable), and whether
- * it is up; with the kind of the leader's configuration. Which node is which does not matter.
+ * Counts the distinct cluster situations that a simulation reaches. A situation consists of the
+ * kind of the leader's configuration and each member's role, liveness, relative term, and log state
+ * (match with the commit index, distance from it, durability). Node identity is ignored.
  */
 import type { Invariants } from "../invariants.ts";
 import type { SimulatedNode } from "../environment/simulated-node.ts";

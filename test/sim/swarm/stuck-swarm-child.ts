@@ -1,4 +1,4 @@
-/** As `swarm-child.ts`, but in each seed that ends in 3 the state machine does not come back from an entry. */
+/** Like `swarm-child.ts`, but the state machine hangs for every seed that ends in 3. */
 import { simulateRaft } from "../raft-simulation.ts";
 import { serveShares } from "./swarm-work.ts";
 

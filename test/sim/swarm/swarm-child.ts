@@ -1,4 +1,4 @@
-/** The program of a swarm's processes. */
+/** Entry point of a swarm's child processes. */
 import { simulateRaft } from "../raft-simulation.ts";
 import { serveShares } from "./swarm-work.ts";
 

@@ -1,9 +1,9 @@
-/** A process of a swarm: runs the seeds that it is asked to, and tells what came of each before it begins the next. */
+/** A swarm child: runs the assigned seeds and reports each result before starting the next. */
 import type { Report, SimulationOptions } from "../raft-simulation.ts";
 import type { Share, Told } from "./swarm.ts";
 import { addReport, emptyTotals, type Totals } from "./totals.ts";
 
-/** Does what the parent asks for until it lets go. */
+/** Serves the parent's requests until it disconnects. */
 export function serveShares(simulate: (options: SimulationOptions) => Promise<Report>): void {
   process.on("message", (share: Share) => {
     void run(share);
@@ -11,7 +11,7 @@ export function serveShares(simulate: (options: SimulationOptions) => Promise<Re
   process.on("disconnect", () => {
     process.exit(0);
   });
-  // A terminal interrupts parent and children alike; the parent ends these when it has what they told.
+  // A terminal signals children too. The parent stops them after collecting their results.
   for (const signal of ["SIGINT", "SIGTERM"] as const) process.on(signal, () => undefined);
 
   async function run({ from, to, steps }: Share): Promise<void> {
@@ -21,7 +21,7 @@ export function serveShares(simulate: (options: SimulationOptions) => Promise<Re
     }
   }
 
-  /** Resolves when it is on its way: the next seed may keep this process from all else. */
+  /** Resolves once the message is sent, because the next seed may block the event loop. */
   function tell(message: Told): Promise<unknown> {
     return new Promise((resolve) => process.send!(message, undefined, undefined, resolve));
   }

@@ -13,7 +13,7 @@ const program = new URL("./stuck-swarm-child.ts", import.meta.url);
 describe("A swarm of seeds", function () {
   this.timeout(60_000);
 
-  it("ends a seed that hangs, names it, and goes on with the others [slow]", async () => {
+  it("kills and reports a hung seed, and continues with the others [slow]", async () => {
     const options = { first: 1, seeds: 14, steps: 200, jobs: 1, attemptTimeoutMs: 5000, program };
     const { totals } = await runSwarm(options);
     const claim = "no end within 5 s";
@@ -26,7 +26,7 @@ describe("A swarm of seeds", function () {
     assert.equal(clusters, 12, "seeds that came to an end are lost");
   });
 
-  it("gives what is known when it is interrupted, also while a seed hangs [slow]", async () => {
+  it("returns partial results when interrupted, even while a seed hangs [slow]", async () => {
     const interruption = new AbortController();
     const { signal } = interruption;
     let ended = 0;
@@ -48,7 +48,7 @@ describe("A swarm of seeds", function () {
     it(`prints its totals so far on ${name}, and leaves no process [slow]`, async () => {
       const main = fileURLToPath(new URL("../main.ts", import.meta.url));
       const args = ["--import", "tsx", main, "--seed", "1", "--seeds", "1000000", "--jobs", "1"];
-      // A group of its own, all of which gets the signal, as from a terminal.
+      // Use a separate process group and signal all of it, as a terminal does.
       const child = spawn(process.execPath, args, { detached: true });
       try {
         const out = text(child.stdout);
@@ -62,7 +62,7 @@ describe("A swarm of seeds", function () {
           await out,
           /^Seeds from 1: 0 of \d+, interrupted before 1000000, fail\n\d+ seeds? in /u,
         );
-        // Its output is at its end: nobody is left who holds it.
+        // The output has closed, so no process still holds it.
       } finally {
         child.kill("SIGKILL");
       }

@@ -1,25 +1,25 @@
 /**
- * Runs many seeds in as many processes as there are cores. Each process takes a share of seeds, tells what came of each, and
- * gets the next share. One that tells nothing for too long is killed: the seed that it is at has failed, and another
- * process goes on behind it.
+ * Runs seeds in one process per core. Each process takes a batch (share) of seeds and reports every
+ * result. A process that is silent for too long is killed, its current seed fails, and a new
+ * process continues with the next seed.
  */
 import { type ChildProcess, fork } from "node:child_process";
 import { availableParallelism } from "node:os";
 import { addTotals, emptyTotals, type Totals } from "./totals.ts";
 
-/** Seeds that a process is asked for at a time. */
+/** Seeds per batch. */
 const shareSeeds = 40;
-/** A process that has not begun by then will not. */
+/** Startup timeout of a child process. */
 const beginLimitMs = 120_000;
 
-/** What a process is asked to do: seeds [from, to). */
+/** A batch of seeds [from, to) for one process. */
 export interface Share {
   readonly from: number;
   readonly to: number;
   readonly steps: number;
 }
 
-/** What it tells: that it is there and has begun with a share, then what came of each seed. */
+/** A child's messages: "begun" for each batch, then one result per seed. */
 export type Told = "begun" | Totals;
 
 export interface SwarmOptions {
@@ -28,28 +28,28 @@ export interface SwarmOptions {
   readonly steps: number;
   /** Processes; one for each core by default. */
   readonly jobs?: number;
-  /** After that long no more shares are begun, if `fewestSeeds` are. */
+  /** No batch starts after this time, once `fewestSeeds` have started. */
   readonly budgetMs?: number;
   readonly fewestSeeds?: number;
-  /** A seed that takes longer hangs; many times what any takes on a busy machine, by default. */
+  /** A seed that takes longer counts as hung. The default allows for a busy machine. */
   readonly attemptTimeoutMs?: number;
-  /** Ends the run early, with what is known by then. */
+  /** Ends the run early with partial results. */
   readonly signal?: AbortSignal;
-  /** Called with what came of each seed, in the order in which they end. */
+  /** Called with each seed's result, in completion order. */
   readonly onSeed?: (totals: Totals) => void;
-  /** What the processes run. */
+  /** Entry point of the child processes. */
   readonly program?: URL;
 }
 
 export interface SwarmResult {
-  /** Of the seeds that came to an end, or had to be ended. */
+  /** Totals of the seeds that finished or were killed. */
   readonly totals: Totals;
   /** Different situations, over all seeds. */
   readonly situations: number;
   readonly seconds: number;
 }
 
-/** How the work of a process at a share ends, and the first seed that it has told nothing of. */
+/** How a batch ended, and its first unreported seed. */
 interface ShareEnd {
   readonly how: "done" | "stuck" | "interrupted";
   readonly at: number;
@@ -106,7 +106,7 @@ export async function runSwarm(options: SwarmOptions): Promise<SwarmResult> {
   return { totals, situations: seen.size, seconds: (performance.now() - startMs) / 1000 };
 }
 
-/** How much later this process may get a signal that one of its own had. */
+/** How much later than its child this process may receive the same signal. */
 const toldLaterMs = 2000;
 
 interface Work {
@@ -114,7 +114,7 @@ interface Work {
   readonly share: Share;
   readonly attemptTimeoutMs: number;
   readonly signal: AbortSignal | undefined;
-  /** Called with what came of one seed. */
+  /** Called with one seed's result. */
   readonly tell: (totals: Totals) => void;
 }
 
@@ -145,7 +145,7 @@ function runShare({ child, share, attemptTimeoutMs, signal, tell }: Work): Promi
         reject(new Error(`The process of seed ${at} ended (${code ?? "killed"})`));
       };
       clearTimeout(watchdog);
-      // Who interrupts all processes of a terminal reaches some of them before this one.
+      // A terminal's signal may reach a child before this process.
       const mayBeTold = killedBy === "SIGINT" || killedBy === "SIGTERM";
       if (mayBeTold) watchdog = setTimeout(fail, toldLaterMs);
       else fail();
@@ -157,7 +157,7 @@ function runShare({ child, share, attemptTimeoutMs, signal, tell }: Work): Promi
     }, beginLimitMs);
     child.on("message", onMessage).on("exit", onExit);
     signal?.addEventListener("abort", onAbort);
-    // That it is gone already is told by its exit.
+    // Ignore send errors: the exit event reports a dead child.
     child.send(share, () => undefined);
   });
 }

@@ -1,4 +1,4 @@
-/** What many seeds add up to. */
+/** Aggregated results of many seeds. */
 import type { Report } from "../raft-simulation.ts";
 
 /** A seed that broke an invariant, or made no progress where it must. */
@@ -16,7 +16,7 @@ export interface Totals {
   committed: number;
   writes: number;
   reads: number;
-  /** By what happened; and clusters by their size at the beginning. */
+  /** Counts of events by name, and of clusters by initial size. */
   counts: Record<string, number>;
   clusters: Record<string, number>;
   situations: number[];
@@ -62,7 +62,7 @@ function addCount(counts: Record<string, number>, name: string, times: number): 
   counts[name] = (counts[name] ?? 0) + times;
 }
 
-/** Lines for people: how fast, what happened how often, how many situations. */
+/** Formats the speed, event counts and coverage for display. */
 export function describeTotals(totals: Totals, situations: number, seconds: number): string {
   const rate = (value: number) => Math.round(value / seconds).toLocaleString("en");
   const list = (counts: Record<string, number>) =>

@@ -11,11 +11,11 @@ import { bulkAgent, secureBulkAgent } from "../../../src/ufs/http/bulk-agents.ts
 const bytes = randomBytes(20 * 1024 * 1024);
 const pem = (name: string) => readFileSync(join(import.meta.dirname, "../../support/tls", name));
 
-describe("connections that carry much", () => {
+describe("bulk connections", () => {
   const keepAlive = true;
 
   for (const kind of ["http", "https"] as const) {
-    it(`give bytes over ${kind} that stay as they are when the next ones come [slow]`, async () => {
+    it(`return buffers over ${kind} that later data does not overwrite [slow]`, async () => {
       const sockets = new Set<unknown>();
       const answer = (request: IncomingMessage, response: { end(body: Uint8Array): void }) => {
         sockets.add(request.socket);

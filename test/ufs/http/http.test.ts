@@ -8,7 +8,7 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import { chunksOf, describeReadingContract, readWhole } from "../../contract/ufs.ts";
 import { serveDirectory, type StaticServer } from "../../support/servers/static-server.ts";
 
-describe("a web server as under storage", () => {
+describe("a web server as UFS", () => {
   let directory: string;
   let server: StaticServer;
 
@@ -25,11 +25,11 @@ describe("a web server as under storage", () => {
     openUfs({ uri: server.url, readOnly: true, options });
   const openWriter = () => openUfs({ uri: `file://${directory}`, readOnly: false, options: {} });
 
-  describe("by the contract of reading", () => {
+  describe("read-only UFS contract", () => {
     describeReadingContract(async () => ({ ufs: await open(), writer: await openWriter() }));
   });
 
-  it("reads a range where the server knows none, and sends the whole file", async () => {
+  it("reads a range from a server that ignores Range headers", async () => {
     const ufs = await open();
     writeFileSync(join(directory, "f"), "0123456789");
     server.before = ({ headers }) => {
@@ -41,7 +41,7 @@ describe("a web server as under storage", () => {
     await ufs.close();
   });
 
-  it("goes on where a connection broke, and repeats what is refused for a while [slow]", async () => {
+  it("resumes after a broken connection and retries transient errors [slow]", async () => {
     const ufs = await open();
     const content = Buffer.alloc(3_000_000, "0123456789abc");
     writeFileSync(join(directory, "f"), content);
@@ -85,7 +85,7 @@ describe("a web server as under storage", () => {
     await Promise.all([closed.close(), ufs.close()]);
   });
 
-  it("says what it cannot do: change files, and list a page that is no listing", async () => {
+  it("rejects writes, and listings of pages that are not directories", async () => {
     const ufs = await openUfs({ uri: server.url, readOnly: false, options: {} });
     assert.equal(ufs.readOnly, true);
     await assert.rejects(ufs.write("f", chunksOf("x"), { size: 1 }), (thrown) => {
@@ -101,7 +101,7 @@ describe("a web server as under storage", () => {
     await ufs.close();
   });
 
-  it("gives credentials to the server alone, and shows them to nobody", async () => {
+  it("sends credentials only to the server and never displays them", async () => {
     const other = await serveDirectory(directory);
     writeFileSync(join(directory, "f"), "x");
     const seen: (string | undefined)[] = [];
@@ -131,7 +131,7 @@ describe("a web server as under storage", () => {
     await other.close();
   });
 
-  it("refuses addresses and options that make no sense", async () => {
+  it("rejects invalid addresses and options", async () => {
     for (const [uri, options] of [
       ["http://user:secret@host/", {}],
       ["http://host/?a=b", {}],
@@ -148,7 +148,7 @@ describe("a web server as under storage", () => {
   });
 });
 
-describe("the names in a page of a web server", () => {
+describe("names parsed from a directory page", () => {
   const names = [
     ...[
       "*",
@@ -172,11 +172,11 @@ describe("the names in a page of a web server", () => {
     ],
   ];
 
-  it("are all that Apache, nginx and Python wrote into theirs, and no others", () => {
+  it("match the listings of Apache, nginx and Python exactly", () => {
     for (const server of ["apache", "nginx", "python"]) {
       const page = readFileSync(join(import.meta.dirname, "listings", `${server}.html`));
       const found = namesInPage(page, new URL("http://host/d/"))!;
-      // Python writes bytes that are no text in a way of its own, and nginx leaves hidden files out.
+      // Python encodes non-UTF-8 names differently, and nginx omits hidden files.
       const comparable = (all: Iterable<string>) =>
         [...all].filter((name) => !name.startsWith("caf") && name !== ".hidden").sort();
       assert.deepEqual(comparable(found.keys()), comparable(names), server);
@@ -186,7 +186,7 @@ describe("the names in a page of a web server", () => {
     }
   });
 
-  it("are those of an index, without what leads elsewhere", () => {
+  it("include index entries but not links to other locations", () => {
     const directories = directoriesOf(Buffer.from("/a/b\na/../c\n//x\na\n.weir-tmp-1\n"));
     assert.deepEqual([...directories.keys()].sort(), ["", "a"]);
     assert.deepEqual(

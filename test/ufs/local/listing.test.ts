@@ -19,7 +19,7 @@ describe("the names of a large local directory", () => {
 
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-listing-"));
-    // In an order of their own, as directories are.
+    // Create the files in unsorted order.
     for (let i = 0; i < count; i++) {
       await writeFile(join(directory, nameOf((i * 1009) % count)), "");
     }
@@ -48,15 +48,15 @@ describe("the names of a large local directory", () => {
       await betweenPages(seen.length);
     }
   };
-  /** Signs of progress while the directory is gone through once. */
+  /** Progress callbacks per directory scan. */
   const once = Math.floor(count / 1024);
 
-  it("come in order, and the directory is gone through once for each window, not for each page [slow]", async () => {
+  it("are sorted, with one scan per window rather than per page [slow]", async () => {
     assert.deepEqual(await listed(), all);
     assert.equal(progress, once * Math.ceil(count / windowLength));
   });
 
-  it("are those of now where the directory changes between pages [slow]", async () => {
+  it("reflect changes between pages [slow]", async () => {
     const seen = await listed(async (length) => {
       if (length === 300) await writeFile(join(directory, `${nameOf(350)}-new`), "");
       if (length === 400) await unlink(join(directory, nameOf(450)));
@@ -65,14 +65,14 @@ describe("the names of a large local directory", () => {
     assert.deepEqual(seen, wanted);
   });
 
-  it("are looked up anew after a change that the next one may hide, since times go by steps [slow]", async () => {
+  it("are rescanned when timestamp granularity could hide a change [slow]", async () => {
     laterMs = 0;
     await next("");
     await next(nameOf(99));
     assert.equal(progress, once * 2);
   });
 
-  it("serve two who list different parts, without going through for each of their pages [slow]", async () => {
+  it("serve two readers at different positions without a scan per page [slow]", async () => {
     await next(nameOf(0), 1);
     await next(nameOf(2000), 1);
     for (let i = 0; i < 20; i++) {

@@ -23,7 +23,7 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
 
-describe("a local directory as under storage", () => {
+describe("a local directory as UFS", () => {
   const made: string[] = [];
   const freshDirectory = async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-ufs-"));
@@ -36,7 +36,7 @@ describe("a local directory as under storage", () => {
     for (const directory of made) await rm(directory, { recursive: true, force: true });
   });
 
-  describe("by the contract", () => {
+  describe("UFS contract", () => {
     describeUfsContract({
       open: async () => openAt(await freshDirectory()),
     });
@@ -112,7 +112,7 @@ describe("a local directory as under storage", () => {
     await assert.rejects(put(ufs, ".weir-tmp-x", "y"), (e) => hasCode(e, "InvalidArgument"));
   });
 
-  it("never takes what lies between two places for what a write left behind", async () => {
+  it("never mistakes a file being moved for an abandoned write", async () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);
     await put(ufs, "a", "old content");
@@ -132,7 +132,7 @@ describe("a local directory as under storage", () => {
     assert.deepEqual(await readdir(directory), ["d"]);
   });
 
-  it("gives no room of the disk to zeros: 8 GiB with a few bytes in them take next to none [slow]", async () => {
+  it("stores zeros as holes, so a sparse 8 GiB file uses almost no space [slow]", async () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);
     const zeros = new Uint8Array(1024 * 1024);
@@ -163,7 +163,7 @@ describe("a local directory as under storage", () => {
     await file.close();
   });
 
-  it("shows fifos as what they are and does not wait for their writers", async () => {
+  it("reports FIFOs as such and does not block on them", async () => {
     const directory = await freshDirectory();
     execFileSync("mkfifo", [join(directory, "fifo")]);
     const ufs = await openAt(directory);
@@ -205,7 +205,7 @@ describe("a local directory as under storage", () => {
     assert.deepEqual(await readdir(directory), ["f"]);
   });
 
-  it("lets no program run with the rights of somebody whose it is not [slow]", async () => {
+  it("never leaves setuid or setgid on a file with the wrong owner [slow]", async () => {
     const directory = await freshDirectory();
     const script = `
       import assert from "node:assert/strict";
@@ -282,7 +282,7 @@ describe("a local directory as under storage", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
-  it("asks once more when it has made room aside, right before a file is taken out", async () => {
+  it("rechecks its permit just before moving a file aside", async () => {
     const ufs = await openAt(await freshDirectory());
     await put(ufs, "f", "somebody's new file");
     let asked = 0;

@@ -300,7 +300,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       await (await open({ ...owner, storageClass: "STANDARD" })).checkWritable!();
     });
 
-    it("names an invalid option and says what is wanted", async () => {
+    it("reports an invalid option and the expected value", async () => {
       const invalid: Record<string, string>[] = [
         { anonymous: "yes" },
         { anonymous: "true", ...guest },

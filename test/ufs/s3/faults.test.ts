@@ -26,7 +26,7 @@ import { S3Tap, type TappedAnswer } from "../../support/servers/s3-tap.ts";
 const mebibyte = 1024 ** 2;
 const partBytes = 16 * mebibyte;
 
-describe("a bucket whose store or network misbehaves [needs: s3]", function () {
+describe("a bucket with server or network faults [needs: s3]", function () {
   this.timeout(60_000);
   const bucket = `weir-faults-${crypto.randomUUID()}`;
   let server: S3Server;
@@ -72,7 +72,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     }
   }
 
-  it("repeats what was refused for a while, and what broke off", async () => {
+  it("retries transient errors and broken connections", async () => {
     const troubles: (false | TappedAnswer)[] = [
       { status: 503, code: "SlowDown" },
       false,
@@ -96,7 +96,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     assert.ok(next > troubles.length);
   });
 
-  it("reads one object after the other by short requests, and what is refused then in the library's way", async () => {
+  it("reads successive objects on the fast path and falls back to the SDK on errors", async () => {
     const asked: string[] = [];
     let refusals: (true | TappedAnswer)[] = [];
     tap.beforeCall = ({ method, headers }) => {
@@ -119,7 +119,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     await assert.rejects(readWhole(ufs, "no such"), (thrown) => hasCode(thrown, "NotFound"));
   });
 
-  it("A7: ends a write that is given up only when a slow store has answered: its object comes behind no removal", async () => {
+  it("A7: waits for a slow server's response to an aborted write, so it cannot land after a delete", async () => {
     const ending = new AbortController();
     let isAnswered = false;
     tap.beforeCall = async ({ method }) => {
@@ -134,7 +134,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     assert.ok(isAnswered);
   });
 
-  it("lets go of a write that is given up, though the store keeps silent", async function () {
+  it("eventually abandons an aborted write if the server never responds", async function () {
     this.timeout(20_000);
     const ending = new AbortController();
     tap.beforeCall = () => {
@@ -149,7 +149,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
   });
 
   for (const etag of ["", `${"0".repeat(32)}-1`]) {
-    it(`A14: tells objects from each other where all have the etag "${etag}"`, async () => {
+    it(`A14: distinguishes objects that all have the etag "${etag}"`, async () => {
       tap.etag = etag;
       const fingerprint = await put(ufs, "f", "former");
       const [listed] = (await ufs.list("", { limit: 9 })).entries;
@@ -175,7 +175,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     });
   }
 
-  it("A14: keeps what was replaced or removed apart from what came later where etags tell nothing", async () => {
+  it("A14: distinguishes replaced or removed objects from newer ones without usable etags", async () => {
     tap.etag = "";
     const first = await put(ufs, "h", "replaced");
     const write = (text: string, keeps: string) =>
@@ -226,7 +226,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     }
   });
 
-  it("trusts the authority of caFile, and names the option where it is missing", async () => {
+  it("trusts the CA in caFile, and suggests the option when it is missing", async () => {
     const file = (name: string) => join(import.meta.dirname, "../../support/tls", name);
     const [key, cert] = [readFileSync(file("local-key.pem")), readFileSync(file("local.pem"))];
     const secure = await S3Tap.start(server.endpoint, { key, cert });
@@ -280,8 +280,8 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
     }
   });
 
-  describe("and others that write the same key", () => {
-    /** Permits once: then the work is somebody else's. */
+  describe("and concurrent writers of one key", () => {
+    /** Grants one permit, as if the operation were then reassigned. */
     const permitOnce = () => {
       let permits = 0;
       return () => {
@@ -290,7 +290,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       };
     };
 
-    it("does not write over what came after its permit, but asks for it again", async () => {
+    it("requests a new permit rather than overwrite a newer object", async () => {
       for (const isNew of [true, false]) {
         const name = `f-${String(isNew)}`;
         if (!isNew) await put(ufs, name, "old");
@@ -309,7 +309,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         await assert.rejects(late, (thrown) => hasCode(thrown, "Cancelled"));
         assert.equal((await readWhole(ufs, name)).toString(), "newer");
         isLate = true;
-        // Who is still permitted writes over what came from outside.
+        // A writer that still has its permit overwrites the external object.
         await put(ufs, name, "ours");
         assert.equal((await readWhole(ufs, name)).toString(), "ours");
       }
@@ -323,7 +323,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
         if (!isCompletion && !(method === "DELETE" && path === at("f")))
           return Promise.resolve(true);
         conditions.push(headers["if-match"] ?? headers["if-none-match"]);
-        // As a store answers that knows conditions there, when another one was faster.
+        // Respond like a server with conditional writes after another writer has won.
         const isFirst = conditions.length === 1;
         return Promise.resolve(isFirst ? { status: 412, code: "PreconditionFailed" } : true);
       };
@@ -333,7 +333,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       assert.equal(await ufs.stat("f"), undefined);
     });
 
-    it("writes without conditions where the store knows none", async () => {
+    it("writes unconditionally if the server does not support conditions", async () => {
       tap.beforeCall = ({ method, headers }) => {
         const isConditional = headers["if-match"] ?? headers["if-none-match"];
         const refusal = { status: 501, code: "NotImplemented" };
@@ -353,7 +353,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       return Uploads.map(({ Key }) => Key!.slice(top.length + 1)).sort();
     };
 
-    it("is done when its completion was, though the answer was lost", async () => {
+    it("succeeds if it completed but the response was lost", async () => {
       const size = partBytes + 1;
       let lost = 0;
       tap.afterCall = ({ method, query }) =>
@@ -365,7 +365,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       assert.equal((await ufs.stat("f"))?.fingerprint, fingerprint);
     });
 
-    it("is never in memory with more than two parts", async () => {
+    it("buffers at most two parts", async () => {
       const size = 4 * partBytes;
       let [given, taken, max] = [0, 0, 0];
       tap.afterCall = ({ method, query }) => {
@@ -382,7 +382,7 @@ describe("a bucket whose store or network misbehaves [needs: s3]", function () {
       assert.ok(max <= 2 * partBytes + mebibyte, String(max));
     });
 
-    it("is aborted a day after its worker was killed, and no upload of others is", async () => {
+    it("is aborted a day after its worker was killed, unlike foreign uploads", async () => {
       const foreign = { Bucket: bucket, Key: `${top}/foreign` };
       await direct.send(new CreateMultipartUploadCommand(foreign));
       let isDead = false;

@@ -28,7 +28,7 @@ describe("the address of a bucket", () => {
     server.listen(0, "127.0.0.1");
     await once(server, "listening");
     ({ port } = server.address() as AddressInfo);
-    // Any name below the endpoint's is that of the store.
+    // Resolve every subdomain of the endpoint to the test server.
     dns.lookup = ((_: string, ...rest: [never, never]) =>
       lookup("127.0.0.1", ...rest)) as unknown as typeof dns.lookup;
   });
@@ -49,7 +49,7 @@ describe("the address of a bucket", () => {
     try {
       const { fingerprint } = (await ufs.stat("a b"))!;
       const signal = new AbortController().signal;
-      // The second one is asked for without the client library.
+      // The second request bypasses the SDK.
       for (let i = 0; i < 2; i++) {
         const parts: Uint8Array[] = [];
         const range = { offset: 0, length: 5, fingerprint, signal };
@@ -62,7 +62,7 @@ describe("the address of a bucket", () => {
     return [...new Set(asked.filter((each) => each.includes("a%20b")))];
   };
 
-  it("has it in the host, or in the path, as the mount says", async () => {
+  it("is virtual-hosted or path-style according to the mount option", async () => {
     assert.deepEqual(await readTwice("false"), [
       `HEAD bucket.store.test:${port} /top/a%20b`,
       `GET bucket.store.test:${port} /top/a%20b`,

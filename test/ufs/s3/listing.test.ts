@@ -1,4 +1,4 @@
-/** What a page of a listing costs where a prefix has more objects than a test can put into a server. */
+/** Tests the cost of a listing page for a prefix too large for a real test server. */
 import assert from "node:assert/strict";
 import type { Bucket } from "../../../src/ufs/s3/bucket.ts";
 import { listBelow } from "../../../src/ufs/s3/listing.ts";
@@ -6,7 +6,7 @@ import { listBelow } from "../../../src/ufs/s3/listing.ts";
 const objects = 50_000_000;
 const nameAt = (place: number) => `f${String(place).padStart(8, "0")}`;
 
-/** Makes up the keys that it is asked for, and counts them. */
+/** Generates keys on demand and counts them. */
 class HugeBucket implements Pick<Bucket, "list" | "hasPrefix"> {
   readonly options = { attributes: true };
   keysGiven = 0;
@@ -32,7 +32,7 @@ class HugeBucket implements Pick<Bucket, "list" | "hasPrefix"> {
 }
 
 describe("a listing of fifty million objects", () => {
-  it("asks for a page of keys for each page of names, wherever that begins", async () => {
+  it("requests one page of keys per page of names, from any position", async () => {
     const limit = 500;
     for (const from of [0, 1234, objects / 2, objects - limit]) {
       const bucket = new HugeBucket();

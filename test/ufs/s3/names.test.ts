@@ -10,7 +10,7 @@ import {
 } from "../../../src/ufs/s3/names.ts";
 import { partOf } from "../../../src/lib/s3-limits.ts";
 
-/** Parts of keys as they come, and as they are hard. */
+/** Ordinary and awkward key components. */
 const hard = [
   "",
   ".",
@@ -48,8 +48,8 @@ const leadsTo = (parsed: ParsedName, wanted: string): boolean =>
     ? parsed.part === wanted
     : wanted.startsWith(parsed.head) && parsed.digest === digestOf(wanted);
 
-describe("names of keys", () => {
-  it("can stand in a directory, lead back to their part, and are never those of another one [slow]", () => {
+describe("file names for S3 keys", () => {
+  it("are valid, reversible and unique [slow]", () => {
     fc.assert(
       fc.property(part, part, (a, b) => {
         for (const [shown, isObject] of [
@@ -70,7 +70,7 @@ describe("names of keys", () => {
     );
   });
 
-  it("are kept by their bytes, be they UTF-8 or not [slow]", () => {
+  it("preserve their bytes, including invalid UTF-8 [slow]", () => {
     fc.assert(
       fc.property(name, (each) => {
         assert.equal(nameOf(partOf(each)), each);
@@ -80,7 +80,7 @@ describe("names of keys", () => {
     );
   });
 
-  it("say what they say", () => {
+  it("have the expected escaped form", () => {
     const shown = (each: string) => Buffer.from(nameOf(each), "latin1").toString();
     assert.deepEqual(["", ".", "..", "a", "é", "%S3%x", "50%", "a\0b"].map(shown), [
       "%S3%",
@@ -97,7 +97,7 @@ describe("names of keys", () => {
     assert.match(nameOf("x".repeat(300)), /^%S3%x{180}%#[0-9a-f]{32}$/);
   });
 
-  it("are refused where no key would be shown so", () => {
+  it("are rejected if no key maps to them", () => {
     for (const wrong of ["%S3%a", "%S3%%41", "%S3%%%", "%S3%%2e", "%S3%a%2"]) {
       assert.throws(
         () => parseName(wrong, "Cannot read"),

@@ -13,7 +13,9 @@ interface Input {
   readonly Metadata?: Record<string, string>;
 }
 
-/** A bucket where each copy has an etag of its own, as where the store encrypts: no server that can run here does so. */
+/**
+ * Fakes an encrypting bucket, where each copy gets a new etag. No available test server does this.
+ */
 class EncryptingClient {
   readonly etags = new Map<string, string>();
   readonly metadata = new Map<string, Record<string, string>>();
@@ -64,14 +66,14 @@ describe("the rename of a directory in a bucket", () => {
     );
   });
 
-  it("comes to an end, and copies once, where copies have other etags", async () => {
+  it("terminates and copies once when copies get new etags", async () => {
     const permit = () => assert.ok(client.copies <= 2, "copied again");
     await renameBelow(bucket, { source: "from", target: "to" }, { permit }, "Cannot rename");
     const notes = [".weir-tmp-former/to/a", ".weir-tmp-former/to/b"];
     assert.deepEqual([...client.etags.keys()].sort(), [...notes, "to/a", "to/b"]);
   });
 
-  it("leaves objects known by their first fingerprint and the latest ones, however often it is done", async () => {
+  it("preserves each object's first and latest fingerprints over repeated renames", async () => {
     let [source, latest] = ["from", ""];
     for (let i = 0; i < 40; i++) {
       latest = client.etags.get(`${source}/a`)!.replaceAll('"', "");

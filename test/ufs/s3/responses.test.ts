@@ -1,4 +1,4 @@
-/** How objects are told from each other by what a server says of them. */
+/** Tests object fingerprints derived from server responses. */
 import assert from "node:assert/strict";
 import {
   objectMatchesFingerprint,
@@ -11,7 +11,7 @@ describe("the fingerprint of an object", () => {
   const print = (ETag: string, ContentLength: number, second: number) =>
     objectFingerprint({ ETag, ContentLength, LastModified: new Date(1000 * second) });
 
-  it("A14: is its etag, and where that tells nothing size and time as well", () => {
+  it("A14: is its etag, plus size and time if the etag is unusable", () => {
     assert.equal(print('"abc"', 5, 10), "abc");
     assert.notEqual(print('""', 5, 10), print('""', 5, 11));
     assert.notEqual(print('""', 5, 10), print('""', 6, 10));
@@ -29,7 +29,7 @@ describe("the fingerprint of an object", () => {
     assert.equal(hiddenCopyMetadata({ ...head, ETag: '"abc"' }), undefined);
   });
 
-  it("has no equal, as what replaces an object is written in a later second where only time tells", () => {
+  it("stays unique when it depends on time, because a replacement waits for the next second", () => {
     const written = { ETag: '""', LastModified: new Date(10_000) };
     assert.equal(overwriteDelayMs(written, 10_300), 700);
     assert.equal(overwriteDelayMs(written, 11_000), 0);

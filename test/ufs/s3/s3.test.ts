@@ -28,7 +28,7 @@ import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
 
 const mebibyte = 1024 ** 2;
 
-describe("a bucket as under storage [needs: s3]", function () {
+describe("a bucket as UFS [needs: s3]", function () {
   this.timeout(60_000);
   const bucket = `weir-contract-${crypto.randomUUID()}`;
   let server: S3Server;
@@ -57,7 +57,7 @@ describe("a bucket as under storage [needs: s3]", function () {
   // Undefined when the server did not start: that failure is the one to show.
   after(() => (direct as S3Client | undefined)?.destroy());
 
-  describe("by the contract", () => {
+  describe("UFS contract", () => {
     describeUfsContract({ open: () => open() });
   });
 
@@ -71,7 +71,7 @@ describe("a bucket as under storage [needs: s3]", function () {
   }
   const pattern = randomBytes(mebibyte);
 
-  it("gets zeros for few holes, and nothing of a file with more than the mount allows", async () => {
+  it("writes holes as zeros and rejects a file over the mount's hole limit", async () => {
     const uri = `s3://${bucket}/holes`;
     const ufs = await openUfs({
       uri,
@@ -113,7 +113,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     await ufs.close();
   });
 
-  describe("A24: asks for no change twice", () => {
+  describe("A24: sends no mutation twice", () => {
     let tap: S3Tap;
     let ufs: UnderFileSystem;
     let top: string;
@@ -132,7 +132,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     const keys = () => ({ accessKey: server.accessKey, secretKey: server.secretKey });
     const at = (key: string) => `/${bucket}/${top}/${key}`;
 
-    it("A24: a write is one PUT to its own key, new or over another, and parts of one upload when it is large", async () => {
+    it("A24: a write is one PUT to its key, or one multipart upload if large", async () => {
       await put(ufs, "d/f", "new");
       assert.deepEqual(tap.takeChanges(), [`PUT ${at("d/f")}`]);
       await put(ufs, "d/f", "over it");
@@ -144,7 +144,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.deepEqual(parts, Array<string>(3).fill(`PUT ${at("d/f")}`));
     });
 
-    it("A24: a rename is one COPY and one DELETE, goes on where it stopped, and is nothing once it is done", async () => {
+    it("A24: a rename is one COPY and one DELETE, and is resumable and idempotent", async () => {
       for (const replaced of [undefined, "other", "content"]) {
         if (replaced !== undefined) await put(ufs, "to", replaced);
         const attributes = { mode: 0o640 };
@@ -171,7 +171,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.deepEqual(tap.takeChanges(), [`COPY ${at("more")}`, `DELETE ${at("once")}`]);
     });
 
-    it("many files go with one listing and one request, and what is not as it was known is looked at by itself", async () => {
+    it("a bulk delete is one listing and one request, with changed objects checked separately", async () => {
       const paths = Array.from({ length: 12 }, (_, i) => `d/${String(i)}`);
       const files = await Promise.all(
         paths.map(async (path) => ({ path, fingerprint: await put(ufs, path, path) })),
@@ -201,7 +201,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.deepEqual(steps, [...ofAll, ...ofAll], "none is deleted long after the look at it");
     });
 
-    it("the rename of a directory copies nothing twice, wherever it stopped, and takes nothing away before all is copied", async () => {
+    it("a resumed directory rename copies nothing twice and deletes only after copying everything", async () => {
       const names = ["a", "b", "c/d"];
       for (const name of names) await put(ufs, `from/${name}`, name);
       await ufs.symlink("from/link", "a");
@@ -232,7 +232,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.equal((await ufs.stat("to/link"))?.target, "a");
     });
 
-    it("the rename of a directory loses nothing that others write there meanwhile", async () => {
+    it("a directory rename loses no concurrent external writes", async () => {
       for (const name of ["a", "b", "c", "d"]) await put(ufs, `from/${name}`, "old");
       const keyOf = (name: string) => ({ Bucket: bucket, Key: `${top}/from/${name}` });
       const write = (name: string) =>
@@ -241,7 +241,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       const isFirstCopy = ({ copiedFrom, path }: TappedRequest, name: string) =>
         copiedFrom !== undefined && path === at(`to/${name}`) && !seen.has(name) && seen.add(name);
       tap.beforeCall = async (request) => {
-        // Between the look at it and the copy.
+        // Write between the listing and the copy.
         if (isFirstCopy(request, "c")) await write("c");
         if (isFirstCopy(request, "d")) await direct.send(new DeleteObjectCommand(keyOf("d")));
         return true;
@@ -258,7 +258,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.equal(await ufs.stat("from"), undefined);
     });
 
-    it("the rename of a directory copies once what others uploaded in parts of their own size", async () => {
+    it("a directory rename copies objects with foreign part sizes once", async () => {
       const of = { Bucket: bucket, Key: `${top}/from/parts` };
       const { UploadId } = await direct.send(new CreateMultipartUploadCommand(of));
       const Parts: CompletedPart[] = [];
@@ -294,7 +294,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       return ((await direct.send(all)).Contents ?? []).map(({ Key }) => Key);
     };
 
-    // In as many parts as Weir would take, of other sizes.
+    // Use the same part count as Weir, but different part sizes.
     beforeEach(async () => {
       top = `other-etag-${String(opened++)}`;
       ufs = await open(`s3://${bucket}/${top}`);
@@ -326,7 +326,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.deepEqual(await allKeys(), []);
     });
 
-    it("is known still when its removal has failed", async () => {
+    it("is still recognized after a failed removal", async () => {
       await ufs.rename("d/a", "b", { of: "file" });
       const tap = await S3Tap.start(server.endpoint);
       const uri = `s3://${bucket}/${top}`;
@@ -349,14 +349,14 @@ describe("a bucket as under storage [needs: s3]", function () {
       }
     });
 
-    it("goes with others of a directory that was renamed", async () => {
+    it("is bulk-deleted after its directory was renamed", async () => {
       const other = { path: "e/b", fingerprint: await put(ufs, "d/b", "small") };
       await ufs.rename("d", "e", { of: "directory" });
       await ufs.deleteFiles([{ path: "e/a", fingerprint }, other], {});
       assert.deepEqual(await allKeys(), []);
     });
 
-    it("is read on where it lies aside", async () => {
+    it("stays readable after being moved aside", async () => {
       await ufs.delete("d/a", { of: "file", fingerprint, aside });
       assert.equal(await firstByte(aside.path), 1);
     });
@@ -383,7 +383,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       assert.equal(await firstByte("b"), 1);
     });
 
-    it("is known in a union, also by what it was in another layer", async () => {
+    it("is recognized in a union, also by its fingerprint from another layer", async () => {
       const other = await open();
       const layers = [
         { name: "w", ufs },
@@ -400,7 +400,7 @@ describe("a bucket as under storage [needs: s3]", function () {
       await other.close();
     });
 
-    it("is not what others write over it with its size and metadata", async () => {
+    it("is distinguished from an external overwrite with the same size and metadata", async () => {
       await ufs.rename("d/a", "b", { of: "file" });
       const { Metadata } = await direct.send(new HeadObjectCommand(keyOf("b")));
       const Body = Buffer.alloc(size, 9);
@@ -442,7 +442,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     await ufs.close();
   });
 
-  it("goes on where a connection was cut in the middle of a read", async () => {
+  it("resumes a read after a broken connection", async () => {
     const size = 8 * mebibyte;
     const ufs = await open(`s3://${bucket}/cut`);
     const fingerprint = await ufs.write("f", large(size), { size });
@@ -484,7 +484,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     proxy.close();
   });
 
-  it("lists and deletes more objects than the store shows at once, in byte order", async () => {
+  it("lists and deletes more than one page of objects, in byte order", async () => {
     const top = `many-${String(opened++)}`;
     const ufs = await open(`s3://${bucket}/${top}`);
     const names = Array.from(
@@ -511,7 +511,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     await ufs.close();
   });
 
-  it("deletes and moves a file alone where objects lie below its name as if it were a directory", async () => {
+  it("deletes and moves only the file when its name is also a prefix", async () => {
     for (const Key of ["twin/a", "twin/a/b", "twin/a/c"])
       await direct.send(new PutObjectCommand({ Bucket: bucket, Key, Body: "x" }));
     const ufs = await open(`s3://${bucket}/twin`);
@@ -546,7 +546,7 @@ describe("a bucket as under storage [needs: s3]", function () {
     await ufs.close();
   });
 
-  describe("with keys that are no paths", function () {
+  describe("with keys that are not valid paths", function () {
     this.timeout(240_000);
     const long = "l".repeat(300);
     const keys = [
@@ -636,7 +636,7 @@ describe("a bucket as under storage [needs: s3]", function () {
         left.delete(key);
         const files = await filesBelow(1000);
         assert.deepEqual([...files.values()].sort(), [...left.keys()].sort(), `after ${key}`);
-        // What had a directory beside it has its own name once that is gone.
+        // An object regains its plain name once the directory of that name is gone.
         for (const [shown, content] of files) left.set(content, shown);
       }
     });

@@ -6,7 +6,7 @@ import { UploadMemory } from "../../../src/ufs/s3/upload-memory.ts";
 
 const MiB = 1024 ** 2;
 
-/** A bucket that takes a part when it is told to. */
+/** A bucket that completes parts only when the test says so. */
 class SlowBucket {
   readonly #arriving: (() => void)[] = [];
   readonly memory: UploadMemory;
@@ -23,12 +23,12 @@ class SlowBucket {
     return { ETag: '"part"' };
   }
 
-  /** Whoever may send does so by then: nothing here takes longer than a turn. */
+  /** Waits until every unblocked upload has sent its parts. */
   async settled(): Promise<void> {
     for (let turn = 0; turn < 20; turn++) await new Promise((resolve) => setImmediate(resolve));
   }
 
-  /** Lets all arrive that is on its way; returns how many parts that were. */
+  /** Completes all parts in flight and returns their count. */
   async arrive(): Promise<number> {
     await this.settled();
     const arriving = this.#arriving.splice(0);
@@ -68,7 +68,7 @@ class SlowBucket {
 }
 
 describe("uploads to buckets", () => {
-  it("share the memory for their parts, and all come to their end [slow]", async () => {
+  it("share the part memory budget and all complete [slow]", async () => {
     const bucket = new SlowBucket();
     const size = 2 * smallestPartBytes;
     const uploads = Promise.all([1, 2, 3].map(() => bucket.upload(size)));
@@ -79,7 +79,7 @@ describe("uploads to buckets", () => {
     assert(bucket.memory.tryTake(2 * smallestPartBytes), "something was not given back");
   });
 
-  it("wait for memory no longer than they are wanted", async () => {
+  it("stop waiting for memory when aborted", async () => {
     const bucket = new SlowBucket();
     assert(bucket.memory.tryTake(2 * smallestPartBytes));
     const ending = new AbortController();
@@ -90,7 +90,7 @@ describe("uploads to buckets", () => {
     assert.equal(await bucket.upload(smallestPartBytes), '"all"');
   });
 
-  it("leave memory to those to other buckets, whatever their own one does [slow]", async () => {
+  it("leave memory for other buckets when their own stalls [slow]", async () => {
     const all = new UploadMemory(3 * smallestPartBytes);
     const [dead, well] = [new SlowBucket(all.ofBucket()), new SlowBucket(all.ofBucket())];
     const ending = new AbortController();

@@ -5,7 +5,7 @@ import { atEveryCut, orders, text, withUnion } from "./watched-union.ts";
 
 for (const order of orders) {
   describe(`moves in a union of ${order.join(", ")}`, () => {
-    it("show the file in the place of what it replaced, wherever they were cut short [slow]", () =>
+    it("show the file in place of the replaced one after any interruption [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         await put(cold, "f", "old");
         await put(cold, "tmp", "new");
@@ -14,7 +14,7 @@ for (const order of orders) {
         assert.equal(await cold.stat("tmp"), undefined);
       }));
 
-    it("take files to another layer out of a directory that was removed and made again [slow]", () =>
+    it("move files across layers out of a recreated directory [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const down = { from: "hot", to: "cold" };
         await put(ufs, "logs/x", "x");
@@ -49,7 +49,7 @@ for (const order of orders) {
         assert.match(await ufs.relocate("e/sub/e", { from: "hot", to: "cold" }), /^cold:/);
       }));
 
-    it("take along what others put into the directory meanwhile", () =>
+    it("include files added to the directory externally during the move", () =>
       withUnion(order, async ({ ufs, hot, cold, watched }) => {
         await put(cold, "d/b", "b");
         let late: string | undefined;
@@ -59,14 +59,14 @@ for (const order of orders) {
         assert.equal(await text(ufs, "e/a"), "late");
       }));
 
-    it("leave a file below a directory known as it was, wherever they were cut short [slow]", () =>
+    it("preserve the fingerprints of a directory's files after any interruption [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         await retried((union) => union.rename("d", "e", { of: "directory" }));
         assert.equal(await text(ufs, "e/f", known), "content");
       }));
 
-    it("leave a file known as it was when it gets another time, and no other one [slow]", () =>
+    it("preserve a file's fingerprint when its time changes, for that file only [slow]", () =>
       atEveryCut(order, async ({ ufs, hot, cold }, retried) => {
         const known = `cold:${await put(cold, "d/f", "content")}`;
         const replaced = `cold:${await put(cold, "d/g", "content")}`;
@@ -82,7 +82,7 @@ for (const order of orders) {
         await assert.rejects(text(ufs, "e/g", replaced), (e) => hasCode(e, "NotFound"));
       }));
 
-    it("leave what a write replaces readable as it was known, until that is forgotten [slow]", () =>
+    it("keep a replaced file readable by its fingerprint until it is released [slow]", () =>
       atEveryCut(order, async ({ ufs, cold }, retried) => {
         const keeps = `cold:${await put(cold, "d/f", "old")}`;
         await ufs.rename("d", "e", { of: "directory" });

@@ -63,7 +63,9 @@ async function fill(of: WatchedUnion): Promise<Known> {
   return known;
 }
 
-/** A line for each name below a directory; of a file also whether it is known as it was before. */
+/**
+ * Returns one line per name under a directory, noting whether each file's old fingerprint matches.
+ */
 async function linesOf(ufs: UnionFileSystem, known: Known, directory: string): Promise<string[]> {
   const lines: string[] = [];
   for (const { name, kind, mode, target } of (await ufs.list(directory, { limit: 99 })).entries) {
@@ -89,10 +91,10 @@ async function shownBy({ ufs, hot, cold }: WatchedUnion, known: Known) {
 }
 
 for (const order of orders) {
-  describe(`a union of ${order.join(", ")}, cut short anywhere and asked again`, function () {
+  describe(`a union of ${order.join(", ")}, interrupted at any point and retried`, function () {
     this.timeout(120_000);
     for (const [name, change] of Object.entries(changes)) {
-      it(`shows the same after ${name} [slow]`, async () => {
+      it(`has the same contents after ${name} [slow]`, async () => {
         const wanted = await withUnion(order, async (of) => {
           const known = await fill(of);
           await change(of.ufs, known);

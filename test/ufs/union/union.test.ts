@@ -52,7 +52,7 @@ async function namesIn(ufs: UnderFileSystem, path: string, limit = 100): Promise
 const text = async (ufs: UnderFileSystem, path: string, fingerprint?: string) =>
   (await readWhole(ufs, path, fingerprint === undefined ? {} : { fingerprint })).toString();
 
-/** As the namespace asks for it, which knows what it is. */
+/** Removes a path with the call for its type, as the namespace does. */
 async function remove(ufs: UnderFileSystem, path: string): Promise<void> {
   if ((await ufs.stat(path))?.kind === "directory") await removeTree(ufs, path);
   else await ufs.delete(path, { of: "file" });
@@ -62,26 +62,26 @@ async function move(ufs: UnderFileSystem, from: string, to: string): Promise<voi
   await ufs.rename(from, to, { of });
 }
 
-describe("a union of stores", () => {
+describe("a union UFS", () => {
   after(async () => {
     for (const directory of made) await rm(directory, { recursive: true, force: true });
   });
 
-  describe("by the contract, of two directories, the first one written", () => {
+  describe("UFS contract, writing to the first of two directories", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }),
       ...{ namesAreBytes: true },
     });
   });
 
-  describe("by the contract, of two directories, the second one written", () => {
+  describe("UFS contract, writing to the second of two directories", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }, "cold"),
       ...{ namesAreBytes: true },
     });
   });
 
-  describe("of a written and two other layers", () => {
+  describe("with a write layer and two other layers", () => {
     let hot: UnderFileSystem;
     let cold: UnderFileSystem;
     let archive: UnderFileSystem;
@@ -93,7 +93,7 @@ describe("a union of stores", () => {
     });
     afterEach(() => ufs.close());
 
-    it("merges directories, shows the first of a name, and says which layer it is from", async () => {
+    it("merges directories, shows each name from its first layer, and reports that layer", async () => {
       await put(archive, "d/a", "archive");
       await put(archive, "d/c", "archive");
       await put(cold, "d/a", "cold");
@@ -109,7 +109,7 @@ describe("a union of stores", () => {
       assert.equal(await ufs.stat("file/below"), undefined);
     });
 
-    it("hides what was removed, however much that is", async () => {
+    it("hides any number of removed files", async () => {
       const [written, kept] = [await freshDirectory(), await freshDirectory()];
       for (let i = 0; i < 1100; i++) {
         const name = `f${String(i).padStart(4, "0")}`;
@@ -129,7 +129,7 @@ describe("a union of stores", () => {
       );
     });
 
-    it("writes to its layer alone, and shows what was written over what others have", async () => {
+    it("writes only to the write layer, shadowing the others", async () => {
       for (const layer of [cold, archive]) await put(layer, "d/f", "old");
       await ufs.setAttributes("d", { mode: 0o711 });
       const before = (await ufs.stat("d/f"))!.fingerprint;
@@ -140,7 +140,7 @@ describe("a union of stores", () => {
       assert.equal((await hot.stat("d"))!.mode, 0o711, "a directory above is as it was shown");
     });
 
-    it("shows what was written also where other layers come first", async () => {
+    it("shows written files even if other layers come first", async () => {
       ufs = union({ archive: readOnlyView(archive), cold, hot }, "hot");
       for (const layer of [archive, cold]) await put(layer, "d/f", "old");
       await put(ufs, "d/f", "new");
@@ -203,7 +203,7 @@ describe("a union of stores", () => {
       assert.equal(await text(ufs, "f.hidden-1"), "someone else's");
     });
 
-    it("removes from every layer that it may change, and hides what stays", async () => {
+    it("removes from all writable layers and hides the rest", async () => {
       for (const layer of [hot, cold, archive]) await put(layer, "d/f", "x");
       await put(archive, "d/g", "x");
       await remove(ufs, "d/f");
@@ -217,7 +217,7 @@ describe("a union of stores", () => {
       await assert.rejects(text(ufs, "d/g"), (e) => hasCode(e, "NotFound"));
     });
 
-    it("begins a directory that was removed and made again empty", async () => {
+    it("shows a recreated directory as empty", async () => {
       await put(archive, "d/old", "x");
       await remove(ufs, "d");
       await ufs.mkdir("d");
@@ -228,7 +228,7 @@ describe("a union of stores", () => {
       assert.equal(await text(ufs, "d/old"), "again");
     });
 
-    it("moves what other layers have by a copy that is found by its former fingerprint", async () => {
+    it("renames a file of another layer by a copy that keeps its fingerprint", async () => {
       await put(archive, "d/f", "content");
       const { fingerprint } = (await ufs.stat("d/f"))!;
       await move(ufs, "d/f", "e/g");
@@ -241,7 +241,7 @@ describe("a union of stores", () => {
       await assert.rejects(text(ufs, "e/h", fingerprint), (e) => hasCode(e, "NotFound"));
     });
 
-    it("moves a tree that lies in several layers, each name with what was shown", async () => {
+    it("renames a multi-layer tree with the visible version of each file", async () => {
       await put(hot, "d/both", "hot");
       await put(archive, "d/both", "archive");
       await put(archive, "d/sub/deep", "archive");
@@ -257,7 +257,7 @@ describe("a union of stores", () => {
       assert.equal((await ufs.stat("e/link"))!.target, "both");
     });
 
-    it("has a directory that lies in several layers change places with another one", async () => {
+    it("exchanges a multi-layer directory with another", async () => {
       const [hot, cold] = [await localStore(), await localStore()];
       const ufs = union({ hot, cold });
       await put(hot, "a/x", "1");
@@ -276,7 +276,7 @@ describe("a union of stores", () => {
       assert.deepEqual([await namesIn(ufs, "a"), await namesIn(ufs, "b")], [["z"], ["x", "y"]]);
     });
 
-    it("takes up the move of a tree where it was cut short", async () => {
+    it("resumes an interrupted tree move", async () => {
       for (const name of ["a", "b", "c"]) await put(archive, `d/sub/${name}`, name);
       await put(hot, "d/x", "x");
       let attempts = 0;
@@ -310,7 +310,7 @@ describe("a union of stores", () => {
       assert.deepEqual(await namesIn(ufs, "to"), ["f"]);
     });
 
-    it("says so where a file of the write layer is in the way of a directory of others", async () => {
+    it("reports a write-layer file that blocks another layer's directory", async () => {
       ufs = union({ cold, hot }, "hot");
       await put(cold, "d/f", "x");
       await put(hot, "d", "a file, hidden");
@@ -322,7 +322,7 @@ describe("a union of stores", () => {
       assert.equal(await text(hot, "d"), "a file, hidden");
     });
 
-    it("changes attributes where the object lies, and only in Weir where that is read-only", async () => {
+    it("changes attributes in the object's layer, or only in Weir if that is read-only", async () => {
       await put(cold, "c", "x");
       await put(archive, "a", "x");
       const changed = await ufs.setAttributes("c", { mode: 0o600 });
@@ -332,7 +332,7 @@ describe("a union of stores", () => {
       assert.equal(await hot.stat("c"), undefined, "nothing was copied");
     });
 
-    it("takes no name that it keeps for itself, and lists none", async () => {
+    it("rejects and hides reserved names", async () => {
       await put(archive, "f", "x");
       await remove(ufs, "f");
       assert.deepEqual(await namesIn(ufs, ""), []);
@@ -342,7 +342,7 @@ describe("a union of stores", () => {
       }
     });
 
-    describe("where one does not answer", () => {
+    describe("with an unresponsive layer", () => {
       let stubborn: StubbornStore;
       beforeEach(async () => {
         stubborn = new StubbornStore(cold);
@@ -352,7 +352,7 @@ describe("a union of stores", () => {
         await put(cold, "d/cold", "cold");
       });
 
-      it("lists nothing rather than too little, and names the layer", async () => {
+      it("fails a listing rather than return part of it, and names the layer", async () => {
         stubborn.mood = "away";
         await assert.rejects(ufs.list("d", { limit: 9 }), (thrown) => {
           assert(hasCode(thrown, "Unavailable"));
@@ -362,7 +362,7 @@ describe("a union of stores", () => {
         await assert.rejects(ufs.stat("d/archive"), /layer "cold"/);
       });
 
-      it("reads on what others have, by its fingerprint, and goes on writing", async () => {
+      it("still reads other layers by fingerprint, and still writes", async () => {
         const of = async (path: string) => (await ufs.stat(path))!.fingerprint;
         const [inHot, inArchive] = [await of("d/hot"), await of("d/archive")];
         stubborn.mood = "away";
@@ -375,7 +375,7 @@ describe("a union of stores", () => {
         assert.deepEqual(await namesIn(ufs, "d"), ["archive", "cold", "hot"]);
       });
 
-      it("does not call removed what lies in a layer whose root is gone", async () => {
+      it("does not report files as removed when their layer's root is missing", async () => {
         const directory = await freshDirectory();
         const gone = await openUfs({
           ...{ uri: pathToFileURL(directory).href, readOnly: false, options: {} },
@@ -394,7 +394,7 @@ describe("a union of stores", () => {
     });
 
     describe("moving an object between layers", () => {
-      it("takes it there whole, shows it all the time, and keeps who reads it", async () => {
+      it("moves all of it while keeping it visible and readable", async () => {
         await ufs.write("d/f", chunksOf("content"), {
           ...{ size: 7, attributes: { mode: 0o640, mtime: { sec: 5, nsec: 0 } } },
         });
@@ -413,14 +413,14 @@ describe("a union of stores", () => {
         assert.equal(await text(ufs, "d/f", before.fingerprint), "content");
       });
 
-      it("takes neither setuid nor setgid along: whoever may write to a bucket can say any mode and owner there", async () => {
+      it("drops setuid and setgid, since any bucket writer can forge mode and owner", async () => {
         const attributes = { mode: 0o6755, uid: process.getuid!(), gid: process.getgid!() };
         await cold.write("f", chunksOf("program"), { size: 7, attributes });
         await ufs.relocate("f", { from: "cold", to: "hot" });
         assert.equal((await hot.stat("f"))?.mode, 0o755);
       });
 
-      it("copies where it is to be kept, and says where all of them are", async () => {
+      it("keeps the source on request and reports all locations", async () => {
         await put(cold, "f", "content");
         await ufs.relocate("f", { from: "cold", to: "hot", keep: true });
         const { shown, layers } = await ufs.whereIs("f");
@@ -432,7 +432,7 @@ describe("a union of stores", () => {
         assert.deepEqual(await ufs.whereIs("nothing"), { shown: undefined, layers: [] });
       });
 
-      it("removes a copy whose making was cut short anywhere, and lets nothing come back", async () => {
+      it("removes a copy interrupted at any point without resurrecting the file", async () => {
         const cutShort = async (after: number, act: (permit: () => void) => Promise<unknown>) => {
           let left = after;
           const permit = () => {
@@ -469,7 +469,7 @@ describe("a union of stores", () => {
         assert(steps > 3);
       });
 
-      it("copies nothing again that is there", async () => {
+      it("skips a copy that already exists", async () => {
         await put(ufs, "d/f", "content");
         const way = { from: "hot", to: "cold", keep: true };
         const shown = await ufs.relocate("d/f", way);
@@ -481,7 +481,7 @@ describe("a union of stores", () => {
         assert.equal(await text(cold, "d/f"), "changed");
       });
 
-      it("A14: takes along nothing that somebody else has put there", async () => {
+      it("A14: does not move an object that was replaced externally", async () => {
         const known = await put(ufs, "d/f", "known");
         await put(hot, "d/f", "other");
         const way = { from: "hot", to: "cold", fingerprint: known };
@@ -493,7 +493,7 @@ describe("a union of stores", () => {
         assert.equal(await ufs.relocate("d/f", { ...way, fingerprint }), moved, "asked twice");
       });
 
-      it("says what is known by which fingerprint after moves, and of nothing else", async () => {
+      it("resolves fingerprints after moves, and only known ones", async () => {
         const known = await put(ufs, "d/f", "known");
         await ufs.relocate("d/f", { from: "hot", to: "cold" });
         await move(ufs, "d/f", "d/g");
@@ -505,7 +505,7 @@ describe("a union of stores", () => {
         assert.equal(await ufs.currentFingerprintOf("d/f", known), undefined);
       });
 
-      it("goes down past a mask of its own", async () => {
+      it("moves down past its own whiteout", async () => {
         ufs = union({ cold, hot }, "hot");
         await put(cold, "f", "old");
         await put(ufs, "f", "new");
@@ -515,7 +515,7 @@ describe("a union of stores", () => {
         assert.equal(await text(cold, "f"), "new");
       });
 
-      it("is refused where something else would be shown than what was moved", async () => {
+      it("is rejected if another object would shadow the moved one", async () => {
         await put(archive, "f", "archived");
         ufs = union({ hot, archive: readOnlyView(archive), cold }, "hot");
         await put(ufs, "f", "new");
@@ -537,7 +537,7 @@ describe("a union of stores", () => {
       });
     });
 
-    it("shows what a plain tree would have, through any changes, each of them done twice", async () => {
+    it("matches a reference tree under random changes, each applied twice", async () => {
       const path = fc.constantFrom("a", "b", "d", "d/a", "d/b", "d/e", "d/e/a", "e", "e/a");
       const layer = fc.constantFrom("hot", "cold");
       const step = fc.oneof(
@@ -597,7 +597,7 @@ describe("a union of stores", () => {
   });
 });
 
-/** Everything that a store shows: the content of files, and undefined for directories. */
+/** Returns all visible paths, with contents for files and undefined for directories. */
 async function treeOf(ufs: UnderFileSystem, path = ""): Promise<Map<string, string | undefined>> {
   const all = new Map<string, string | undefined>();
   for (const { name, kind } of (await ufs.list(path, { limit: 100 })).entries) {
@@ -613,7 +613,7 @@ type Step =
   | { kind: "rename"; path: string; to: string }
   | { kind: "relocate"; path: string; from: string; into: string };
 
-/** Applies a step to the model as the namespace would; what the store has to do, if the namespace lets it. */
+/** Applies a step to the model. Returns the UFS operation if the namespace would allow the step. */
 function stepOf(
   model: Map<string, string | undefined>,
   step: Step,
@@ -650,7 +650,7 @@ function stepOf(
   if (step.kind === "relocate") {
     if (isDirectory(path)) return undefined;
     const { from, into } = step;
-    // Refused or not: what is shown stays.
+    // The visible tree is unchanged whether or not this succeeds.
     return (ufs) =>
       ufs.relocate(path, { from, to: into }).catch((thrown: unknown) => {
         assert(hasCode(thrown, "NotFound", "InvalidArgument", "ReadOnly"), String(thrown));
@@ -695,14 +695,14 @@ describe("a union with a bucket [needs: s3]", function () {
     for (const directory of made) await rm(directory, { recursive: true, force: true });
   });
 
-  describe("below a directory, by the contract", () => {
+  describe("UFS contract, with the bucket as lower layer", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await open() }),
       ...{ namesAreBytes: true },
     });
   });
 
-  describe("that is written, by the contract", () => {
+  describe("UFS contract, with the bucket as write layer", () => {
     describeUfsContract({
       open: async () => union({ cold: await open(), hot: await localStore() }),
       ...{ namesAreBytes: false },
@@ -713,7 +713,7 @@ describe("a union with a bucket [needs: s3]", function () {
     ["a directory", "hot"],
     ["another bucket", "bucket"],
   ] as const) {
-    it(`lists keys that are no paths beside ${what}, each name once by its first layer, in pages of any size`, async () => {
+    it(`lists non-path keys beside ${what}, each once from its first layer, at any page size`, async () => {
       const [first, second] = [place === "hot" ? await localStore() : await open(), await open()];
       const ufs = union({ first, second });
       for (const name of ["!early", "B", "both", "z"]) await put(first, name, "first");

@@ -1,4 +1,6 @@
-/** A union of three directories whose changes of its layers can be watched, and cut short as by the death of a worker. */
+/**
+ * A union of three directories whose layer changes can be observed and interrupted, as by a crash.
+ */
 import assert from "node:assert/strict";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -60,12 +62,12 @@ export function withUnion<T>(order: Order, use: (of: WatchedUnion) => Promise<T>
   });
 }
 
-/** Does something up to a cut, and then once more, whole. */
+/** Runs an action until it is interrupted, then retries it to completion. */
 type Retried = <T>(act: (ufs: UnionFileSystem) => Promise<T>) => Promise<T>;
 
 /**
- * Runs `use` on a new union for each cut: before each call that may change a layer, and behind the last. One at a call that only
- * looks would leave the same as the next of these.
+ * Runs `use` on a new union for each interruption point: before each mutating call and after the
+ * last. Interrupting a read-only call is equivalent to the next of these points.
  */
 export async function atEveryCut(
   order: Order,

@@ -9,7 +9,7 @@ import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/uf
 import { eventually } from "../../support/eventually.ts";
 import { WebHdfsServer } from "../../support/servers/webhdfs-server.ts";
 
-describe("a directory of HDFS as under storage", () => {
+describe("an HDFS directory as UFS", () => {
   let directory: string;
   let server: WebHdfsServer;
 
@@ -36,17 +36,17 @@ describe("a directory of HDFS as under storage", () => {
     return open();
   };
 
-  describe("by the contract", () => {
+  describe("UFS contract", () => {
     describeUfsContract({ open: openEmpty, makesLinks: false });
   });
 
-  it("goes on where a datanode broke off", async () => {
+  it("resumes after a datanode disconnects", async () => {
     const ufs = await openEmpty();
     const content = "0123456789".repeat(100_000);
     const fingerprint = await put(ufs, "f", content);
     let cuts = 2;
     server.before = ({ url }, to) => {
-      // Only what comes from a datanode is a stream.
+      // Only datanode responses are streamed.
       if (url?.includes("op=OPEN") === true) {
         to.on("pipe", (file) => {
           file.once("data", () => {
@@ -61,7 +61,7 @@ describe("a directory of HDFS as under storage", () => {
     await ufs.close();
   });
 
-  it("does not take a file for another one that replaced it while it was opened", async () => {
+  it("detects a file that is replaced while being opened", async () => {
     const ufs = await openEmpty();
     const fingerprint = await put(ufs, "f", "first");
     let replacing: Promise<unknown> | undefined;
@@ -77,7 +77,7 @@ describe("a directory of HDFS as under storage", () => {
     await ufs.close();
   });
 
-  it("asks as the user that it is told, or with a token, and says when that is refused", async () => {
+  it("authenticates as the configured user or with a token, and reports rejection", async () => {
     await (await openEmpty()).close();
     server.token = "good-token";
     const users: (string | null)[] = [];
@@ -101,7 +101,7 @@ describe("a directory of HDFS as under storage", () => {
     await refused.close();
   });
 
-  it("gives files to others where it is the superuser, and writes them where it is not", async () => {
+  it("sets file owners as the superuser, and still writes files otherwise", async () => {
     const daemon = { uid: 1, gid: 1 };
     for (const [user, uid] of [
       ["hdfs", 1],
@@ -115,7 +115,7 @@ describe("a directory of HDFS as under storage", () => {
     }
   });
 
-  it("removes what a killed writer left after a day, unless it may only read", async () => {
+  it("removes a killed writer's files after a day, unless read-only", async () => {
     const ufs = await openEmpty();
     const left = join(directory, "user/weir/.weir-tmp-write-left");
     const fresh = join(directory, "user/weir/.weir-tmp-write-fresh");
@@ -134,8 +134,8 @@ describe("a directory of HDFS as under storage", () => {
   });
 });
 
-describe("the users of a machine", () => {
-  it("stand for their numbers, and who is unknown for nobody", async () => {
+describe("local user names", () => {
+  it("map to their ids, and unknown users map to nobody", async () => {
     const users = await HostUsers.read("/etc/passwd", "/no/such/file");
     assert.deepEqual([users.uidOf("root"), users.userOf(0)], [0, "root"]);
     assert.deepEqual([users.uidOf("4711"), users.userOf(4_294_000_000)], [4711, "4294000000"]);

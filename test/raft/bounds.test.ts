@@ -12,7 +12,10 @@ import type { Index } from "../../src/raft/types.ts";
 
 const voters = ["n1", "n2", "n3"];
 
-/** Sends appends of a leader to a follower that applies nothing, until one is not acknowledged; returns its log's end. */
+/**
+ * Sends appends of a leader to a follower that applies nothing, until one is not acknowledged;
+ * returns its log's end.
+ */
 function fill(
   options: { maxUnappliedEntries?: number; maxUnappliedBytes?: number },
   payload: Buffer,

@@ -200,7 +200,7 @@ describe("raft core: a leader whose process has ended", () => {
     assert.equal(core.leader, "n1");
   });
 
-  it("is ignored by the leader itself, as a non-leader's exit is by followers", () => {
+  it("is the only exit that matters: a follower's exit triggers no election", () => {
     const cluster = led(3);
     cluster.core("n1").step({ kind: "gone", node: "n3" });
     cluster.core("n2").step({ kind: "gone", node: "n3" });

@@ -178,8 +178,9 @@ describe("raft membership under faults", () => {
   }).timeout(600_000);
 
   it("R4: is safe when two short-lived leaders make changes unknown to each other [slow]", () => {
-    // Joint consensus alone would be enough here, and so would be the no-op before single-server changes; with neither, an
-    // even number of voters ends up with two majorities that have nobody in common (Ongaro 2015).
+    // Joint consensus alone would be enough here, and so would be the no-op before single-server
+    // changes; with neither, an even number of voters ends up with two majorities that have nobody
+    // in common (Ongaro 2015).
     const drawn = fc.constantFrom(4, 4, 4, 2, 3, 5).chain((voters) => {
       const voter = fc.constantFrom(...ids.slice(0, voters));
       return fc.record({
@@ -195,7 +196,8 @@ describe("raft membership under faults", () => {
         for (let i = 0; i < 5 && world.leader?.id !== first; i++) elect(world, first);
         world.change(first, "addLearner", learner, learner);
         rounds(world, 4);
-        // The change gets to few, or to none; the rest elects the second one, which begins another change at once.
+        // The change gets to few, or to none; the rest elects the second one, which begins another
+        // change at once.
         world.partition([...sees.filter((id) => id !== second), first]);
         toggle(world, first, change);
         world.settle();
@@ -216,8 +218,9 @@ describe("raft membership under faults", () => {
   }).timeout(600_000);
 
   it("R5: is safe when a poorly connected leader is asked for repeated changes [slow]", () => {
-    // Two changes that are in flight at once can leave the new voters a majority that has no old voter in common with
-    // those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2 n3} of {n1 n2 n3}.
+    // Two changes that are in flight at once can leave the new voters a majority that has no old
+    // voter in common with those who elect the next leader: {n1 n4 n5} of {n1 n2 n4 n5}, and {n2
+    // n3} of {n1 n2 n3}.
     const drawn = fc.record({
       seed: fc.nat(1e6),
       voter: fc.constantFrom("n2", "n3"),

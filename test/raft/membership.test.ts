@@ -47,7 +47,10 @@ const clusterOf = (voters: number, nodes = voters) => {
   cluster.elect("n1");
   return cluster;
 };
-/** A leader of n1, n2 and n3 whose log, from an earlier term, ends in the joint configuration that takes in n4. */
+/**
+ * A leader of n1, n2 and n3 whose log, from an earlier term, ends in the joint configuration that
+ * takes in n4.
+ */
 const leaderInJoint = (options: { appliedIndex?: Index } = {}) => {
   const voters = ["n1", "n2", "n3"];
   const joint = of([...voters, "n4"], voters);
@@ -399,7 +402,8 @@ describe("raft membership", () => {
         code: "Busy",
         reason: "Cannot change the members: another change is in flight",
       });
-      // Not even n1, n4 and n5 together, three of five, could elect n1 with what it alone has in its log.
+      // Not even n1, n4 and n5 together, three of five, could elect n1 with what it alone has in
+      // its log.
       cluster.drop = ({ from, to }) => [from, to].some((id) => id === "n2" || id === "n3");
       const { term } = n1;
       cluster.tick(100);
@@ -411,7 +415,8 @@ describe("raft membership", () => {
       const cluster = clusterOf(2, 3);
       change(cluster, { kind: "addLearner", member: member("n3") });
       cluster.tick(4);
-      // n3 never hears that it was promoted; then n2 fails, so that only n1 and n3 are left of {n1, n2, n3}.
+      // n3 never hears that it was promoted; then n2 fails, so that only n1 and n3 are left of {n1,
+      // n2, n3}.
       cluster.drop = ({ to, kind }) => to === "n3" && kind === "append";
       change(cluster, { kind: "promote", nodeId: "n3" });
       assert.deepEqual(shape(cluster.core("n1").configuration), shape(of(["n1", "n2", "n3"])));

@@ -1,6 +1,7 @@
 /**
- * Readable traces of the consensus core, as golden files: `transcripts/*.txt`, in the language of `transcripts/lib/script.ts`.
- * With UPDATE_TRANSCRIPTS=1 they are written anew; what changed is to be read as a diff, like code.
+ * Readable traces of the consensus core, as golden files: `transcripts/*.txt`, in the language of
+ * `transcripts/lib/script.ts`. With UPDATE_TRANSCRIPTS=1 they are written anew; what changed is to
+ * be read as a diff, like code.
  */
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";

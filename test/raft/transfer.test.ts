@@ -137,7 +137,8 @@ describe("leadership transfer", () => {
   it("R11: reads of the old leader are confirmed by a quorum or not at all, before, during and after", () => {
     const cluster = led(3);
     const n1 = cluster.core("n1");
-    // n1 hands over and hears nothing of what becomes of it; there is no lease that would let it answer.
+    // n1 hands over and hears nothing of what becomes of it; there is no lease that would let it
+    // answer.
     cluster.drop = ({ to }) => to === "n1";
     n1.transfer("n2");
     cluster.settle();

@@ -16,7 +16,9 @@ export interface ClientRequest {
 export interface Outcome {
   /** The entry's request. Undefined for session 0 and for non-command entries. */
   readonly of: Pick<ClientRequest, "session" | "sequence"> | undefined;
-  /** Whether it was executed now, answered as before, or refused; only for the request of a session. */
+  /**
+   * Whether it was executed now, answered as before, or refused; only for the request of a session.
+   */
   readonly served: "execute" | "replay" | "refuse" | undefined;
   /** Index of the entry that executed the request, now or before. */
   readonly position: number;

@@ -106,7 +106,8 @@ describe("raft host", () => {
       driver.receive(heartbeat);
       loop.run(85);
       assert.equal(core.leader, "n2");
-      // Stopped for ten seconds, again and again; the leader's heartbeats went on and wait in the kernel.
+      // Stopped for ten seconds, again and again; the leader's heartbeats went on and wait in the
+      // kernel.
       for (let pause = 0; pause < 30; pause++) {
         loop.nowMs += 10_000;
         loop.sockets.push(() => driver.receive(heartbeat));
@@ -126,7 +127,8 @@ describe("raft host", () => {
     const { driver } = drive(core, loop);
     driver.receive(heartbeat);
     loop.run(15);
-    // Not even a heartbeat waits: the leader's connection broke meanwhile, and it needs a moment to come back.
+    // Not even a heartbeat waits: the leader's connection broke meanwhile, and it needs a moment to
+    // come back.
     loop.nowMs += 60_000;
     loop.turn();
     loop.turn();

@@ -503,7 +503,9 @@ describe("raft node: members", function () {
   });
 
   describe("a member that has moved", () => {
-    /** Starts a follower again as if on another machine: only its own file knows where it is now. */
+    /**
+     * Starts a follower again as if on another machine: only its own file knows where it is now.
+     */
     async function moveFollower(
       change: (other: Peer) => Partial<Peer> = () => ({}),
       options: Partial<RaftNodeOptions> = {},

@@ -19,7 +19,9 @@ describe("raft node: mismatched peers", function () {
 
   const mistyped = { clusterName: "tets" };
 
-  /** Starts `place` with a typing error in its file, and waits until a master has heard its refusal. */
+  /**
+   * Starts `place` with a typing error in its file, and waits until a master has heard its refusal.
+   */
   async function startMistyped(place: number, said: readonly string[]): Promise<void> {
     await cluster.start(place, mistyped);
     const refused = `Cannot connect to "master-${place + 1}": it refused this master`;

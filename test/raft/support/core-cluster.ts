@@ -1,4 +1,7 @@
-/** Cores that talk to each other in this process, each message and each write under the test's control. */
+/**
+ * Cores that talk to each other in this process, each message and each write under the test's
+ * control.
+ */
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import { type Output, RaftCore } from "../../../src/raft/core.ts";
 import type { ReadResult } from "../../../src/raft/read-index.ts";

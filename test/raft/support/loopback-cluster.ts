@@ -1,4 +1,7 @@
-/** Masters' consensus on loopback, in this process, over journals in memory that can lose what was not synced. */
+/**
+ * Masters' consensus on loopback, in this process, over journals in memory that can lose what was
+ * not synced.
+ */
 import { mkdtemp, rm } from "node:fs/promises";
 import { once } from "node:events";
 import { createServer } from "node:net";
@@ -137,7 +140,8 @@ export class LoopbackCluster {
       return;
     }
     member.journal = journal.crash();
-    // A write that was in flight when it crashed never ends, and so the stop may not: only its port has to be free.
+    // A write that was in flight when it crashed never ends, and so the stop may not: only its port
+    // has to be free.
     await Promise.race([node?.stop(), this.#portIsFree(place)]);
   }
 

@@ -4,7 +4,10 @@ import type { Socket } from "node:net";
 
 /** A fault triggered after a number of bytes in one direction. */
 export interface WireFault {
-  /** `cut`: both ends see it end; `hang`: nothing passes any more, nobody is told; `flip`: one bit arrives changed. */
+  /**
+   * `cut`: both ends see it end; `hang`: nothing passes any more, nobody is told; `flip`: one bit
+   * arrives changed.
+   */
   readonly kind: "cut" | "hang" | "flip";
   readonly way: "there" | "back";
   readonly afterBytes: number;

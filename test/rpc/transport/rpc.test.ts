@@ -360,7 +360,10 @@ describe("RPC server under hostile input", () => {
     await server.close();
   });
 
-  /** Sends raw bytes; resolves with the payloads answered before the server closed, or after `wanted` of them. */
+  /**
+   * Sends raw bytes; resolves with the payloads answered before the server closed, or after
+   * `wanted` of them.
+   */
   function send(raw: Uint8Array, wanted = Infinity): Promise<Buffer[]> {
     return new Promise((resolve) => {
       const socket = connect({ host: "127.0.0.1", port: server.port });

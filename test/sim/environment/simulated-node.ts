@@ -176,7 +176,10 @@ export class SimulatedNode {
     return true;
   }
 
-  /** A linearizable read: calls back with the index of the state that it saw, or undefined when it failed. */
+  /**
+   * A linearizable read: calls back with the index of the state that it saw, or undefined when it
+   * failed.
+   */
   read(whenDone: (index: number | undefined) => void): void {
     const { process } = this;
     if (this.#driver === undefined) {

@@ -1,29 +1,34 @@
 /**
- * The language of transcripts. A transcript is plain text: lines that begin with `#` explain, lines that begin with `>`
- * are commands, the lines below a command are what came of it. Replaying keeps the first two and writes the third anew.
+ * The language of transcripts. A transcript is plain text: lines that begin with `#` explain, lines
+ * that begin with `>` are commands, the lines below a command are what came of it. Replaying keeps
+ * the first two and writes the third anew.
  *
- *     > nodes 3 [maxInflight=N] [maxAppendBytes=N]   a new stage with nodes 1 to 3, all of them voters
+ *     > nodes 3 [maxInflight=N] [maxAppendBytes=N] a new stage with nodes 1 to 3, all of them
+ *     voters
  *     > join 4                an empty node, which knows who the first members were
- *     > log 2: 1 1 4          node 2 starts anew with entries of these terms; `log 2: 1 1 in 5` with a term of its own
+ *     > log 2: 1 1 4 node 2 restarts with entries of these terms; `log 2: 1 1 in 5` with a term of
+ *     its own
  *     > campaign 1            node 1 alone hears nothing until it campaigns
- *     > elect 1               the same, and everything is delivered; tells only that it leads
+ *     > elect 1               the same, and everything is delivered; prints only that it leads
  *     > tick 1 [N]            N ticks (1) of node 1; `tick all N` of all nodes in turn
- *     > propose 1 x y         proposals of one turn
- *     > read 1 7 8            linearizable reads of one turn, called 7 and 8
+ *     > propose 1 x y         proposals in one batch
+ *     > read 1 7 8            linearizable reads in one batch, called 7 and 8
  *     > transfer 1 [2] · step-down 1 · crash 3 · restart 3
  *     > gone 1 2 3            2 and 3 are told that the process of 1 has ended, truly or not
- *     > change 1 add-learner 4 [promote] · change 1 promote 4 · change 1 remove 2 · change 1 replace 2 4
- *     > change 1 move 2 2002    2 listens at another port from now on; more pairs move more nodes at once
- *     > deliver [1->2] [N]    what lies on the link, or the first N of it; `*` stands for any node
+ *     > change 1 add-learner 4 [promote] · change 1 promote 4 · change 1 remove 2 · change 1
+ *     replace 2 4
+ *     > change 1 move 2 2002 2 listens at another port from now on; more pairs move more nodes at
+ *     once
+ *     > deliver [1->2] [N]    all messages on the link, or the first N; `*` stands for any node
  *     > drop 1->2 [N] · duplicate 1->2
  *     > settle                delivers until all links are empty
  *     > isolate 3 · cut 1->2 … · slow 2->1 … (left out by settle) · heal
- *     > hold-disk 1 · persist 1 [N] · persist-term 1 (entries find no room) · release-disk 1
+ *     > hold-disk 1 · persist 1 [N] · persist-term 1 (no space for entries) · release-disk 1
  *     > compact 1 5           the state machine flushes; the log up to 5 goes
  *     > snapshot 1->3 start | install | end
- *     > show [1 …]            role and log, `|` behind what is committed
- *     > progress 1            what a leader knows of the others
- *     > quietly COMMAND       tells only what changed, not the messages and writes
+ *     > show [1 …]            role and log, `|` after the commit index
+ *     > progress 1            the leader's replication progress
+ *     > quietly COMMAND       prints only state changes, not the messages and writes
  */
 import assert from "node:assert/strict";
 import type { MemberChange, Move } from "../../../../src/raft/member-change.ts";

@@ -1,12 +1,15 @@
 /**
- * The stage of a transcript: cores with a disk, a state machine and links, where nothing moves but what the script says.
- * Everything that a core puts out becomes a line.
+ * The stage of a transcript: cores with a disk, a state machine and links, where nothing moves but
+ * what the script says. Everything that a core puts out becomes a line.
  *
- * - A disk writes at once, unless it is `held`; then each write waits for its turn, and so do the messages behind it.
- * - Messages lie on their link until they are delivered or dropped. A cut link loses what is sent over it.
- * - A state machine applies at once, and has on its own disk what `compact` and snapshots put there.
- * - A crash keeps what was written. Election timeouts are 10 ticks and the node's number: with 10 ticks of silence a node
- *   votes for others, but campaigns only after some more.
+ * - A disk writes at once, unless it is `held`; then each write waits for its turn, and so do the
+ *   messages behind it.
+ * - Messages lie on their link until they are delivered or dropped. A cut link loses what is sent
+ *   over it.
+ * - A state machine applies at once, and has on its own disk what `compact` and snapshots put
+ *   there.
+ * - A crash keeps what was written. Election timeouts are 10 ticks and the node's number: with 10
+ *   ticks of silence a node votes for others, but campaigns only after some more.
  */
 import assert from "node:assert/strict";
 import { decodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
@@ -40,7 +43,10 @@ interface Disk {
   entries: Entry[];
 }
 
-/** What a state machine holds: all up to `index`, and the configuration that it saw last, at `configurationIndex`. */
+/**
+ * What a state machine holds: all up to `index`, and the configuration that it saw last, at
+ * `configurationIndex`.
+ */
 interface Machine {
   readonly index: Index;
   readonly term: Term;
@@ -228,7 +234,9 @@ export class Stage {
     for (let i = 0; i < count; i++) this.#finishWrite(node, node.writes.shift()!);
   }
 
-  /** The disk is full: term and vote of all waiting writes are durable, their entries go on waiting. */
+  /**
+   * The disk is full: term and vote of all waiting writes are durable, their entries go on waiting.
+   */
   persistTerm(id: NodeId): void {
     const node = this.#node(id);
     for (const { persist } of node.writes) {
@@ -404,7 +412,9 @@ export class Stage {
     };
   }
 
-  /** Takes and carries out outputs until there is nothing more to do but what waits for the script. */
+  /**
+   * Takes and carries out outputs until there is nothing more to do but what waits for the script.
+   */
   #carryOut(node: Node): void {
     const core = node.core!;
     for (;;) {

@@ -18,7 +18,10 @@ function contentWords(kind: Entry["kind"], payload: Uint8Array): string {
   }
 }
 
-/** `{1 2 3}`, in joint consensus `{1 2}&{1 3}` (new and old half), learners behind a plus; `3:2003` has moved to a port. */
+/**
+ * `{1 2 3}`, in joint consensus `{1 2}&{1 3}` (new and old half), learners behind a plus; `3:2003`
+ * has moved to a port.
+ */
 export function configurationWords(configuration: Configuration): string {
   const { voters, outgoing, learners, members = [] } = configuration;
   const placed = (id: string) => {

@@ -1,13 +1,11 @@
 /**
  * The language of transcripts. A transcript is plain text: lines that begin with `#` explain, lines
- * that begin with `>` are commands, the lines below a command are what came of it. Replaying keeps
- * the first two and writes the third anew.
+ * that begin with `>` are commands, the lines below a command are its output. Replaying keeps
+ * the first two and regenerates the output.
  *
- *     > nodes 3 [maxInflight=N] [maxAppendBytes=N] a new stage with nodes 1 to 3, all of them
- *     voters
+ *     > nodes 3 [maxInflight=N] [maxAppendBytes=N]   a new cluster of voters 1 to 3
  *     > join 4                an empty node, which knows who the first members were
- *     > log 2: 1 1 4 node 2 restarts with entries of these terms; `log 2: 1 1 in 5` with a term of
- *     its own
+ *     > log 2: 1 1 4 [in 5]   node 2 restarts with entries of these terms [in term 5]
  *     > campaign 1            node 1 alone hears nothing until it campaigns
  *     > elect 1               the same, and everything is delivered; prints only that it leads
  *     > tick 1 [N]            N ticks (1) of node 1; `tick all N` of all nodes in turn
@@ -15,10 +13,9 @@
  *     > read 1 7 8            linearizable reads in one batch, called 7 and 8
  *     > transfer 1 [2] · step-down 1 · crash 3 · restart 3
  *     > gone 1 2 3            2 and 3 are told that the process of 1 has ended, truly or not
- *     > change 1 add-learner 4 [promote] · change 1 promote 4 · change 1 remove 2 · change 1
- *     replace 2 4
- *     > change 1 move 2 2002 2 listens at another port from now on; more pairs move more nodes at
- *     once
+ *     > change 1 add-learner 4 [promote] · change 1 promote 4 · change 1 remove 2
+ *     > change 1 replace 2 4
+ *     > change 1 move 2 2002  node 2 moves to port 2002; more pairs move more nodes at once
  *     > deliver [1->2] [N]    all messages on the link, or the first N; `*` stands for any node
  *     > drop 1->2 [N] · duplicate 1->2
  *     > settle                delivers until all links are empty

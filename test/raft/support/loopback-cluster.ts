@@ -1,4 +1,7 @@
-/** Masters' consensus on loopback, in this process, over journals in memory that can lose what was not synced. */
+/**
+ * Masters' consensus on loopback, in this process, over journals in memory that can lose what was
+ * not synced.
+ */
 import { mkdtemp, rm } from "node:fs/promises";
 import { once } from "node:events";
 import { createServer } from "node:net";
@@ -22,7 +25,7 @@ export interface Member {
 }
 
 export class LoopbackCluster {
-  /** Of the masters that the cluster begins with: what their configuration files list. */
+  /** The initial masters, as listed in their configuration files. */
   readonly peers: readonly Peer[];
   /** One for each of `peers`, then those that `addMaster` made. */
   readonly members: Member[];
@@ -44,7 +47,7 @@ export class LoopbackCluster {
     this.members = peers.map(newMember);
   }
 
-  /** Nothing runs yet. */
+  /** Creates the cluster without starting it. */
   static async make(
     count: number,
     options: Partial<RaftNodeOptions> = {},
@@ -91,7 +94,7 @@ export class LoopbackCluster {
     return member.node;
   }
 
-  /** An empty master that nobody's configuration file lists but its own, not started; returns its place. */
+  /** Creates an empty, stopped master listed only in its own configuration. Returns its index. */
   async addMaster(name = `master-${this.places.length + 1}`): Promise<number> {
     const [port] = await freePorts(1);
     const place = this.places.length;
@@ -100,23 +103,23 @@ export class LoopbackCluster {
     return place;
   }
 
-  /** What the leader is told to add the master at `place`. */
+  /** Returns the arguments for adding the master at `place`. */
   addressOf(place: number): { name: string; host: string; raftPort: number; rpcPort: number } {
     const { name, host, port: raftPort, rpcPort = 0 } = this.places[place]!;
     return { name, host, raftPort, rpcPort };
   }
 
-  /** The file that a snapshot to the master at `place` comes in. */
+  /** Returns the snapshot spool file of the master at `place`. */
   spoolOf(place: number): string {
     return join(this.#directory, String(place), "snapshot.part");
   }
 
-  /** The node of the one that leads. */
+  /** Returns the leader's node. */
   async leading(): Promise<RaftNode> {
     return this.members[await this.leader()]!.node!;
   }
 
-  /** Takes the data of a master that does not run. */
+  /** Erases the data of a stopped master. */
   wipe(place: number): void {
     Object.assign(this.members[place]!, newMember());
   }
@@ -137,7 +140,8 @@ export class LoopbackCluster {
       return;
     }
     member.journal = journal.crash();
-    // A write that was in flight when it crashed never ends, and so the stop may not: only its port has to be free.
+    // A write that was in flight when it crashed never ends, and so the stop may not: only its port
+    // has to be free.
     await Promise.race([node?.stop(), this.#portIsFree(place)]);
   }
 
@@ -179,7 +183,7 @@ export class LoopbackCluster {
     await rm(this.#directory, { recursive: true, force: true });
   }
 
-  /** Place of the node that leads, once all running members agree on it. */
+  /** Returns the leader's index once all running members agree on it. */
   leader(): Promise<number> {
     return eventually("a leader that all know", () => {
       const place = this.members.findIndex(

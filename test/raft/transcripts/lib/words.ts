@@ -1,8 +1,8 @@
-/** How transcripts put entries, messages and configurations: short enough for one line each, the paper's terms. */
+/** Formats entries, messages and configurations as single lines, in the Raft paper's terms. */
 import { decodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
 import type { Configuration, Entry, Message } from "../../../../src/raft/types.ts";
 
-/** `4@2 "x"`: place, term, and what it is. */
+/** `4@2 "x"`: index, term and content. */
 export function entryWords({ index, term, kind, payload }: Entry): string {
   return `${index}@${term} ${contentWords(kind, payload)}`;
 }
@@ -18,7 +18,10 @@ function contentWords(kind: Entry["kind"], payload: Uint8Array): string {
   }
 }
 
-/** `{1 2 3}`, in joint consensus `{1 2}&{1 3}` (new and old half), learners behind a plus; `3:2003` has moved to a port. */
+/**
+ * `{1 2 3}`, in joint consensus `{1 2}&{1 3}` (new and old half), learners behind a plus; `3:2003`
+ * has moved to a port.
+ */
 export function configurationWords(configuration: Configuration): string {
   const { voters, outgoing, learners, members = [] } = configuration;
   const placed = (id: string) => {

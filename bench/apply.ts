@@ -1,9 +1,10 @@
 /**
- * `apply`: what one applied command costs a master, in this process alone: the entry is decoded, applied through the
- * state machine's host to a store on disk, told to the change feed, and flushed. No consensus, network or journal.
+ * `apply`: measures a master's cost per applied command, in a single process. Each entry is
+ * decoded, applied to an on-disk metastore, published to the change feed and flushed. Consensus,
+ * network and journal are excluded.
  *
- * `cpu-…` is CPU time of the whole process per command, the threads of LevelDB and the collector included. Entries are
- * encoded before the clock starts, and nothing of their commands is left in the heap; a measurement ends when all is on
+ * `cpu-…` is process CPU time per command, including LevelDB and garbage collector threads. Entries
+ * are encoded, and their commands freed, before timing starts. Timing ends when everything is on
  * disk.
  */
 import { mkdtemp, rm } from "node:fs/promises";
@@ -30,14 +31,14 @@ import { type Command, entryPayload, type Request } from "../src/rpc/protocol/co
 import { type Figure, figure } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 
-/** Requests of one command that share an entry, as group commit makes them under load. */
+/** Single-command requests per log entry, as group commit produces under load. */
 const requestsPerEntry = 64;
 /** Commands of one batched request. */
 const batchSize = 64;
-/** Commands between the newest request and what the client has the answers of. */
+/** Commands that the client has sent but has no response to yet. */
 const outstanding = 1000;
 const commandsPerSecond = 20_000;
-/** Appends of which the cost is measured together: the second thousand, and the last before the 100,000th. */
+/** Appends per sample. The samples are the second and the last thousand of 100,000. */
 const appendsMeasured = 1000;
 const appendedBytes = 50;
 const entriesPerCall = 4;
@@ -88,7 +89,7 @@ interface Cost {
   readonly cpuUs: number;
 }
 
-/** A log with its state machine, as a master has it behind consensus. */
+/** A master's log and state machine, without consensus. */
 class Log {
   parent!: InodeId;
   batched!: InodeId;
@@ -115,7 +116,7 @@ class Log {
     });
   }
 
-  /** Makes the cluster, the session and three directories. */
+  /** Bootstraps the cluster and creates a session and three directories. */
   async begin(): Promise<void> {
     const cluster = { clusterId: "bench", clusterName: "bench", blockSizeBytes: 64 * 1024 * 1024 };
     const root = { rootUri: "file:///bench", rootOptions: {}, uid: 0, gid: 0 };
@@ -132,7 +133,7 @@ class Log {
     }
   }
 
-  /** Appends a line so many times, as programs do that open the file for each. */
+  /** Appends a line `count` times, like a program that reopens the file for each line. */
   async append(count: number): Promise<Cost> {
     if (this.#appended === 0) {
       await this.#applyOne(create(rootInodeId, "appended"));

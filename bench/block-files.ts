@@ -1,7 +1,8 @@
 /**
- * `blockFiles`: what it costs a worker, and its masters, that it has very many block files. Their files are made before it starts: a
- * sidecar for each, and one data file of 100 bytes that has as many names. Then the worker is started and looks at all of them, while
- * it tells the master. Nine of ten are copies that it has to keep, of files that the master has yet to hear of.
+ * `block-files`: measures the cost of many block files to a worker and its masters. The files are
+ * created in advance, each as a sidecar and a hard link to one 100-byte data file. The worker then
+ * starts, scans them and reports them. Nine in ten are dirty replicas of files that the master does
+ * not know yet.
  */
 import { closeSync, openSync, readdirSync, readSync, rmSync } from "node:fs";
 import { mkdtemp } from "node:fs/promises";
@@ -23,7 +24,7 @@ import { memoryOf } from "./process-figures.ts";
 
 const defaultFiles = 1_000_000;
 const data = Buffer.alloc(100, "x");
-/** Of these the masters know; where they are tells how far the report is, since they lie anywhere among the others. */
+/** Files that the masters know. They are scattered, so they show the report's progress. */
 const knownFiles = 20;
 const limitMs = 1_200_000;
 const restMs = 10_000;
@@ -69,7 +70,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
       await eventually(`the master to know where "${path}" is`, () => isTold(path), limitMs);
     }
     const told = secondsSince();
-    // What goes on with all of them beside that, again and again.
+    // Measure the periodic background work on the block files.
     await sleep(restMs);
     const longestAnswerMs = await answers.end();
     const { turnMs } = await pauses.end();
@@ -92,7 +93,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
   } finally {
     await client?.close();
     await cluster?.close();
-    // Very many files: each would wait for another thread.
+    // Synchronous, to avoid a thread pool round trip for each file.
     rmSync(directory, { recursive: true, force: true });
   }
 }
@@ -110,7 +111,7 @@ function readAll(place: string): number {
   return performance.now() - beganMs;
 }
 
-/** The worker's own line. */
+/** Connects to the worker's control RPC endpoint. */
 async function controlOf({ masters }: WeirClient): Promise<RpcClient> {
   const options = { deadlineMs: 10_000, idempotent: true };
   const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, options);
@@ -118,7 +119,7 @@ async function controlOf({ masters }: WeirClient): Promise<RpcClient> {
   return new RpcClient({ host, port: Number(port), logger: silentLogger });
 }
 
-/** Asks a worker again and again how it is, and how long it takes to say so. */
+/** Polls a worker's status and measures the response times. */
 class Answers {
   readonly #worker: RpcClient;
   readonly #asking: Promise<void>;
@@ -135,7 +136,7 @@ class Answers {
     while (!this.#isOver) {
       const beganMs = performance.now();
       const asking = this.#worker.call(workerApi.status, {}, { deadlineMs: 60_000 });
-      // One that is given up counts for as long as it was waited for.
+      // A request that times out counts with the time spent waiting.
       const status = await asking.catch(() => undefined);
       this.#longestMs = Math.max(this.#longestMs, performance.now() - beganMs);
       this.blockFiles = status?.blockFiles ?? this.blockFiles;
@@ -143,7 +144,7 @@ class Answers {
     }
   }
 
-  /** The longest that an answer took, in ms. */
+  /** Stops polling and returns the longest response time in ms. */
   async end(): Promise<number> {
     this.#isOver = true;
     await this.#asking;

@@ -1,12 +1,12 @@
-/** Benches that start processes run the compiled code, as an installation does: built here when a source is newer. */
+/** Builds the code, so that benchmarks run the same programs as an installation. */
 import { spawnSync } from "node:child_process";
 import { fileURLToPath } from "node:url";
 
 const repository = fileURLToPath(new URL("..", import.meta.url));
 
 /**
- * Builds `dist/programs` where it is stale, and lets the processes that are started from here on run it.
- * @throws Error when the sources do not compile
+ * Rebuilds `dist/programs` if it is stale and makes later child processes use it.
+ * @throws Error if the sources do not compile
  */
 export function buildForBench(): void {
   if (process.env["WEIR_TEST_DIST"] === "1") return;

@@ -16,7 +16,7 @@ export interface EtcdFigures {
   readonly slowestMs: number;
 }
 
-/** `--load=xl` stops at this rate: a result at the cap says nothing of the peer. */
+/** The rate limit of `--load=xl`. A result at this limit would understate etcd. */
 const capPerSecond = 15_000;
 
 /** @throws Error when etcd is missing, fails, or ran into its load generator's cap */
@@ -80,7 +80,7 @@ async function etcdctl(args: readonly string[], timeout = 60_000): Promise<strin
         { cause: error },
       );
     }
-    // "check perf" exits 1 when the rate is below its own aim: that is a result, not a failure.
+    // "check perf" exits with 1 if it misses its target rate. The result is still valid.
     if (failed.stdout?.includes("hroughput")) return failed.stdout;
     throw new Error(`Cannot run etcdctl ${args.join(" ")}: ${failed.stderr ?? String(error)}`, {
       cause: error,

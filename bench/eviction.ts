@@ -1,6 +1,6 @@
 /**
- * `eviction`: how many uses of files a tier finds that holds a part of them, as programs used them once (test/traces), by
- * LRFU beside LRU, and what could be found at most by who knows the future. Pure computation: the same on every machine.
+ * `eviction`: compares the hit rates of LRFU, LRU and Belady's algorithm on recorded access traces
+ * (test/traces). The results are the same on every machine.
  */
 import { loadConfig } from "../src/lib/config/config.ts";
 import { byFuture, byOrder, hitRate, readTrace } from "../test/support/access-trace.ts";

@@ -1,13 +1,12 @@
 /**
- * `failover`: how long writes stand still when the leader goes. Three masters (three processes of the compiled code on
- * this machine, journal fsynced by a majority), clients that write without a pause, and leaders that are killed with
- * SIGKILL, stopped with SIGSTOP (to all others silent, as without power or network), or asked to go: by SIGTERM, as in a
- * planned restart, and by a transfer as `weir cluster transfer` asks for it.
+ * `failover`: measures how long writes stall when the leader is lost. Clients write continuously to
+ * three local master processes, with the journal fsynced by a quorum. The leader is killed
+ * (SIGKILL), paused (SIGSTOP, like a power or network failure), shut down (SIGTERM), or asked to
+ * transfer leadership.
  *
- * A time runs from the signal (or the request) to the first acknowledgement by another leader, as a client sees it that was
- * writing all along; where the leader falls silent, there is one such time for each client, as each has to notice. The next
- * leader goes only when the last one is back and has caught up. At the end a freshly elected leader must list every name
- * whose create was acknowledged.
+ * Each sample runs from the signal or request to the first write acknowledged by another leader. A
+ * pause gives one sample per client, because each must detect it. The next fault waits until the
+ * old leader has caught up. At the end, a newly elected leader must list every acknowledged file.
  */
 import { mkdtemp } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -30,11 +29,11 @@ import type { BenchOptions } from "./main.ts";
 const clients = 4;
 /** Creates that each client has in flight. */
 const lanes = 4;
-/** Writes between two departures: the cluster is at work again, not just alive. */
+/** Writes between two failovers, to show that the cluster has fully recovered. */
 const settledWrites = 200;
 const catchUpMs = 60_000;
 
-/** How long a leader is stopped at least. */
+/** Minimum time for which a leader is paused. */
 const silenceMs = 3000;
 
 /** A failover that takes longer than this is explained on standard error. */
@@ -116,8 +115,8 @@ async function measure(
 }
 
 /**
- * First the planned departures, of a cluster that has nothing else to recover from, in pairs of a restart and a transfer;
- * then the kills, and a leader that falls silent after every fourth.
+ * Returns the fault sequence: pairs of a restart and a transfer while the cluster is still healthy,
+ * then the kills, with a pause after every fourth.
  */
 function departures(kills: number): Departure[] {
   const all: Departure[] = [];
@@ -129,7 +128,10 @@ function departures(kills: number): Departure[] {
   return all;
 }
 
-/** Makes the leader at `place` go; milliseconds until another one has acknowledged a write, of each client if it is silent. */
+/**
+ * Removes the leader at index `place`. Returns the time in ms until another leader acknowledges a
+ * write, per client in the case of a pause.
+ */
 async function depart(
   cluster: MasterCluster,
   observer: MasterConnection,
@@ -154,7 +156,7 @@ async function depart(
     const options = { deadlineMs: 10_000, idempotent: false };
     void observer
       .call(masterApi.transferLeadership, { to: undefined }, options)
-      // What counts is when the next leader serves; that none came shows there.
+      // A failed transfer shows up in the wait for the next leader.
       .catch(() => undefined);
   } else {
     cluster.masters[place]!.signal(departure === "kill" ? "SIGKILL" : "SIGTERM");
@@ -199,7 +201,7 @@ async function caughtUp(observer: MasterConnection, place: number): Promise<void
   );
 }
 
-/** Acknowledged creates that a leader elected after the last of them does not list. */
+/** Finds acknowledged files that are missing from a newly elected leader's listing. */
 async function lostNames(
   cluster: MasterCluster,
   observer: MasterConnection,
@@ -220,7 +222,7 @@ class Load {
   #lanes: Promise<void>[] = [];
   #isStopping = false;
   #failure: unknown;
-  /** Who waits for an acknowledgement, by the place of who led and of the client. */
+  /** Acknowledgement callbacks. They receive the indexes of the leader and the client. */
   readonly #onAcknowledged = new Set<(leader: number, client: number) => void>();
   #next = 0;
 
@@ -241,7 +243,10 @@ class Load {
     return load;
   }
 
-  /** When (`performance.now()`) a write, of that client if given, is first acknowledged by a master at another place. */
+  /**
+   * Returns the `performance.now()` at which a master other than `place` first acknowledges a
+   * write, optionally for one client only.
+   */
   nextFromOther(place: number, of?: number): Promise<number> {
     return this.#until((leader, client) => leader !== place && (of ?? client) === client);
   }

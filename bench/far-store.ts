@@ -1,7 +1,7 @@
 /**
- * A store as a machine in its cloud sees it, made of one on this machine: each answer begins late, and each connection carries only so
- * much, about what Amazon tells of one request to S3 ("Best practices design patterns: optimizing Amazon S3 performance"). Run by the
- * bench `s3`: `far-store.ts URL`; it says the port at which it stands before that server.
+ * A proxy that makes a local S3 server behave like a remote one. It adds latency and limits each
+ * connection's bandwidth, following "Best practices design patterns: optimizing Amazon S3
+ * performance". The `s3` benchmark runs `far-store.ts URL`, which reports its port.
  */
 import { connect, createServer, type Socket } from "node:net";
 import { pipeline } from "node:stream/promises";
@@ -10,7 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 export const farBytesPerSecond = 90e6;
 export const farLatencyMs = 20;
 
-/** What a timer was late by is made good, so far back. */
+/** Maximum timer delay that the rate limiter compensates for. */
 const madeGoodMs = 10;
 
 function join(from: Socket, { hostname, port }: URL): void {
@@ -27,7 +27,7 @@ function join(from: Socket, { hostname, port }: URL): void {
       yield chunk;
     }
   };
-  // Either end hears of a failure by the end of its connection.
+  // Both ends see a failure as a closed connection.
   void Promise.allSettled([pipeline(from, to), pipeline(to, rateLimited, from)]);
 }
 

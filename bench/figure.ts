@@ -1,6 +1,6 @@
 /**
- * The contract of `npm run bench -- NAME [--json]`: one row per figure. With --json nothing but one JSON object per
- * line goes to standard output. A bench that cannot run its peer throws, and the run fails.
+ * One row of benchmark output. With --json, standard output contains only these objects, one per
+ * line. A benchmark fails if it cannot run its peer, the system that Weir is compared with.
  */
 
 export interface Figure {
@@ -8,12 +8,12 @@ export interface Figure {
   readonly figure: string;
   readonly value: number;
   readonly unit: string;
-  /** What `peerValue` was measured on, with its set-up; "-" where there is no peer. */
+  /** The comparison system and its setup, or "-" if there is none. */
   readonly peer: string;
   readonly peerValue: number | null;
-  /** Ours over the peer's, of times the peer's over ours: higher is better. */
+  /** Weir's value divided by the peer's, inverted for durations. Higher is better. */
   readonly ratio: number | null;
-  /** Set-up of ours: tier medium, write type, sizes, outstanding requests, whether it ends with fsync. */
+  /** Weir's setup: tier medium, write type, sizes, concurrency and use of fsync. */
   readonly setup: string;
 }
 
@@ -34,13 +34,13 @@ export interface Peer {
   readonly lowerIsBetter?: boolean;
 }
 
-/** A figure beside its peer's; for times (`lowerIsBetter`) the ratio is the peer's over ours. */
+/** Adds the peer's value and the ratio, which is inverted if `lowerIsBetter`. */
 export function compare(ours: Figure, peer: Peer): Figure {
   const ratio = peer.lowerIsBetter ? peer.value / ours.value : ours.value / peer.value;
   return { ...ours, peer: peer.name, peerValue: peer.value, ratio };
 }
 
-/** The rows as a table for people, columns aligned. */
+/** Formats the figures as an aligned table. */
 export function table(figures: readonly Figure[]): string {
   const header = ["figure", "value", "unit", "peer", "peer's", "ratio", "set-up"];
   const rows = figures.map((row) => [
@@ -65,7 +65,7 @@ export function table(figures: readonly Figure[]): string {
     .join("\n");
 }
 
-/** A value for people, with three digits or whole. */
+/** Formats a value with three significant digits, or as an integer. */
 export function shown(value: number): string {
   if (value >= 100) return Math.round(value).toLocaleString("en-US");
   return value.toPrecision(3);

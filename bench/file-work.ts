@@ -1,6 +1,6 @@
 /**
- * What a program does with files in `fuse`, by calls that wait, as most programs make them. The bench starts several of these
- * processes, tells them their work by message, and is answered with what each has measured.
+ * A load generator process for the `fuse` benchmark. It receives work by IPC, performs it with
+ * blocking system calls as most programs do, and replies with its measurements.
  */
 import { closeSync, fsyncSync, mkdirSync, openSync, readSync, statSync, writeSync } from "node:fs";
 import { join } from "node:path";
@@ -8,7 +8,7 @@ import { join } from "node:path";
 export const requestBytes = 1024 * 1024;
 export const smallBytes = 4096;
 
-/** The part of one process: of the numbers [0, count) each `lanes`th, from `lane` on. */
+/** One process's share of [0, count): every `lanes`th number, starting at `lane`. */
 interface Share {
   readonly path: string;
   readonly count: number;
@@ -20,7 +20,7 @@ const large = Buffer.alloc(requestBytes, "weir");
 const small = large.subarray(0, smallBytes);
 
 const works = {
-  /** A file of `count` requests, and fsync. */
+  /** Writes a file in `count` requests, then calls fsync. */
   write: (share: Share) =>
     withFile(share.path, "w", (file) => {
       each(share, () => writeSync(file, large));
@@ -28,16 +28,16 @@ const works = {
     }),
   read: (share: Share) =>
     withFile(share.path, "r", (file) => each(share, (i) => fill(file, large, i * requestBytes))),
-  /** Of a file with 2^n pages, which a fixed stride visits in no order that a read-ahead could guess. */
+  /** Reads a file of 2^n pages with a stride that defeats read-ahead. */
   readRandomly: (share: Share) => {
     const pages = statSync(share.path).size / smallBytes;
     const at = (i: number) => ((i * 7919) % pages) * smallBytes;
     withFile(share.path, "r", (file) => each(share, (i) => fill(file, small, at(i))));
   },
-  /** Small files in a directory. */
+  /** Creates small files in one directory. */
   create: (share: Share) =>
     each(share, (i) => withFile(fileIn(share, i), "w", (file) => writeSync(file, small))),
-  /** The same, in a directory for each process: the kernel lets one at a time make a name in each. */
+  /** Uses one directory per process, because the kernel serializes creates in a directory. */
   createApart: (share: Share): void => {
     const path = join(share.path, String(share.lane));
     mkdirSync(path);
@@ -52,7 +52,7 @@ export interface Work extends Share {
   readonly kind: keyof typeof works;
 }
 
-/** Answers for each small file the milliseconds to its first byte, from the start or the end of its `open`. */
+/** Returns each small file's time to first byte in ms, with or without the `open`. */
 function untilFirstBytes(share: Share, { withOpen }: { readonly withOpen: boolean }): number[] {
   const times: number[] = [];
   each(share, (i) => {

@@ -1,7 +1,7 @@
 /**
- * `fuse`: files through the mount, in each of the ways that it has, beside the same work on the tier's own file system. The MEM tier
- * lies on tmpfs, files are written `MUST_CACHE` with one holder, writes end with fsync, and cold reads follow a remount, which drops
- * the kernel's caches. Ours and the peer's take turns, and the median counts.
+ * `fuse`: compares each mount mode with the tier's underlying file system (tmpfs). Files are
+ * written `MUST_CACHE` with one holder, and writes end with fsync. Cold reads follow a remount,
+ * which drops the kernel's caches. Weir and the peer alternate, and the median is reported.
  */
 import { type ChildProcess, execFile, fork } from "node:child_process";
 import { once } from "node:events";
@@ -35,7 +35,7 @@ const rounds = 3;
 const randomReads = 40_000;
 const smallFiles = 2000;
 const lanes = 8;
-/** The tree that is searched. */
+/** Number of files in the searched tree. */
 const defaultFiles = 100_000;
 const filesPerDirectory = 250;
 
@@ -80,7 +80,7 @@ export async function run({
   }
 }
 
-/** The same empty files below `tree`, in the namespace and in the peer's directory. */
+/** Creates the same empty files under `tree` in Weir and in the peer's directory. */
 async function makeTrees({ config }: LocalCluster, peers: string, directories: number) {
   const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
   try {
@@ -108,7 +108,7 @@ interface Parts {
   readonly programs: readonly ChildProcess[];
 }
 
-/** What a figure is, and what was seen of it in each round. */
+/** A figure's description and its sample from each round. */
 interface Samples {
   readonly unit: string;
   readonly setup: string;
@@ -119,7 +119,7 @@ interface Samples {
 class Mount {
   readonly #parts: Parts;
   readonly #samples = new Map<string, Samples>();
-  /** Of the whole machine for a small file, by round. Where all processors are used up, their number over it is the rate. */
+  /** Machine-wide CPU time per small file, by round. It bounds the rate when CPUs are saturated. */
   readonly #smallCostsMs: number[] = [];
 
   constructor(parts: Parts) {
@@ -130,7 +130,7 @@ class Mount {
     const { way, cluster } = this.#parts;
     await this.#remount();
     for (let round = 0; round < rounds; round++) await this.#large();
-    // One process does all of them: a mount runs for long, and what V8 compiles meanwhile counts for nothing then.
+    // One process serves all rounds: mounts are long-lived, so JIT warm-up should not count.
     const small = Array.from({ length: rounds }, (_, round) => `${way}-${String(round)}`);
     for (const name of small) await this.#small(name);
     await this.#cold(small, treeFiles);
@@ -153,7 +153,7 @@ class Mount {
     const size = `${String(fileBytes / 2 ** 30)} GiB in 1 MiB requests`;
     const stream = (kind: "write" | "read") => async (place: string) => {
       const work = { kind, path: join(place, "large"), count: fileBytes / requestBytes, lanes: 1 };
-      // A file goes into the tier and into the kernel's cache.
+      // A file occupies both the tier and the page cache.
       warmMemory(3 * fileBytes);
       return fileBytes / 1e6 / (await timed(() => this.#run(work)));
     };
@@ -161,7 +161,8 @@ class Mount {
     await this.#remount();
     await this.#sample("seq-read", "MB/s", `${size}, cold`, stream("read"));
     await this.#sample("warm-read", "MB/s", `${size}, once more`, stream("read"));
-    // At their second use the kernel moves pages to its list of active ones. Those of the peer were used when they were written.
+    // The kernel moves a page to its active list on the second access. For the peer, the write was
+    // already the first access.
     await this.#sample("third-read", "MB/s", `${size}, a third time`, stream("read"));
     await this.#remount();
     await this.#sample("rand-read-4k", "1/s", `cold, ${String(lanes)} processes`, (place) =>
@@ -204,7 +205,7 @@ class Mount {
     await this.#firstBytes("open-first-byte-p99", "openAndFirstBytes", "with open", small);
   }
 
-  /** A round for each of the directories. */
+  /** Measures time to first byte, with one round per directory. */
   async #firstBytes(name: string, kind: Work["kind"], how: string, small: readonly string[]) {
     const setup = `${String(smallFiles)} files of 4 KiB, cold, one at a time, ${how}`;
     for (const directory of small) {
@@ -228,12 +229,12 @@ class Mount {
     samples.ours.push(await take(places.ours));
   }
 
-  /** Steps of the work in a second. */
+  /** Returns operations per second. */
   async #rate(work: Omit<Work, "lane">): Promise<number> {
     return work.count / (await timed(() => this.#run(work)));
   }
 
-  /** Has so many programs do the work together; answers what they measured. */
+  /** Divides the work among the load generators and returns their measurements. */
   async #run(work: Omit<Work, "lane">): Promise<number[]> {
     const answers = this.#parts.programs.slice(0, work.lanes).map((program, lane) => {
       program.send({ ...work, lane } satisfies Work);
@@ -250,7 +251,7 @@ class Mount {
   }
 }
 
-/** @throws WeirError `Internal` when the program ends instead */
+/** @throws WeirError `Internal` if the process exits without responding */
 async function answerOf(program: ChildProcess): Promise<number[]> {
   const over = new AbortController();
   const events = ["message", "exit"].map((event) => once(program, event, { signal: over.signal }));

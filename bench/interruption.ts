@@ -1,8 +1,8 @@
-/** What a bench has started and written goes with it also when somebody ends it before its time. */
+/** Cleans up a benchmark's processes and files when it is interrupted. */
 
 /**
- * Calls `cleanUp` on SIGINT and SIGTERM, and ends the process in the same turn, so that nothing is begun behind it; until
- * the returned function is called.
+ * On SIGINT or SIGTERM, calls `cleanUp` and exits synchronously, so that no new work starts.
+ * Returns a function that removes the handlers.
  */
 export function onInterruption(cleanUp: () => void): () => void {
   const onSignal = (signal: NodeJS.Signals) => {

@@ -1,19 +1,19 @@
-/** The graphs of `lineage`: jobs of real programs, each of which makes one file. The last job of a graph needs all others. */
+/** Job graphs for `lineage`. Each job writes one file, and the last depends on all others. */
 import { gzipSync } from "node:zlib";
 
 export interface GraphJob {
   /** Names of files in one directory. */
   readonly inputs: readonly string[];
   readonly output: string;
-  /** For /bin/sh, with the inputs as its arguments; what it prints is the output. */
+  /** A /bin/sh script that takes the inputs as arguments and prints the output. */
   readonly script: string;
 }
 
-/** The file that no job makes. */
+/** The initial input file. */
 export const seedName = "seed";
 const lineBytes = 16;
 
-/** `textBytes` is its size when it is unpacked, and that of each part that is made of it. */
+/** `textBytes` is the uncompressed size of the seed and of each file derived from it. */
 export function seedContent(textBytes: number): Buffer {
   const lines = Array.from({ length: textBytes / lineBytes }, (_, i) => {
     return `${String(i).padStart(7, "0")} ${String(i).padStart(7, "0")}\n`;
@@ -31,14 +31,14 @@ function sum(jobs: readonly GraphJob[]): GraphJob {
   return { inputs: jobs.map(({ output }) => output), output: "sum", script: 'cat "$@" | cksum' };
 }
 
-/** Each job reads what the one before has made. */
+/** Returns a graph in which each job reads the previous job's output. */
 export function chain(count: number): GraphJob[] {
   return Array.from({ length: count }, (_, i) =>
     shuffle([i === 0 ? seedName : `part-${i - 1}`], `part-${i}`, i),
   );
 }
 
-/** All jobs read the seed, but for the last, which reads what they have made. */
+/** Returns jobs that read the seed, and a final job that reads their outputs. */
 export function fan(count: number): GraphJob[] {
   const parts = Array.from({ length: count - 1 }, (_, i) => shuffle([seedName], `part-${i}`, i));
   return [...parts, sum(parts)];

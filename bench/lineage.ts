@@ -1,9 +1,10 @@
 /**
- * `lineage`: graphs of jobs are run, all workers are killed and wiped, and the last file is read; beside `make -j` with as many jobs at
- * once, on tmpfs. The clock runs from when new workers are there and the loss is known, which takes `master.workerTimeoutMs`, to the
- * last byte. The bench fails unless the bytes are those of make, and each job ran exactly once more.
+ * `lineage`: runs a job graph, kills and wipes all workers, and reads the final output. The peer is
+ * `make -j` on tmpfs with the same parallelism. Timing starts when new workers are up and the loss
+ * is detected (`master.workerTimeoutMs`), and ends at the last byte. The output must match make's,
+ * and each job must rerun exactly once.
  *
- * A ratio says as much of the size of the jobs as of Weir. So `NAME-overhead` is what each job holds its slot longer than under make.
+ * The ratio depends on job size, so `NAME-overhead` reports the extra slot time per job.
  */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -29,13 +30,13 @@ import {
 import type { BenchOptions } from "./main.ts";
 import { measureWrites } from "./output-writes.ts";
 
-/** With one slot each. */
+/** Each worker has one job slot. */
 const workers = 2;
 
 interface Graph {
   readonly name: string;
   readonly jobs: readonly GraphJob[];
-  /** How many of them run at once. */
+  /** Number of jobs that run concurrently. */
   readonly width: number;
 }
 
@@ -63,7 +64,7 @@ async function onCluster<T>(
   use: (client: WeirClient, cluster: LocalCluster) => Promise<T>,
 ): Promise<T> {
   const directory = await mkdtemp("/dev/shm/weir-bench-lineage-");
-  // No bound has outputs stored: all of a graph is to be lost.
+  // Long enough to prevent checkpointing, so that all outputs are lost.
   const hourMs = 3_600_000;
   const master = { workerTimeoutMs: 4000, recoveryTimeMaxMs: hourMs, recoveryWaitMs: hourMs };
   const overrides = { master, worker: { jobSlots: 1 }, client: { writeReplicas: 1 } };
@@ -130,7 +131,7 @@ async function record(client: WeirClient, { inputs, output, script }: GraphJob):
   });
 }
 
-/** How long make takes for the last file, and what that has in it. */
+/** Builds the final file with make and returns the duration and the result. */
 async function byMake(
   jobs: readonly GraphJob[],
   seed: Buffer,
@@ -140,7 +141,7 @@ async function byMake(
   await mkdir(directory);
   await writeFile(join(directory, seedName), seed);
   await writeFile(join(directory, "Makefile"), makefileOf(jobs));
-  // As jobs have it: how fast sort is depends on the language.
+  // Match the jobs' environment, because the speed of sort depends on the locale.
   const env = { PATH: "/usr/local/bin:/usr/bin:/bin", LANG: "C.UTF-8" };
   const seconds = await timed(async () => {
     await promisify(execFile)("make", ["-rs", `-j${workers}`, output], { cwd: directory, env });

@@ -1,8 +1,8 @@
 /**
- * `load`: very many small objects of a bucket brought into the tiers by `weir fs load`, beside a script that lists the bucket
- * and copies it with the SDK, as many objects at once as it is fastest with, to files on the same medium.
+ * `load`: measures `weir fs load` on many small objects. The peer is a script that lists the bucket
+ * and copies it to the same medium with the AWS SDK, at its best concurrency.
  *
- * Ours goes first: what the server has warmed up by then helps the script.
+ * Weir runs first, so any server warm-up favours the script.
  */
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -21,7 +21,7 @@ import type { BenchOptions } from "./main.ts";
 const defaultFiles = 100_000;
 const objectBytes = 10 * 1024;
 const filesPerDirectory = 1000;
-/** Requests of the script at once; with more it gets no faster. */
+/** The script's concurrency. Higher values are no faster. */
 const replicasAtOnce = 32;
 const Bucket = "weir-bench-load";
 
@@ -56,7 +56,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
         throw new WeirError("Internal", `${job.done} of ${files} are loaded, ${job.failed} failed`);
       }
     });
-    // Nothing of ours is to take the processors from the script.
+    // Keep Weir from competing with the script for CPU.
     await cluster.close();
     cluster = undefined;
     const copySeconds = await timed(() => copyAll(sdk, join(directory, "copy")));

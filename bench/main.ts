@@ -27,21 +27,21 @@ const benches: Readonly<
 export interface BenchOptions {
   /** Length of one measurement in seconds. */
   readonly seconds: number;
-  /** Names of the operations to measure; all when it is empty. Benches without a choice ignore it. */
+  /** Operations to measure, or empty for all. Not every benchmark supports this. */
   readonly only: readonly string[];
   /** Where to write CPU profiles; the peer is not measured then. Benches without profiles ignore it. */
   readonly profile: string | undefined;
-  /** Leaders that `failover` kills; for every four, one more goes in each of the other ways: SIGTERM, transfer, silence. */
+  /** Leader kills in `failover`. Every four kills add one SIGTERM, transfer and pause. */
   readonly kills: number;
-  /** Files that `scale` makes, `load` loads, `fuse` searches, or `blockFiles` has a worker find; each has its own default. */
+  /** File count for `scale`, `load`, `fuse` and `block-files`. Each has its own default. */
   readonly files: number | undefined;
   /** Text that each job of `lineage` sorts, in KiB. */
   readonly jobKib: number;
-  /** Masters of `scale` and `fuse`. */
+  /** Number of masters in `scale` and `fuse`. */
   readonly masters: 1 | 3;
-  /** `scale`: one master finds the files in its state, and what is measured is a start with them, and a new member. */
+  /** `scale`: prefill one master's metastore, then measure startup and adding a member. */
   readonly filled: boolean;
-  /** `scale`: while pauses are measured the leader has one processor to itself, and the other masters and the clients share the rest. */
+  /** `scale`: give the leader a dedicated CPU while pauses are measured. */
   readonly apart: boolean;
 }
 

@@ -1,9 +1,9 @@
 /**
- * `metadata`: operations per second on three masters (three processes on this machine, journal fsynced by a majority),
- * beside three etcd members on the same machine with as many outstanding requests; and the CPU time of each process per
- * operation, which other load on the machine does not change.
+ * `metadata`: compares the throughput of three local masters (journal fsynced by a quorum) with
+ * three etcd members at the same concurrency. It also reports CPU time per operation, which is
+ * independent of other load on the machine.
  *
- * Every request is an RPC of its own under a session; `create-batched` puts 64 creates into one request.
+ * Every request is a separate RPC in a session. `create-batched` sends 64 creates per request.
  */
 import { mkdtemp, readdir } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -24,7 +24,7 @@ import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 import { cpuUs } from "./process-figures.ts";
 
-/** As many as the clients of etcd's load generator at its largest load. */
+/** Matches the client count of etcd's load generator at its largest load. */
 const outstanding = 1000;
 const batchSize = 64;
 const deadlineMs = 30_000;
@@ -48,7 +48,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
 async function measureOurs(options: BenchOptions): Promise<Figure[]> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-metadata-"));
   if (options.profile !== undefined) {
-    // For the masters, which inherit it, and for this process.
+    // Read by this process and inherited by the masters.
     process.env["WEIR_PROFILE_DIR"] = resolve(options.profile);
     process.env["NODE_OPTIONS"] = "--import tsx --import ./bench/profile-preload.ts";
     await import("./profile-preload.ts");
@@ -72,7 +72,7 @@ async function measureOurs(options: BenchOptions): Promise<Figure[]> {
 class Bench {
   readonly #cluster: LocalCluster;
   readonly #connection: MasterConnection;
-  /** One for each master: its reads from any go to that one. */
+  /** One connection per master, which sends its any-master reads to that master. */
   readonly #readers: readonly MasterConnection[];
   readonly #driver: Driver;
   readonly #options: BenchOptions;
@@ -101,7 +101,7 @@ class Bench {
     const createOne = async (i: number) => {
       await driver.mutate([create(parent, fileName(i))]);
     };
-    // The first second is that of the compiler.
+    // Warm up the JIT compiler for one second.
     const warm = await load(1, outstanding, createOne);
     let files = warm.count;
     let renamed = 0;
@@ -159,7 +159,7 @@ class Bench {
   /** Calls that the last operation finished. */
   #lastCount = 0;
 
-  /** Measures one operation, unless others are wanted only; false then. */
+  /** Measures one operation. Returns false if `--only` excludes it. */
   async #operation(
     name: string,
     width: number,
@@ -202,7 +202,7 @@ class Bench {
     return true;
   }
 
-  /** Who takes part, by role: the client, the master that leads, those that follow. */
+  /** Returns the client, leader and follower processes. */
   #processes(): { readonly role: string; readonly pid: number }[] {
     const { masters, config } = this.#cluster;
     const leading = config.masters.findIndex(
@@ -216,7 +216,7 @@ class Bench {
     ];
   }
 
-  /** Begins, or ends and awaits, the profiles of all processes. */
+  /** Starts CPU profiling in all processes, or stops it and waits for the profiles. */
   async #toggleProfiles(processes: readonly { pid: number }[], ending?: string): Promise<void> {
     const { profile } = this.#options;
     if (profile === undefined) return;
@@ -284,7 +284,7 @@ async function load(
   return { count: latenciesMs.length, perSecond: latenciesMs.length / elapsed, latenciesMs };
 }
 
-/** One session with its sequences: the smallest client that the protocol allows. */
+/** A minimal client: one session and its sequence numbers. */
 class Driver {
   readonly #connection: MasterConnection;
   readonly #session: SessionId;

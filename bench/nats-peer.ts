@@ -1,16 +1,16 @@
 /**
- * The other end of the bare NATS client in `stream`: sends as many messages as it is asked for, and counts those that it
- * gets. Run by the bench: `nats-peer.ts URL`.
+ * The remote end of the plain NATS baseline in `stream`. It sends messages on request and counts
+ * those it receives. Usage: `nats-peer.ts URL`.
  */
 import { connect, type NatsConnection } from "nats";
 
-/** Subjects: how many messages of how many bytes are wanted; what is sent to the peer, and the question whether all came. */
+/** `send` requests messages, `take` receives them, and `taken` returns the count received. */
 export const peerSubjects = { send: "peer.send", take: "peer.take", taken: "peer.taken" } as const;
 
-/** Bytes to send: more than a processor's caches hold, as those of files are. */
+/** The data to send. Like real file data, it does not fit in the CPU caches. */
 export const source = Buffer.alloc(64 * 1024 * 1024, 7);
 
-/** Sends `count` messages, and never lets more pile up in this process than a worker would. */
+/** Sends `count` messages, buffering no more than a worker would. */
 export async function sendAll(
   nats: NatsConnection,
   to: string,

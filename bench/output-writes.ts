@@ -1,6 +1,7 @@
 /**
- * What it gains that outputs need not be stored: the same bytes written to one worker's memory, and `THROUGH` to an S3 server on this
- * machine. `write` is by a program with our SDK; `write-job` is a whole recorded job, whose output is also hashed.
+ * Measures the gain from not persisting job outputs: writing to a worker's memory versus `THROUGH`
+ * to a local S3 server. `write` uses the SDK. `write-job` runs a whole recorded job, which also
+ * hashes its output.
  */
 import { randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
@@ -14,7 +15,7 @@ import { optionsOf, plainClient } from "./s3.ts";
 
 const bucket = "weir-bench-lineage";
 const fileBytes = 64 * 2 ** 20;
-/** After one that warms up all. */
+/** Measured rounds, after one warm-up round. */
 const rounds = 3;
 
 export async function measureWrites(client: WeirClient, cluster: LocalCluster): Promise<Figure[]> {
@@ -50,7 +51,7 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   ];
 }
 
-/** In MB/s. */
+/** Returns the write throughput in MB/s. */
 async function rateOf(name: string, write: (path: string) => Promise<unknown>): Promise<number> {
   const seconds: number[] = [];
   for (let round = 0; round <= rounds; round++) {

@@ -1,4 +1,4 @@
-/** CPU time, memory and processors of processes, all their threads together, as the kernel has them (Linux). */
+/** Per-process CPU time, memory use and CPU affinity on Linux. */
 import { execFile } from "node:child_process";
 import { readFile } from "node:fs/promises";
 import { promisify } from "node:util";
@@ -6,7 +6,7 @@ import { promisify } from "node:util";
 /** Length of a kernel clock tick in µs: USER_HZ is 100 on every Linux of today. */
 const tickUs = 10_000;
 
-/** User and system time of a process so far, in µs, in steps of 10 ms; 0 where the kernel does not tell. */
+/** Returns user plus system time in µs (10 ms resolution), or 0 if unavailable. */
 export async function cpuUs(pid: number): Promise<number> {
   let stat: string;
   try {
@@ -14,12 +14,12 @@ export async function cpuUs(pid: number): Promise<number> {
   } catch {
     return 0;
   }
-  // The name of the program, in parentheses, may hold spaces (proc(5)): the fields are counted behind it.
+  // The program name may contain spaces (proc(5)), so count fields from its closing parenthesis.
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
   return (Number(fields[11]) + Number(fields[12])) * tickUs;
 }
 
-/** MiB that lie in memory now, and at most so far. */
+/** Returns the current and peak resident memory in MiB. */
 export async function memoryOf(pid: number): Promise<{ resident: number; peak: number }> {
   const status = await readFile(`/proc/${String(pid)}/status`, "latin1");
   const field = (name: string) => {
@@ -41,13 +41,13 @@ export async function ownProcessors(): Promise<number[]> {
     });
 }
 
-/** Has all threads of a process run on these processors alone; those that it starts later inherit that. */
+/** Pins all current and future threads of a process to the given CPUs. */
 export async function confine(pid: number, processors: readonly number[]): Promise<void> {
   const options = ["--all-tasks", "--cpu-list", "--pid"];
   await promisify(execFile)("taskset", [...options, processors.join(","), String(pid)]);
 }
 
-/** For how long the processors of the machine have worked, together, in steps of 10 ms (proc_stat(5)). */
+/** Returns the total busy time of all CPUs, at 10 ms resolution (proc_stat(5)). */
 export async function busyMs(): Promise<number> {
   const [all] = (await readFile("/proc/stat", "latin1")).split("\n");
   const [user, nice, system, , , irq, softIrq] = all!.split(/ +/).slice(1).map(Number);

@@ -1,6 +1,7 @@
 /**
- * Proposals per second through three cores in memory: no disk, no network, no state machine; what consensus itself costs,
- * its messages as bytes included. Each turn proposes a batch on the leader; messages and writes are carried out at once.
+ * Measures proposals per second through three in-memory Raft cores, including message encoding but
+ * no disk, network or state machine. Each iteration proposes a batch on the leader. Messages and
+ * writes complete immediately.
  */
 import { performance } from "node:perf_hooks";
 import { seededRandom } from "../src/lib/clock.ts";
@@ -58,7 +59,7 @@ export function run(): Promise<Figure[]> {
   return Promise.resolve([figure("raft-core", "proposal", value, "proposals/s", setup)]);
 }
 
-/** Carries out outputs until there are none. */
+/** Processes the cores' outputs until none remain. */
 function settle(cores: ReadonlyMap<string, RaftCore>): void {
   for (let isBusy = true; isBusy; ) {
     isBusy = false;

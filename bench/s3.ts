@@ -1,14 +1,11 @@
 /**
- * `s3`: objects of a bucket read through the mount, beside a direct GET of the same object with the SDK from the same server.
- * Each round has an object of its own that nobody has read; who goes first alternates, and the median counts. The object is read
- * again when the kernel has dropped its pages, so that it comes from the worker's tier on tmpfs; and once more by this process
- * with our SDK, without the kernel's detour. One process serves the mount throughout, as it does for users: what V8 compiles in it
- * is of the first round.
+ * `s3`: compares reading an object through the mount with a direct GET by the AWS SDK. Each round
+ * uses a fresh object, the order alternates, and the median is reported. The object is then reread
+ * from the worker's tmpfs tier, both through the mount with the page cache dropped and with Weir's
+ * SDK. One process serves the mount throughout, so JIT warm-up affects only the first round.
  *
- * The server shares this machine's processors, and gives one connection all that they can do. So all is done once more with a store
- * that is far (far-store.ts).
- *
- * What is read of the store is counted by the worker.
+ * A local server has no per-connection bandwidth limit, so the benchmark is repeated with a
+ * simulated remote one (far-store.ts). The worker counts the bytes read from the UFS.
  */
 import { execFile } from "node:child_process";
 import { closeSync, openSync, readSync } from "node:fs";
@@ -32,10 +29,10 @@ import type { BenchOptions } from "./main.ts";
 import { warmMemory } from "./warm-memory.ts";
 
 const bucket = "weir-bench";
-/** The first round warms up all. */
+/** The first round is a warm-up. */
 const rounds = 7;
 const keys = Array.from({ length: rounds + 1 }, (_, round) => `object-${String(round)}`);
-/** What the SDK is the first to read, in the same round. */
+/** The key of the object used for the same round's cold SDK read. */
 const sdkKeyOf = (key: string) => `${key}-sdk`;
 const farKeyOf = (key: string) => `${key}-far`;
 const randomKey = "random";
@@ -68,7 +65,7 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   let client: WeirClient | undefined;
   try {
     await sdk.send(new library.CreateBucketCommand({ Bucket: bucket }));
-    // All of them are there before the bucket is listed.
+    // Upload all objects before Weir lists the bucket.
     for (const key of [...keys, ...keys.map(sdkKeyOf), ...keys.map(farKeyOf), randomKey]) {
       const Body = Buffer.alloc(objectBytes, key);
       await sdk.send(new library.PutObjectCommand({ Bucket: bucket, Key: key, Body }));
@@ -104,9 +101,9 @@ export function optionsOf({ endpoint, accessKey, secretKey }: S3Server): Record<
   return { endpoint, accessKey, secretKey };
 }
 
-/** The SDK as programs use it that know nothing of us, without checksums that the server does not ask for either. */
+/** Returns an ordinary AWS SDK client with optional checksums disabled. */
 export function plainClient({ endpoint, accessKey, secretKey }: S3Server): library.S3Client {
-  // It would say on standard error, in each run, which versions of Node its releases to come will want.
+  // Suppress the SDK's warning about future Node version requirements.
   process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
   return new library.S3Client({
     endpoint,
@@ -118,7 +115,7 @@ export function plainClient({ endpoint, accessKey, secretKey }: S3Server): libra
   });
 }
 
-/** Has the kernel forget what it has of a file: posix_fadvise(2), for which Node has no call. */
+/** Drops a file from the page cache with posix_fadvise(2), which Node does not expose. */
 async function dropPages(path: string): Promise<void> {
   await promisify(execFile)("dd", [`if=${path}`, "iflag=nocache", "count=0"]);
 }
@@ -145,7 +142,7 @@ class ObjectReads {
     const cachedBySdk: number[] = [];
     let storeBytes = 0;
     for (const [round, key] of keys.entries()) {
-      // Its name is known before its bytes are asked for.
+      // Load the metadata before timing the read.
       await stat(join(this.#parts.mounted, key));
       const before = await this.#storeBytes();
       const ways = [
@@ -210,7 +207,7 @@ class ObjectReads {
     needAll(total);
   }
 
-  /** By calls that wait, as most programs read. */
+  /** Reads with blocking calls, as most programs do. */
   async #read(key: string): Promise<void> {
     const file = openSync(join(this.#parts.mounted, key), "r");
     try {
@@ -237,14 +234,14 @@ class ObjectReads {
     }
   }
 
-  /** Bytes read of the store for each that was asked for in scattered small reads. */
+  /** Returns the UFS read amplification of small random reads. */
   async #random(): Promise<number> {
     const before = await this.#storeBytes();
     const file = await open(join(this.#parts.mounted, randomKey), "r");
     try {
       const buffer = Buffer.allocUnsafe(pageBytes);
       const pages = objectBytes / pageBytes;
-      // A fixed stride visits them in no order that a read-ahead could guess.
+      // The stride defeats read-ahead.
       for (let i = 0; i < randomReads; i++) {
         await file.read(buffer, 0, pageBytes, ((i * 7919) % pages) * pageBytes);
       }
@@ -254,7 +251,7 @@ class ObjectReads {
     return ((await this.#storeBytes()) - before) / (randomReads * pageBytes);
   }
 
-  /** What the worker has read of all stores. */
+  /** Returns the total bytes that the worker has read from any UFS. */
   async #storeBytes(): Promise<number> {
     const { workers } = await this.#parts.client.masters.call(
       masterApi.workers,
@@ -272,7 +269,7 @@ class ObjectReads {
   }
 }
 
-/** Seconds. An object goes into the tier and into the kernel's cache. */
+/** Times a read in seconds, after warming memory for the tier and the page cache. */
 function timedWarm(read: () => Promise<void>): Promise<number> {
   warmMemory(4 * objectBytes);
   return timed(read);

@@ -1,9 +1,10 @@
 /**
- * `stream`: block bytes between a worker and a client that does not share its storage, beside the bare NATS client with
- * messages of the same size over the same server. Both ends of either are a process each; rounds alternate, and the median
- * counts. The worker holds the file in a tier on tmpfs.
+ * `stream`: compares block streaming between a worker (tmpfs tier) and a remote client with plain
+ * NATS messages of the same size on the same server. Each endpoint is a separate process. Rounds
+ * alternate, and the median is reported.
  *
- * Credit, crc of every chunk and the tier's files are what ours has to do more; CPU time is that of all three processes.
+ * Weir's extra work is flow control, a CRC per chunk and file I/O. CPU time covers all three
+ * processes.
  */
 import { setMaxListeners } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -26,12 +27,12 @@ import type { BenchOptions } from "./main.ts";
 import { peerSubjects, sendAll, source } from "./nats-peer.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
 
-/** A worker's quota holds it and another one that is being written. */
+/** The worker's quota fits this file and a second one being written. */
 const fileBytes = 128 * 1024 * 1024;
 const rounds = 7;
-/** In one call. */
+/** Bytes per write call. */
 const writtenBytes = 1024 * 1024;
-/** First bytes that are waited for, and how many of them: those before warm up both. */
+/** Size and counts of the time-to-first-byte reads. The first reads are a warm-up. */
 const smallReadBytes = 64 * 1024;
 const firstBytes = 1000;
 const warmFirstBytes = 500;
@@ -62,7 +63,7 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   try {
     peer.start();
     await peer.ready();
-    // One after the other: the client has one setting for the transport of all who connect.
+    // Connect sequentially, because the NATS client's transport setting is global.
     await connection.ready(5000);
     nats = await connect({ servers: url });
     const { clusterName } = cluster.config;
@@ -78,7 +79,7 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
   }
 }
 
-/** A file that the worker alone has. */
+/** Writes a file that exists only on the worker. */
 async function writeFile({ config }: LocalCluster): Promise<FileLayout> {
   const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
   try {
@@ -105,7 +106,7 @@ interface Parts {
   readonly file: FileLayout;
 }
 
-/** One way for all bytes: how long it takes, and the CPU time of all who take part. */
+/** Duration and total CPU time of one transfer. */
 interface Cost {
   readonly seconds: number;
   readonly us: number;
@@ -174,7 +175,7 @@ class Stream {
     return rows;
   }
 
-  /** The median of each, measured alternately. */
+  /** Runs both transfers alternately and returns their median costs. */
   async #inTurn(ours: () => Promise<void>, theirs: () => Promise<void>): Promise<[Cost, Cost]> {
     const costs: [Cost[], Cost[]] = [[], []];
     // The first round warms up both.
@@ -236,7 +237,7 @@ class Stream {
 
   async #write(): Promise<void> {
     const { blocks, file } = this.#parts;
-    // Never committed, and taken back at the end: the masters hear nothing of it.
+    // The write is aborted at the end, so the masters never see this id.
     const writeId = (2 ** 40 + Math.floor(performance.now())) as WriteId;
     const blockFile: BlockFileId = { inode: file.status.inode, writeId };
     const options = { resumeAt: 0, signal };
@@ -255,11 +256,11 @@ class Stream {
     const count = Math.ceil(fileBytes / bytes);
     const before = await taken();
     await sendAll(nats, peerSubjects.take, { count, bytes });
-    // The question follows the messages, so it is answered when all have come.
+    // The request is ordered after the messages, so its response counts all of them.
     if ((await taken()) !== before + count) throw new WeirError("Internal", "The peer lost some");
   }
 
-  /** How long each first byte took, ours and the peer's, measured alternately. */
+  /** Returns time-to-first-byte samples for Weir and the peer, measured alternately. */
   async #firstBytes(): Promise<[number[], number[]]> {
     const times: [number[], number[]] = [[], []];
     for (let i = 0; i < warmFirstBytes + firstBytes; i++) {
@@ -281,7 +282,7 @@ class Stream {
     return times;
   }
 
-  /** The worker's memory while very many readers each took one chunk, and then no more. */
+  /** Measures the worker's memory while many readers stall after one chunk. */
   async #besideSlowReaders(): Promise<number> {
     const readers = Array.from({ length: slowReaders }, (_, i) => {
       const read = this.#reads[i % this.#reads.length]!;

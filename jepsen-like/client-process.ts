@@ -6,7 +6,7 @@ import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { clientStart } from "./client-start.ts";
 import { type MastersWorkloadName, mastersWorkloads } from "./masters-workloads.ts";
 
-/** Half of the clients wait until all is well again; the others leave much of unknown outcome. */
+/** Half of the clients wait out faults. The others time out, producing unknown outcomes. */
 const timeoutMs = { patient: 10_000, hasty: 500 };
 
 const start = clientStart();

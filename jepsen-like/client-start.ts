@@ -1,4 +1,4 @@
-/** What the process of a client is told at its start, and how it tells what it does. */
+/** Startup arguments and operation reporting for client processes. */
 import { readFileSync } from "node:fs";
 import { type Random, sleep } from "../src/lib/clock.ts";
 import { type Config, loadConfig } from "../src/lib/config/config.ts";
@@ -6,26 +6,26 @@ import { encodeLine, type Timed } from "./history.ts";
 import { randomOf } from "./nemesis.ts";
 import type { RunOptions } from "./workload.ts";
 
-/** Its one argument, as JSON. */
+/** The process's only argument, passed as JSON. */
 export interface ClientOrder extends RunOptions {
-  /** From 0 on, below `clients`. */
+  /** Index in [0, clients). */
   readonly client: number;
   readonly configPath: string;
-  /** Where its host has the cluster mounted, if it has. */
+  /** The FUSE mount point on the client's host, if any. */
   readonly mountPoint: string | undefined;
 }
 
 export interface ClientStart extends ClientOrder {
   readonly config: Config;
   readonly random: Random;
-  /** Of `process.hrtime`: no operation is begun after it. */
+  /** No operation starts after this `process.hrtime` value. */
   readonly untilNs: bigint;
   /** Resolves when the next operation may begin. */
   readonly rateLimit: () => Promise<void>;
   readonly record: (operation: Timed) => void;
 }
 
-/** Of this process. */
+/** Parses this process's startup argument. */
 export function clientStart(): ClientStart {
   const order = JSON.parse(process.argv[2]!) as ClientOrder;
   const { configPath: path, seed, client, seconds, rate } = order;
@@ -40,7 +40,7 @@ export function clientStart(): ClientStart {
   };
 }
 
-/** All clients have the same beat, so that their operations meet, however few they are. */
+/** Waits for a tick shared by all clients, so that operations overlap even at low rates. */
 function nextBeat(everyMs: number): Promise<void> {
   const nowMs = Number(process.hrtime.bigint()) / 1e6;
   return sleep(Math.ceil(everyMs - (nowMs % everyMs)));

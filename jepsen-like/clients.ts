@@ -10,13 +10,13 @@ import { build } from "esbuild";
 import type { ClientOrder } from "./client-start.ts";
 import { decodeOperation, type Timed } from "./history.ts";
 
-/** A client that goes on for longer after its time hangs. */
+/** A client that overruns its end time by this much is considered hung. */
 const longestEndMs = 300_000;
 const places = resolve(import.meta.dirname, "../dist/fault-clients");
 
 /**
- * Puts a program beside this file, with all its modules but native ones, into one file that Node runs as it is: several start at a time, and
- * each would take seconds to read the sources.
+ * Bundles a program in this directory, except for native modules. Loading the sources would take
+ * each client seconds.
  */
 async function compile(program: string): Promise<string> {
   const { outputFiles } = await build({
@@ -29,7 +29,7 @@ async function compile(program: string): Promise<string> {
   });
   await mkdir(places, { recursive: true });
   const path = join(places, `${basename(program, ".ts")}.mjs`);
-  // Another run may be starting its own.
+  // A concurrent run may be loading the bundle.
   const own = `${path}.${randomUUID()}`;
   await writeFile(own, outputFiles[0]!.contents);
   await rename(own, path);
@@ -38,7 +38,10 @@ async function compile(program: string): Promise<string> {
 
 const compiled = new Map<string, Promise<string>>();
 
-/** Runs `program`, a file beside this one, to its end; `onFirst` hears of its first operation. @throws Error when it fails */
+/**
+ * Runs `program` from this directory and calls `onFirst` at its first operation.
+ * @throws Error if the program fails
+ */
 export async function runClient<Of extends Timed>(
   program: string,
   order: ClientOrder,
@@ -48,7 +51,7 @@ export async function runClient<Of extends Timed>(
     onFirst,
   }: {
     readonly environment: Readonly<Record<string, string>>;
-    /** What its command line begins with, so that it runs on a host. */
+    /** The command prefix that runs the client on its host. */
     readonly command: readonly string[];
     readonly onFirst: () => void;
   },

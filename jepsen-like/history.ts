@@ -1,6 +1,6 @@
 /**
- * What the clients of a run did and saw, one operation per line. Times are of one monotonic clock of the machine
- * (CLOCK_MONOTONIC is shared by its processes), so that they can be compared between clients.
+ * The history of client operations, stored one per line. Times come from CLOCK_MONOTONIC, so they
+ * are comparable across processes.
  */
 import { createWriteStream } from "node:fs";
 import { pipeline } from "node:stream/promises";
@@ -17,7 +17,10 @@ export interface Operation<Input = unknown, Output = unknown> extends Timed {
 }
 
 export type Result<Output> =
-  /** `position`: the log position that a write took, or (applied index + 1) × 1,024 − 1 of a read: after all of that entry. */
+  /**
+   * `position` is a write's log position. For a read it is (applied index + 1) × 1,024 − 1, which
+   * follows every write in that entry.
+   */
   { readonly kind: "ok"; readonly output: Output; readonly position: number } | Failure;
 
 export type Failure =
@@ -26,19 +29,19 @@ export type Failure =
   /** May have taken effect, then or later. */
   | { readonly kind: "unknown"; readonly code: string };
 
-/** What no correct system could have answered. */
+/** A result that no correct system could have returned. */
 export interface Violation<Of extends Timed = Operation> {
   readonly explanation: string;
-  /** First the one by which it shows, then what it contradicts. */
+  /** The offending operation, followed by those that it contradicts. */
   readonly operations: readonly Of[];
 }
 
-/** For people: the explanation, and an operation in each line below. */
+/** Formats the explanation, followed by one line per operation. */
 export function linesOf({ explanation, operations }: Violation<Timed>): string[] {
   return [explanation, ...operations.map((operation) => `  ${encodeLine(operation)}`)];
 }
 
-/** In the order in which the keys come first. */
+/** Groups values by key, in order of first appearance. */
 export function groupBy<Key, Of>(all: Iterable<Of>, keyOf: (each: Of) => Key): Map<Key, Of[]> {
   const groups = new Map<Key, Of[]>();
   for (const each of all) {
@@ -50,7 +53,7 @@ export function groupBy<Key, Of>(all: Iterable<Of>, keyOf: (each: Of) => Key): M
   return groups;
 }
 
-/** A line of a history file, or of what else a run is to remember. */
+/** Encodes a value as one line of a history or similar file. */
 export function encodeLine(value: object): string {
   return JSON.stringify(value, (_key, each: unknown) =>
     typeof each === "bigint" ? String(each) : each,
@@ -58,14 +61,14 @@ export function encodeLine(value: object): string {
 }
 
 export async function writeLines(path: string, values: readonly object[]): Promise<void> {
-  // A long history is longer than a string may be.
+  // A long history exceeds the maximum string length.
   const lines = function* () {
     for (const value of values) yield `${encodeLine(value)}\n`;
   };
   await pipeline(lines, createWriteStream(path));
 }
 
-/** An operation as it was encoded, with all that it had besides. */
+/** Decodes an operation, including its workload-specific fields. */
 export function decodeOperation(line: string): Timed {
   const raw = JSON.parse(line) as {
     readonly client: number;

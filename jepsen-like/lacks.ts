@@ -1,7 +1,10 @@
-/** What a run does without. */
+/** Detects facilities that are unavailable to a run. */
 import { type Need, switchedOff } from "../scripts/tests/needs.ts";
 
-/** Whether it was switched off by name; hosts are there only in namespaces that were made for them (scripts/jepsen.sh). */
+/**
+ * Returns whether a facility is disabled. Hosts also require the namespaces that scripts/jepsen.sh
+ * creates.
+ */
 export function lacks(need: Need): boolean {
   if (need === "netns") return process.env["WEIR_JEPSEN_HOSTS"] !== "1";
   return switchedOff(process.env["WEIR_TEST_WITHOUT"]).includes(need);

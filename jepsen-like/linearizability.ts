@@ -1,42 +1,41 @@
 /**
- * Linearizability from the outside: whether there is any order of the operations, each at one moment between its call and its
- * return, that explains all answers. It believes nobody, the server's log positions neither, and pays for it with a search; so
- * it is for histories of objects that are used for a short while.
+ * A black-box linearizability checker. It searches for an order, with each operation between its
+ * call and return, that explains all responses. It does not trust the server's log positions. The
+ * search is expensive, so it suits only short histories.
  *
- * Source: G. Lowe, Testing for linearizability (2017): the search of Wing and Gong, which does not look twice at a set of
- * operations that was done with the same outcome.
+ * Source: G. Lowe, Testing for linearizability (2017): the Wing and Gong search with memoization.
  */
 import type { Operation } from "./history.ts";
 
-/** What an object does when one uses it alone. Pure; states are values that are not changed. */
+/** An object's sequential specification. Functions are pure and states are immutable. */
 export interface Specification<State, Input, Output> {
   readonly initial: State;
   /**
-   * The state behind an operation; undefined where it cannot be answered so in this state. An `output` of undefined was heard
-   * by nobody: any will do.
+   * Returns the next state, or undefined if the output is impossible in this state. An undefined
+   * `output` is unknown and matches anything.
    */
   readonly step: (state: State, input: Input, output: Output | undefined) => State | undefined;
-  /** Equal for equal states alone. */
+  /** Returns a key that uniquely identifies the state. */
   readonly keyOf: (state: State) => string;
 }
 
 export interface Inexplicable<Input, Output> {
   /** `undecided`: there were too many orders to try. */
   readonly kind: "none" | "undecided";
-  /** What the attempt that came furthest could not get past. */
+  /** The operation at which the longest attempt failed. */
   readonly operation: Operation<Input, Output>;
-  /** What that attempt had done before, in its order. */
+  /** The operations that this attempt had linearized, in order. */
   readonly before: readonly Operation<Input, Output>[];
 }
 
-/** Steps of one search, some seconds. */
+/** Limits a search to a few seconds. */
 const maxSteps = 3_000_000;
 
-/** A call or a return, in a list by time from which operations are taken out that are done. */
+/** A call or return in a time-ordered list. Linearized operations are unlinked from it. */
 interface Moment<Input, Output> {
   readonly operation: Operation<Input, Output>;
   readonly bit: bigint;
-  /** Of a call: absent when nobody heard an answer, and it may take effect at any time from then on, or never. */
+  /** A call's return. Absent if the outcome is unknown: it may take effect later or never. */
   readonly returned: Moment<Input, Output> | undefined;
   readonly isCall: boolean;
   before: Moment<Input, Output> | undefined;
@@ -62,12 +61,12 @@ export function checkLinearizable<State, Input, Output>(
   let answersLeft = history.filter(({ result }) => result.kind === "ok").length;
   let moment = head.next;
   for (let steps = 0; answersLeft > 0; steps++) {
-    // What has not returned is all in front of the last return.
+    // All pending calls precede the last return.
     const { operation, isCall, bit, returned } = moment!;
     if (isCall) {
       const { result } = operation;
       const after = step(state, operation.input, result.kind === "ok" ? result.output : undefined);
-      // One that nobody heard of is done only where that makes a difference.
+      // Linearize an operation with an unknown outcome only if it changes the state.
       const isOfUse =
         after !== undefined && (returned !== undefined || keyOf(after) !== keyOf(state));
       const key = isOfUse ? `${(set | bit).toString(36)} ${keyOf(after)}` : "";
@@ -82,7 +81,7 @@ export function checkLinearizable<State, Input, Output>(
       } else moment = moment!.next;
       continue;
     }
-    // It has returned, and could not be done: something before it has to be done otherwise.
+    // The operation returned before it could be linearized, so backtrack.
     if (furthest === undefined || done.length > furthest.before.length) {
       furthest = { operation, before: done.map(({ call }) => call.operation) };
     }
@@ -99,7 +98,7 @@ export function checkLinearizable<State, Input, Output>(
   return undefined;
 }
 
-/** Calls and returns by time, behind a head that is none; what failed for certain is left out. */
+/** Builds the time-ordered list behind a sentinel head, omitting definite failures. */
 function momentsOf<Input, Output>(
   history: readonly Operation<Input, Output>[],
 ): Pick<Moment<Input, Output>, "next"> {
@@ -111,7 +110,7 @@ function momentsOf<Input, Output>(
       if (operation.result.kind === "unknown") return [{ ...returned, isCall: true }];
       return [{ ...common, returned, isCall: true }, returned];
     })
-    // At the same time calls come first: that allows more.
+    // Calls come first on ties, which permits more orders.
     .toSorted((a, b) => Number(timeOf(a) - timeOf(b)) || Number(b.isCall) - Number(a.isCall));
   const head: Moment<Input, Output> = { ...moments[0]!, before: undefined };
   let last = head;
@@ -135,7 +134,7 @@ function takeOut(call: Moment<unknown, unknown>): void {
   }
 }
 
-/** In the opposite order of taking them out. */
+/** Relinks an operation. Must be called in reverse order of removal. */
 function putBack(call: Moment<unknown, unknown>): void {
   for (const moment of [call.returned, call]) {
     if (moment === undefined) continue;

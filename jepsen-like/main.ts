@@ -29,7 +29,7 @@ if (isMatrix) {
   process.stdout.write(`\n${tableOf(await Promise.all(rows))}`);
 }
 
-/** Whether it was good. */
+/** Runs a workload in this process and returns whether it passed. */
 async function runHere(run: PlannedRun): Promise<boolean> {
   const { workload, seed, directory } = run;
   await rm(directory, { recursive: true, force: true });
@@ -47,12 +47,15 @@ async function runHere(run: PlannedRun): Promise<boolean> {
     process.stdout.write(`✓ ${workload}: ${summary}; seed ${seed}\n`);
     return true;
   } catch (error) {
-    // The others are worth their time all the same.
+    // Continue with the remaining runs.
     return fail(`it came to no end: ${(error as Error).message}`);
   }
 }
 
-/** The same in a process and a network of its own: hosts have the same names in all runs, and a checker holds up its process. */
+/**
+ * Runs a workload in its own process and network, because all runs use the same host names and
+ * checkers block the event loop.
+ */
 async function runApart(run: PlannedRun): Promise<boolean> {
   const [program, ...args] = [
     ...(lacks("netns") ? ["setpriv", "--pdeathsig", "KILL"] : ["sh", "scripts/in-namespaces.sh"]),

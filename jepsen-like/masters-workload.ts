@@ -1,4 +1,7 @@
-/** What clients do that have a session with the masters, and how that is judged. Each client is a process of its own (client-process.ts). */
+/**
+ * The interface and shared code of workloads whose clients have a session with the masters. Each
+ * client is a separate process (client-process.ts).
+ */
 import type { Session } from "../src/client/session.ts";
 import { type ErrorCode, hasCode, knownCode, WeirError } from "../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
@@ -13,27 +16,27 @@ import type { Operation, Result, Violation } from "./history.ts";
 import type { Setup } from "./world.ts";
 
 export interface MastersWorkload<Input, Output> {
-  /** How long a run takes, unless told otherwise. */
+  /** Default duration of a run. */
   readonly seconds: number;
   /** Default: 5. */
   readonly clients?: number;
-  /** Those under which its promises hold. Default: all that lose no data. */
+  /** Faults that the workload must tolerate. Default: all that lose no data. */
   readonly faults?: readonly FaultKind[];
   readonly setup?: Setup;
-  /** Whether an answer to it shows that the cluster is available. */
+  /** Whether success of the operation shows that the cluster is available. */
   readonly isWrite: (input: Input) => boolean;
-  /** Before the clients and the faults begin. */
+  /** Runs before the clients and faults start. */
   readonly prepare?: (options: ClientOptions<Input, Output>) => Promise<void>;
-  /** What a client does, until `untilNs`. */
+  /** Runs one client until `untilNs`. */
   readonly run: (options: ClientOptions<Input, Output>) => Promise<void>;
-  /** After the faults: reads everything, by which unknown outcomes are settled and losses show. */
+  /** Reads everything after healing, to resolve unknown outcomes and detect losses. */
   readonly lastLook: (
     options: ClientOptions<Input, Output>,
     history: readonly Operation<Input, Output>[],
   ) => Promise<void>;
-  /** What the line of the result says besides. */
+  /** Returns extra text for the result line. */
   readonly remark?: (options: ClientOptions<Input, Output>) => Promise<string>;
-  /** None when all is well. */
+  /** Returns the violations in a history. */
   readonly judge: (history: readonly Operation<Input, Output>[]) => Violation[];
 }
 
@@ -43,7 +46,7 @@ export interface ClientOptions<Input, Output> extends Omit<ClientStart, "record"
   readonly record: (operation: Operation<Input, Output>) => void;
 }
 
-/** What an operation is answered that has an answer. */
+/** The result of a completed operation. */
 export type Answer<Output> = Extract<Result<Output>, { kind: "ok" }>;
 
 /** Does one operation and records it. */
@@ -66,13 +69,16 @@ export async function perform<Input, Output>(
   return result;
 }
 
-/** An answer too: the rules of the namespace did not allow it. */
+/** A valid response: the namespace rules rejected the operation. */
 export interface Refused {
   readonly kind: "refused";
   readonly code: string;
 }
 
-/** Makes an answer of a failure that has one of `codes`. All other failures say that it was not done, or nothing. */
+/**
+ * Converts errors with one of `codes` to a `Refused` response. Other errors remain failed or
+ * unknown outcomes.
+ */
 export async function orRefused<Output>(
   codes: readonly ErrorCode[],
   answered: () => Promise<Answer<Output>>,
@@ -85,7 +91,7 @@ export async function orRefused<Output>(
   }
 }
 
-/** What a command does alone. @throws WeirError with what it was refused for */
+/** Executes one command. @throws WeirError if it is rejected */
 export async function execute(
   session: Session,
   command: ClientCommand,
@@ -93,7 +99,10 @@ export async function execute(
   return executeAll(session, [command]);
 }
 
-/** All or none of them; with the status that the first answers. @throws WeirError with what one was refused for */
+/**
+ * Executes commands atomically and returns the first one's status.
+ * @throws WeirError if any command is rejected
+ */
 export async function executeAll(
   session: Session,
   commands: readonly ClientCommand[],
@@ -109,22 +118,22 @@ export async function executeAll(
   return { position, status: first?.ok === true ? first.status : undefined };
 }
 
-/** What masters answer, or do not, while something is wrong with them: nobody can say then. */
+/** Error codes that are expected while the masters are unavailable. */
 export const outOfOrder: readonly ErrorCode[] = [
   ...(["Unavailable", "DeadlineExceeded", "SessionExpired", "Busy", "DiskFull"] as const),
 ];
 
 const readDeadlineMs = 10_000;
-/** Of who asks one master alone. */
+/** Timeout for a request to one specific master. */
 const oneDeadlineMs = 150;
 
-/** How a client reads: half of them from any master, for followers must answer as the leader does. */
+/** Returns read options. Half of the clients read from any master, to test follower reads. */
 export function readFrom({ client }: { readonly client: number }): CallOptions {
   const from = client % 2 === 0 ? "leader" : "any";
   return { deadlineMs: readDeadlineMs, idempotent: true, from };
 }
 
-/** Asks one master after the other, whoever leads, and waits for none of them long. */
+/** Calls the masters in turn, leader or not, with a short timeout. */
 export function callOne<Q, S>(
   { masters, random }: Pick<ClientOptions<unknown, unknown>, "masters" | "random">,
   method: Method<Q, S>,
@@ -134,7 +143,7 @@ export function callOne<Q, S>(
   return one.call(method, request, { deadlineMs: oneDeadlineMs });
 }
 
-/** A directory below the root, made by whoever comes first; undefined while nobody can say. */
+/** Finds or creates a directory under the root. Returns undefined during an outage. */
 export async function directoryOf(
   { session, masters }: Pick<ClientOptions<unknown, unknown>, "session" | "masters">,
   name: string,

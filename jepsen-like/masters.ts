@@ -1,14 +1,14 @@
-/** What a run asks the masters themselves. */
+/** The harness's direct queries to the masters. */
 import type { RpcClient } from "../src/rpc/transport/client.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../test/support/eventually.ts";
 import { damageIn } from "../test/support/fsck.ts";
 
-/** With masters that have just come back, on a busy machine. */
+/** Allows for freshly restarted masters on a busy machine. */
 const attemptTimeoutMs = 60_000;
 
-/** Name of the present leader, as the first master has it that answers. */
+/** Returns the leader's name according to the first master that responds. */
 export async function leaderOf(masters: MasterConnection): Promise<string | undefined> {
   for (const master of masters.each) {
     const status = await master
@@ -20,9 +20,9 @@ export async function leaderOf(masters: MasterConnection): Promise<string | unde
 }
 
 /**
- * What is wrong with the states of the masters, in lines, once they have caught up with each other. Copies that nothing names any more
- * are nothing wrong: they wait for their sweep.
- * @throws Error when they take no write, or do not catch up
+ * Waits for the masters to catch up and returns any inconsistencies in their state. Orphaned
+ * replicas are ignored, since they await garbage collection.
+ * @throws Error if the masters accept no write or do not catch up
  */
 export async function wrongStates(
   masters: MasterConnection,
@@ -31,13 +31,13 @@ export async function wrongStates(
   const patiently = { deadlineMs: attemptTimeoutMs, idempotent: true };
   await masters.call(masterApi.openSession, { clientName: "jepsen-last" }, patiently);
   const diverging = await divergence(masters);
-  // Workers that were away may still be telling what they have.
+  // Returning workers may still be reporting their replicas.
   const backMs = performance.now() + attemptTimeoutMs / 2;
   const findingsOf = async (master: RpcClient) => {
     const found = await damageIn(master, mayLose ? ["lost", "orphan"] : ["orphan"]);
     return (performance.now() > backMs || found.every(({ check }) => check !== "lost")) && found;
   };
-  // On a busy machine a master may be given up in the middle of its answer.
+  // On a busy machine a request may time out in mid-response.
   const findings = await Promise.all(
     masters.each.map((master) =>
       eventually("a master to look through its state", () => findingsOf(master), attemptTimeoutMs),

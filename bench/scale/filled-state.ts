@@ -1,6 +1,6 @@
 /**
- * Fills the state of a master that is stopped: the commands that make the files are applied by the state machine itself, without
- * a client, consensus and fsync for each. The state is what it would be, row for row, and the journal begins right behind it.
+ * Fills a stopped master's metastore by applying create commands directly to the state machine. The
+ * rows are the same as with real clients, and the journal resumes at the next index.
  */
 import { join } from "node:path";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -15,18 +15,18 @@ import type { Index, Term } from "../../src/raft/types.ts";
 import type { Command } from "../../src/rpc/protocol/commands.ts";
 import { createCommand, requestOf } from "../../test/master/state/machine-fixture.ts";
 
-/** As many as clients get into one. */
+/** Matches the batching that real clients achieve. */
 const commandsPerEntry = 128;
 
 export interface Filling {
-  /** Of the master; it has bootstrapped its cluster alone. */
+  /** Data directory of a master that has bootstrapped a single-member cluster. */
   readonly dataDir: string;
   readonly files: number;
   readonly filesPerDirectory: number;
   readonly nameOf: (file: number) => string;
 }
 
-/** Makes the files below the root, so many to a directory; resolves with the directories in their order. */
+/** Creates the files in directories under the root and returns those directories in order. */
 export async function fillState(filling: Filling): Promise<InodeId[]> {
   const { dataDir, files, filesPerDirectory, nameOf } = filling;
   const shared = { clock: systemClock, logger: silentLogger };
@@ -43,7 +43,7 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
       return result.status?.inode;
     });
   };
-  // What the leader does with its first turns: it may have been stopped before.
+  // Do the leader's initial work, in case it was stopped before doing so.
   const listedAtIndex = metastore.appliedIndex;
   await apply([
     { kind: "loadPage", directory: rootInodeId, entries: [], listedAtIndex, last: true },
@@ -63,7 +63,7 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
         Array.from({ length: count }, (_, i) => make(directory!, nameOf(first + i), "file")),
       );
       made += count;
-      // The disk gets its turn.
+      // Yield so that disk writes can progress.
       if (made % (50 * commandsPerEntry) < commandsPerEntry) await new Promise(setImmediate);
     }
   }

@@ -10,12 +10,12 @@ import { memoryOf } from "../process-figures.ts";
 import { loadUntil, startMs } from "./load.ts";
 import { type Cost, forgottenMs, type Meter } from "./meter.ts";
 
-/** Until a new member has all files, which it gets beside commands. */
+/** Timeout for a new member to catch up under load. */
 const joinMs = 3_600_000;
-/** For so long creates are measured without a snapshot: LevelDB has to make good what it puts off in the first seconds. */
+/** Duration of the baseline. It must be long enough to include LevelDB's deferred compaction. */
 const aloneMs = 30_000;
 
-/** What a new member cost the leader, and its own pauses. */
+/** The leader's cost of adding a member, and the new member's pauses. */
 type Joined = Cost & { readonly restoring: Longest };
 
 export class Joins {
@@ -29,7 +29,7 @@ export class Joins {
     this.#meter = meter;
   }
 
-  /** A new member gets a snapshot while files are made: their rate meanwhile, over that without. */
+  /** Measures the create rate during a snapshot transfer, relative to the baseline. */
   async besideCreates(session: TestSession): Promise<void> {
     const rateOf = async (during: () => Promise<unknown>): Promise<number> => {
       const end = { until: false };
@@ -78,7 +78,7 @@ export class Joins {
     this.#meter.row("snapshot-create-drift", after / alone, "×", drift);
   }
 
-  /** A snapshot is of no use to the last master unless the log behind it is still there. */
+  /** Waits for the new master to catch up, which requires the log after its snapshot. */
   async #catchUp(name: string): Promise<void> {
     const begin = performance.now();
     const { commitIndex } = await this.#members();
@@ -89,7 +89,7 @@ export class Joins {
     this.#meter.row("snapshots", log.split("snapshot installed").length - 1, "snapshots", how);
   }
 
-  /** A new member gets a snapshot while nothing else is done, and leaves again: what snapshot and restore cost by themselves. */
+  /** Measures snapshot and restore on an idle cluster, then removes the new member. */
   async atRest(): Promise<void> {
     const name = "master-passing";
     await this.#startLearner(name);
@@ -101,7 +101,7 @@ export class Joins {
     await this.#remove(name);
   }
 
-  /** Of the master that was started last. */
+  /** Removes the most recently started master. */
   async #remove(name: string): Promise<void> {
     const options = { deadlineMs: startMs, idempotent: false };
     await this.#connection.call(masterApi.removeMember, { name }, options);
@@ -113,7 +113,7 @@ export class Joins {
     await this.#cluster.startEmpty(name);
   }
 
-  /** Adds the master that was started last, and waits until it has all that is there now. */
+  /** Adds the most recently started master and waits until it has the current state. */
   async #add(name: string): Promise<Joined> {
     const { host, raftPort, rpcPort } = this.#cluster.configs.at(-1)!;
     const toNew = this.#cluster.connect();

@@ -1,4 +1,4 @@
-/** The clients of `scale`: they speak the RPC alone, and make files in batches. */
+/** Clients for `scale`, which create files in batches over raw RPC. */
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
 import { unwrap } from "../../src/rpc/protocol/command-result.ts";
@@ -10,14 +10,14 @@ export const batchSize = 64;
 /** Batches that are in flight. */
 export const lanes = 16;
 export const filesPerDirectory = 1000;
-/** Until a master with all files serves: so long a client waits for it. */
+/** How long a client waits for a fully populated master to start. */
 export const startMs = 600_000;
-/** Of what is made by the million: no store is to get it. */
+/** Keeps the millions of files out of the UFS. */
 const writeType = "MUST_CACHE";
 
 /**
- * Creates until they are told to end, in directories as narrow as the others: in a single one a load of minutes would be other work
- * than one of seconds.
+ * Creates files until stopped. Directory size is fixed, so that the cost per create does not depend
+ * on the duration.
  */
 export async function loadUntil(session: TestSession, end: { until: boolean }): Promise<number> {
   const top = await directory(session, `load${String(performance.now())}`);
@@ -49,7 +49,7 @@ export function keep(session: TestSession): NodeJS.Timeout {
         { session: session.id },
         { deadlineMs: 30_000, idempotent: true },
       )
-      // While no master runs; each create keeps the session too.
+      // This fails while no master runs. Creates also keep the session alive.
       .catch(() => undefined);
   }, 5000);
 }
@@ -64,7 +64,7 @@ export function create(parent: InodeId, name: string): ClientCommand {
   return { ...createCommand(parent, name), writeType } as ClientCommand;
 }
 
-/** Of twelve characters, as names of people's files are on average. */
+/** Returns a name of twelve characters, a typical length. */
 export function nameOf(file: number): string {
   return `file${String(file).padStart(8, "0")}`;
 }

@@ -1,4 +1,4 @@
-/** What the phases of `scale` cost the leader, and the figures that come of it. */
+/** Measures the leader during each phase of `scale` and collects the figures. */
 import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import { MasterCluster } from "../../test/integration/support/master-cluster.ts";
 import { compare, type Figure, figure, type Peer, shown } from "../figure.ts";
@@ -6,10 +6,10 @@ import type { BenchOptions } from "../main.ts";
 import { type Longest, PauseWatch } from "./pause-watch.ts";
 import { confine, cpuUs, ownProcessors } from "../process-figures.ts";
 
-/** After so long a master does not tell of a pause any more. */
+/** A master stops reporting a pause after this time. */
 export const forgottenMs = 3500;
 
-/** What a phase cost: its length, the leader's CPU time. */
+/** A phase's duration and leader CPU time. */
 export interface Cost extends Longest {
   readonly seconds: number;
   readonly leaderUs: number;
@@ -35,7 +35,7 @@ export class Meter {
     this.#setup = `${which}, ${files.toLocaleString("en-US")} files, fsync`;
   }
 
-  /** Runs `use`, and tells what it cost the leader. */
+  /** Runs `use` and returns its cost to the leader. */
   async during(use: () => Promise<unknown>): Promise<Cost> {
     const place = await this.#cluster.leader(this.#connection);
     const { pid } = this.#cluster.masters[place]!;
@@ -51,7 +51,7 @@ export class Meter {
     return { seconds, leaderUs, ...longest };
   }
 
-  /** Leaves the first processor to one master; resolves with what gives all of them back to everybody. */
+  /** Dedicates the first CPU to one master. Returns a function that undoes this. */
   async #setApart(leader: number): Promise<() => Promise<void>> {
     const all = await ownProcessors();
     const pids = [process.pid, ...this.#cluster.masters.flatMap(({ pid }) => pid ?? [])];
@@ -62,7 +62,7 @@ export class Meter {
   }
 
   longest(name: string, { pauseMs, turnMs, sleeperMs }: Longest, how: string): void {
-    // It sleeps among the clients: of a processor that they have not it tells nothing.
+    // The idle thread shares the clients' CPUs, so it is no baseline for a dedicated CPU.
     const sleeper = { name: "a thread that only sleeps", value: sleeperMs, lowerIsBetter: true };
     this.row(`${name}-pause-max`, pauseMs, "ms", how, this.#isApart ? undefined : sleeper);
     this.row(`${name}-turn-max`, turnMs, "ms", `${how}; without waiting for a processor`);
@@ -71,7 +71,7 @@ export class Meter {
   row(name: string, value: number, unit: string, how: string, peer?: Peer): void {
     const ours = figure("scale", name, value, unit, `${this.#setup}; ${how}`);
     this.rows.push(peer === undefined ? ours : compare(ours, peer));
-    // With many files it takes long, and what was measured is worth something if a later step fails.
+    // Print each result immediately, in case a later step of this long run fails.
     process.stderr.write(`${name}: ${shown(value)} ${unit}\n`);
   }
 }

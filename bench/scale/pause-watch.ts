@@ -1,4 +1,4 @@
-/** The longest pauses of a master's event loop, as it tells of them itself, and those of a thread that does nothing meanwhile. */
+/** Tracks a master's longest event loop pause, with an idle thread as the baseline. */
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
@@ -6,19 +6,19 @@ import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 
 export interface Longest {
-  /** Of the leader's event loop. */
+  /** Longest pause of the leader's event loop. */
   readonly pauseMs: number;
   readonly turnMs: number;
-  /** Of a thread that only sleeps: no program has shorter ones on this machine at this time. */
+  /** Longest pause of an idle thread: the lower bound for any program on this machine. */
   readonly sleeperMs: number;
 }
 
 export const noPauses: Longest = { pauseMs: 0, turnMs: 0, sleeperMs: 0 };
 
-/** So long after a turn a master tells of it. */
+/** Delay before a master reports an event loop iteration. */
 const toldMs = 300;
 
-/** Wakes as often as a master looks; tells by how much it was late at most when it is asked. */
+/** A thread that wakes at the master's sampling interval and reports its longest delay. */
 const sleeper = `
   const { parentPort } = require("node:worker_threads");
   let [longestMs, beforeMs] = [0, performance.now()];
@@ -36,16 +36,16 @@ export function longestOf(phases: readonly Longest[]): Longest {
   };
 }
 
-/** Asks a master every second for its longest pause of the last ones. */
+/** Polls a master every second for its longest recent pause. */
 export class PauseWatch {
   readonly #master: MasterConnection["each"][number];
   readonly #timer: NodeJS.Timeout;
   readonly #sleeper = new Worker(sleeper, { eval: true, execArgv: [] });
   #longest = noPauses;
 
-  /** Resolves when the master looks closely, as it does for who has asked. */
+  /** Resolves once a status request has switched the master to fine-grained sampling. */
   static async start(master: MasterConnection["each"][number]): Promise<PauseWatch> {
-    // What it tells is of the time before.
+    // Discard the first response, which covers the time before the measurement.
     await master.call(masterApi.status, { exact: false }, { deadlineMs: 30_000 });
     await sleep(toldMs);
     return new PauseWatch(master);
@@ -61,7 +61,7 @@ export class PauseWatch {
     const options = { deadlineMs: 30_000 };
     const status = await this.#master
       .call(masterApi.status, { exact: false }, options)
-      // One that does not answer is told of by the calls that are measured.
+      // An unresponsive master shows up in the measured calls.
       .catch(() => undefined);
     const seen = { pauseMs: status?.longestPauseMs ?? 0, turnMs: status?.longestTurnMs ?? 0 };
     this.#longest = longestOf([this.#longest, { ...noPauses, ...seen }]);

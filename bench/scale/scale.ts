@@ -1,17 +1,16 @@
 /**
- * `scale`: what it costs to have many files. Masters as processes of the compiled code, on one machine, journal fsynced by a
- * majority; clients that speak the RPC alone. Files are made in batches, a thousand to a directory, and then as many again
- * as fit (half of all, at most a million) in one wide directory. Then they are looked up and listed, all masters restart
- * after a clean stop and after a SIGKILL under load, the state is checked, trees are changed and removed, and a new member gets a snapshot while
- * files are made.
+ * `scale`: measures the cost of a large namespace, using local master processes (journal fsynced by
+ * a quorum) and raw RPC clients. Files are created in batches, in "narrow" directories of 1,000 and
+ * in one "wide" directory (half of the files, at most a million). Later phases measure lookup,
+ * listing, restart after a clean stop and after SIGKILL under load, fsck, recursive changes and
+ * deletes, and a snapshot transfer under load.
  *
- * With `--filled` one master begins with all files in its state (filled-state.ts), and what is measured is what it weighs, its
- * start, and a new member, first at rest and then beside creates: ten million files take minutes then, not an hour.
+ * `--filled` starts one master with a prefilled metastore (filled-state.ts), which is much faster.
+ * It measures footprint, startup, and adding a member when idle and under load.
  *
- * Pauses are those of the leader's event loop; a turn is a pause without the time in which the leader waited for a
- * processor, as it does where the clients and a new member have to share two with it, or the host of a virtual machine has them.
- * The CPU time per operation is told beside the rates for the same reason. With `--apart` nothing need be taken off: the leader has one
- * processor for all its threads, and everybody else the others. Its pauses are what counts then; rates are those of who is crowded.
+ * A "pause" is a stall of the leader's event loop. A "turn" is a pause minus the time spent waiting
+ * for a CPU. CPU time per operation likewise excludes contention. With `--apart` the leader has a
+ * dedicated CPU, so pauses need no correction, but rates are limited by the remaining CPUs.
  */
 import { rmSync } from "node:fs";
 import { mkdtemp, readdir, stat } from "node:fs/promises";
@@ -55,19 +54,19 @@ import { forgottenMs, Meter } from "./meter.ts";
 
 const defaultFiles = 1_000_000;
 const maxWide = 1_000_000;
-/** So many narrow ones, with a million files, are changed as one tree. */
+/** Narrow directories in the recursively changed tree (one million files). */
 const changedDirectories = 1000;
 /** Lookups that are in flight, and how many are measured. */
 const lookupLanes = 200;
 const lookups = 20_000;
 const pageSize = 500;
-/** Until a master without files serves. */
+/** Startup timeout for an empty master. */
 const firstStartMs = 120_000;
 /** So few entries are retained that a new member has to get a snapshot. */
 const retainedEntries = 100;
-/** For so long it is looked on while a removed tree is reaped. */
+/** How long to observe the background deletion of a tree. */
 const reapedMs = 10_000;
-/** Creates before a measurement: those of the compiler. */
+/** Creates that warm up the JIT compiler. */
 const warmFiles = 4096;
 
 export async function run(options: BenchOptions): Promise<Figure[]> {
@@ -82,7 +81,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   let worker: ControlledProcess | undefined;
   const goOn = onInterruption(() => {
     for (const each of [...cluster.masters, worker, nats]) each?.signal("SIGKILL");
-    // Those that are being killed may still make a file.
+    // Retry, because dying processes may still create files.
     rmSync(directory, { recursive: true, force: true, maxRetries: 10 });
   });
   try {
@@ -94,7 +93,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
       return await new Scale(cluster, connection, options).measureFilled(directories);
     }
     connection = cluster.connect();
-    // Whoever makes directories above has them made below: an operation on a tree waits for a store that is far behind.
+    // Directories need write-back, and recursive operations wait if its backlog is large.
     nats = await startNatsServer();
     worker = workerOf(cluster, nats.url);
     worker.start();
@@ -113,7 +112,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
 async function fill(cluster: MasterCluster, { files = defaultFiles }: BenchOptions) {
   const [master] = cluster.masters;
   const connection = cluster.connect();
-  // It serves sessions once its cluster is made.
+  // A session opens only after the cluster is bootstrapped.
   await TestSession.open(connection);
   connection.close();
   await master!.stop();
@@ -150,9 +149,9 @@ class Scale {
   readonly #files: number;
   readonly #meter: Meter;
   readonly #joins: Joins;
-  /** Of narrow ones, in their order. */
+  /** The narrow directories, in order. */
   readonly #directories: InodeId[] = [];
-  /** Above the first of them. */
+  /** Parent of the first narrow directories. */
   #narrow = 0 as InodeId;
   #wide = 0 as InodeId;
 
@@ -191,7 +190,7 @@ class Scale {
     return this.#meter.rows;
   }
 
-  /** What a master costs that began with all files. */
+  /** Measures a master that started with a prefilled metastore. */
   async measureFilled(directories: readonly InodeId[]): Promise<Figure[]> {
     this.#directories.push(...directories);
     await this.#restart("restart-clean", "SIGTERM", (each) => each.stop());
@@ -230,7 +229,7 @@ class Scale {
     const wide = await this.#meter.during(() =>
       this.#creates(session, this.wide, (i) => create(this.#wide, nameOf(i))),
     );
-    // The last tenth is like the first one, with all others there.
+    // The last tenth repeats the work of the first, in an almost full namespace.
     const last = await this.#meter.during(() => this.#narrowFiles(session, narrow - tenth, narrow));
     const how = `creates of ${String(batchSize)} in a request, ${String(lanes)} outstanding`;
     for (const [name, cost] of [
@@ -294,7 +293,7 @@ class Scale {
     await Promise.all(Array.from({ length: lanes }, lane));
   }
 
-  /** Memory and disk. */
+  /** Measures memory and disk use. */
   async #weigh(): Promise<void> {
     const place = await this.#cluster.leader(this.#connection);
     const { resident, peak } = await memoryOf(this.#cluster.masters[place]!.pid!);
@@ -328,7 +327,7 @@ class Scale {
     this.#meter.row(`${name}-cpu-leader`, cost.leaderUs / lookups, "µs", how);
   }
 
-  /** The wide directory, in pages. */
+  /** Measures a paged listing of the wide directory. */
   async #list(): Promise<void> {
     await sleep(forgottenMs);
     let entries = 0;
@@ -354,7 +353,7 @@ class Scale {
     this.#meter.longest("list", cost, how);
   }
 
-  /** Ends all masters, and measures from their start until one answers a linearizable lookup. */
+  /** Restarts all masters and measures the time to the first linearizable lookup. */
   async #restart(
     name: string,
     how: string,
@@ -374,7 +373,7 @@ class Scale {
     await Promise.all(this.#cluster.masters.map((each) => each.ready(startMs)));
   }
 
-  /** All of the leader's state, as `weir fsck` checks it. */
+  /** Measures `weir fsck` on the leader. */
   async #check(): Promise<void> {
     const leader = this.#connection.each[await this.#cluster.leader(this.#connection)]!;
     const begin = performance.now();
@@ -390,7 +389,7 @@ class Scale {
     );
   }
 
-  /** The first narrow directories get another owner, the wide one is removed; both go on in the background. */
+  /** Measures a background chown of narrow directories and deletion of the wide one. */
   async #changeTrees(session: TestSession): Promise<void> {
     await sleep(forgottenMs);
     const options = { deadlineMs: 60_000, idempotent: true };
@@ -423,7 +422,7 @@ class Scale {
   }
 }
 
-/** Bytes of all files below a directory; one that goes meanwhile counts nothing. */
+/** Returns a tree's size in bytes, ignoring files that are deleted concurrently. */
 async function sizeOf(path: string): Promise<number> {
   let bytes = 0;
   for (const entry of await readdir(path, { withFileTypes: true, recursive: true })) {

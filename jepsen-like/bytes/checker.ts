@@ -1,12 +1,14 @@
 /**
- * Holds what was read against what was written. A file is changed by one client, one change after the other, so that its
- * versions are a line, and so are the files that had a name. A read is of one version of one file:
+ * Checks reads against writes. Each file has one sequential writer, so its versions are totally
+ * ordered, as are the files that have had a given name. A read must return one version of one file:
  *
- * 1. none older than the last change that had returned before its call, nor than what another read had seen before its call,
- *    and none that nobody had begun to write;
- * 2. of the file that has the name, or had it a second ago: others' names may be known for so long. One's own are always true.
+ * 1. The version is no older than any change or read that completed before the read began, and its
+ *    write has started.
+ * 2. The file has the name, or had it within the last second, since other clients' names may be
+ *    cached. A client's own names are always current.
  *
- * A change of unknown outcome adds versions that there may be, until its client has read the file again ("settle").
+ * A change with an unknown outcome adds possible versions until its client rereads the file
+ * ("settle").
  */
 import { type Content, overwritten, resized, sizeOf } from "./content.ts";
 import { difference } from "./difference.ts";
@@ -30,7 +32,7 @@ interface Name {
   /** Undefined: there is no such file. */
   readonly files: Line<File | undefined>;
   owner: number | undefined;
-  /** Of a rename in doubt, the same for both names: whether it took effect, once that is known. */
+  /** Outcome of an uncertain rename, once known. Shared by both names. */
   renamed: { isDone: boolean | undefined } | undefined;
 }
 
@@ -38,7 +40,7 @@ type Change = Exclude<BytesInput, { kind: "read" | "settle" }>;
 
 const nameAgeNs = 1_000_000_000n;
 
-/** What contradicts the writes, at most one for each path; empty when no byte is wrong and no client was stuck. */
+/** Returns wrong reads and stuck operations, at most one violation per path. */
 export function checkBytes(history: readonly BytesOperation[]): BytesViolation[] {
   const names = new Map<string, Name>();
   const violations = new Map<string, BytesViolation>();
@@ -78,7 +80,7 @@ export function checkBytes(history: readonly BytesOperation[]): BytesViolation[]
     if (isPartialFile(reading, history)) continue;
     const found = versionsOf(nameAt(reading.input.path), reading);
     if (found.length === 0) report(reading, explain(nameAt(reading.input.path), reading));
-    // What might be of several files says nothing of any.
+    // A read that matches several files constrains none of them.
     else if (found.length === 1) seen.set(reading, found[0]!);
   }
   return [...violations.values()];
@@ -87,7 +89,7 @@ export function checkBytes(history: readonly BytesOperation[]): BytesViolation[]
 /** Adds the versions that a change makes, in order. */
 function change(nameAt: (path: string) => Name, operation: BytesOperation, input: Change): void {
   const { result, calledNs: sinceNs, returnedNs, client } = operation;
-  // A file is emptied before it is written anew.
+  // An overwrite truncates first, so even a failed one may have an effect.
   if (result.kind === "failed" && input.kind !== "write") return;
   const when = { sinceNs, byNs: result.kind === "ok" ? returnedNs : undefined };
   const name = nameAt(input.path);
@@ -139,7 +141,7 @@ function contentsAfter(
   }
 }
 
-/** Drops the versions that never came to be; answers why the file can be none of them. */
+/** Discards versions that never took effect. Returns an explanation if no version matches. */
 function settle({ files, renamed }: Name, reading: BytesReading): string | undefined {
   if (!files.isInDoubt && files.last?.isInDoubt !== true) return undefined;
   const base = files.certain;
@@ -157,7 +159,7 @@ function settle({ files, renamed }: Name, reading: BytesReading): string | undef
   return undefined;
 }
 
-/** Of each file that the read can be of, what notes that its version was seen. */
+/** Returns a callback for each matching file, which marks the matching version as seen. */
 function versionsOf({ files, owner }: Name, reading: BytesReading): (() => void)[] {
   const { calledNs, returnedNs, client } = reading;
   const named = files.between(client === owner ? calledNs : calledNs - nameAgeNs, returnedNs);
@@ -165,7 +167,7 @@ function versionsOf({ files, owner }: Name, reading: BytesReading): (() => void)
     if (file === undefined) {
       return difference(undefined, reading) === undefined ? [() => undefined] : [];
     }
-    // The oldest that it can be leaves most to later reads.
+    // The oldest matching version constrains later reads the least.
     const version = file.find(
       calledNs,
       returnedNs,

@@ -1,6 +1,6 @@
 /**
- * One client of the "bytes" workload, as a process of its own. The first uses the files of the workers' tiers itself, the third is a
- * program on a mount, the others have all from NATS.
+ * A client process of the "bytes" workload. The first client uses short-circuit I/O, the third uses
+ * a FUSE mount, and the others stream over NATS.
  */
 import { connect } from "../../src/client/sdk.ts";
 import { sleep } from "../../src/lib/clock.ts";
@@ -11,7 +11,7 @@ import type { BytesInput, BytesOperation } from "./operations.ts";
 import { Performer } from "./perform.ts";
 import { localMount, mounts, stuckMs } from "./setup.ts";
 
-/** For a client to have no doubts left when nothing is broken any more, and to end. */
+/** Time allowed after the faults to resolve unknown outcomes and exit. */
 const healingMs = 60_000;
 
 const { client, clients, configPath, mountPoint, random, untilNs, rateLimit, record } =
@@ -31,7 +31,7 @@ while (process.hrtime.bigint() < untilNs) await act(generator.next());
 if (!(await getsAlong())) tellStuck("for an answer, long after all was healed");
 const ended = Promise.resolve(files.close?.()).then(() => true);
 if (!(await Promise.race([ended, sleep(healingMs)]))) tellStuck("for the end of the client");
-// Calls that never returned would keep the process.
+// Stuck calls would keep the process alive.
 process.exit(0);
 
 async function act(input: BytesInput): Promise<boolean> {
@@ -39,12 +39,12 @@ async function act(input: BytesInput): Promise<boolean> {
   const operation = await performer.perform(input);
   generator.learn(input, operation.result);
   record(operation);
-  // As programs do, after what went wrong.
+  // Back off after an error, as a real program would.
   if (operation.result.kind !== "ok") await sleep(100);
   return operation.result.kind === "ok";
 }
 
-/** The faults are over: the client must get along again by itself, whatever it has been through. */
+/** Checks that the client recovers by itself once the faults are healed. */
 async function getsAlong(): Promise<boolean> {
   const healedMs = performance.now() + healingMs;
   while (performance.now() < healedMs) {

@@ -1,11 +1,11 @@
 /**
- * The content of files, known without having it: pieces of noise, each of which no other write has, and of zeros. Client and
- * checker make the same bytes of them.
+ * Describes file content as ranges of zeros and of pseudo-random noise unique to each write. Client
+ * and checker generate the same bytes from a description.
  */
 import { crc32 } from "node:zlib";
 import { seededRandom } from "../../src/lib/clock.ts";
 
-/** Bytes [from, from + length) of the noise with a number; 0 is all zeros. */
+/** Bytes [from, from + length) of a numbered noise stream. Stream 0 is all zeros. */
 export interface Piece {
   readonly noise: number;
   readonly from: number;
@@ -14,10 +14,10 @@ export interface Piece {
 
 export type Content = readonly Piece[];
 
-/** Bytes that have one sum; the blocks' own unit, so that one that is damaged shows alone. */
+/** Bytes per checksum. It matches the block checksum unit, to pinpoint corruption. */
 export const sumUnitBytes = 64 * 1024;
 
-/** A prime: pieces that come to lie in another order, or elsewhere, are other bytes. */
+/** A prime, so that reordered or shifted pieces produce different bytes. */
 const tableBytes = 1_048_583;
 const table = makeTable();
 
@@ -32,7 +32,7 @@ export function sizeOf(content: Content): number {
   return content.reduce((sum, { length }) => sum + length, 0);
 }
 
-/** The bytes [from, to) of a content, fewer where it ends before. */
+/** Returns the range [from, to), clamped to the end of the content. */
 export function sliced(content: Content, from: number, to: number): Content {
   const pieces: Piece[] = [];
   let at = 0;
@@ -45,14 +45,14 @@ export function sliced(content: Content, from: number, to: number): Content {
   return pieces;
 }
 
-/** Cut, or made longer by zeros. */
+/** Truncates the content or extends it with zeros. */
 export function resized(content: Content, size: number): Content {
   const missing = size - sizeOf(content);
   if (missing <= 0) return sliced(content, 0, size);
   return [...content, { noise: 0, from: 0, length: missing }];
 }
 
-/** With `piece` written at `at`; what lies between the end and there is zeros. */
+/** Returns the content with `piece` written at `at`. Any gap is filled with zeros. */
 export function overwritten(content: Content, at: number, piece: Piece): Content {
   if (piece.length === 0) return content;
   const before = resized(content, at);
@@ -64,7 +64,7 @@ export function bytesOf(content: Content): Buffer {
   let at = 0;
   for (const { noise, from, length } of content) {
     const end = at + length;
-    // Each noise begins elsewhere in the table, and goes around in it.
+    // Each noise stream starts at its own offset in the table and wraps around.
     let source = ((Math.imul(noise, 0x9e3779b1) >>> 0) + from) % tableBytes;
     while (noise !== 0 && at < end) {
       at += table.copy(bytes, at, source, Math.min(tableBytes, source + end - at));

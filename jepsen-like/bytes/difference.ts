@@ -1,8 +1,8 @@
-/** What was read, beside what was written. */
+/** Compares a read result with the expected content. */
 import { bytesOf, type Content, sizeOf, sliced, checksumsOf, sumUnitBytes } from "./content.ts";
 import { type BytesReading, wholeFile } from "./operations.ts";
 
-/** How what was read differs from a content (undefined: no file); undefined when it does not. */
+/** Describes the mismatch, if there is one. Undefined content means that no file is expected. */
 export function difference(
   content: Content | undefined,
   { input, result }: BytesReading,

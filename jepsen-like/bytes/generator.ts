@@ -1,6 +1,6 @@
 /**
- * Chooses what a client does next, by its seed and by what it was answered: changes to its own files, whose sizes it knows,
- * and reads of everybody's. What is in doubt is settled before it is changed again.
+ * Chooses a client's next operation from its seed and earlier results. A client changes its own
+ * files and reads everyone's. It resolves an unknown outcome before changing that file again.
  */
 import type { Random } from "../../src/lib/clock.ts";
 import type { Content, Piece } from "./content.ts";
@@ -8,22 +8,22 @@ import { type BytesInput, type BytesResult, wholeFile, type WriteType } from "./
 
 export interface GeneratorOptions {
   readonly random: Random;
-  /** From 0 on, below `clients`. */
+  /** Index in [0, clients). */
   readonly client: number;
   readonly clients: number;
-  /** Each with a directory for each client, as `directoryOf` has it. */
+  /** Each mount has one directory per client (see `directoryOf`). */
   readonly mounts: readonly string[];
-  /** The most that one call writes, or reads of what others write. */
+  /** Maximum size of one write, or of one read of another client's file. */
   readonly callBytes: number;
 }
 
-/** Of the cluster: small, so that files of several blocks cost little. */
+/** Small, so that multi-block files are cheap. */
 export const blockSizeBytes = 512 * 1024;
 
 /** Few, so that names are used again soon. */
 const filesPerDirectory = 8;
 const maxBlocks = 4;
-/** More than is copied at once: a block file that ends in zeros must not lose them on its way. */
+/** Larger than one copy chunk, to check that copying a block file preserves trailing zeros. */
 const maxZeros = 1.5 * 2 ** 20;
 const maxClients = 64;
 
@@ -40,9 +40,9 @@ type Change = Exclude<BytesInput, { kind: "read" | "settle" }>;
 export class BytesGenerator {
   readonly #options: GeneratorOptions;
   readonly #sizes = new Map<string, number>();
-  /** Own paths that may be one thing or another, of a rename the old one first. */
+  /** This client's paths whose state is unknown. For a rename, the source comes first. */
   #doubts: string[] = [];
-  /** Own paths that a call may still change which never returned. */
+  /** This client's paths that a stuck call may still change. */
   readonly #given = new Set<string>();
   #noises = 0;
   /** A file that the next change removes. */
@@ -57,7 +57,7 @@ export class BytesGenerator {
     return this.settling ?? this.#ofTemporary() ?? this.#change();
   }
 
-  /** What is to be done about the first doubt; undefined when it is known what all own files are. */
+  /** The operation that resolves the first unknown outcome, if there is one. */
   get settling(): BytesInput | undefined {
     const [path] = this.#doubts;
     return path === undefined ? undefined : { kind: "settle", path };
@@ -110,8 +110,8 @@ export class BytesGenerator {
   }
 
   /**
-   * Now and then a file is removed while it is on its way to its store. Its name is never used again: the next file there would hide
-   * what has stayed of it.
+   * Occasionally deletes a file during its write-back. The name is never reused, because a new file
+   * would hide leftovers in the UFS.
    */
   #ofTemporary(): Change | undefined {
     const { mounts, client } = this.#options;
@@ -177,7 +177,7 @@ export class BytesGenerator {
   }
 
   #noise(): Piece {
-    // Nobody else writes the same.
+    // Unique across clients.
     const noise = ++this.#noises * maxClients + this.#options.client;
     return { noise, from: 0, length: this.#length() };
   }
@@ -186,7 +186,7 @@ export class BytesGenerator {
     return { noise: 0, from: 0, length: this.#below(Math.min(maxZeros, this.#options.callBytes)) };
   }
 
-  /** Around the borders of what is stored, checked and sent as one, and in between. */
+  /** Picks a length near a block, checksum or chunk boundary, or in between. */
   #length(): number {
     const border = this.#one([
       1,

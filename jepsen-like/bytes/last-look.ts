@@ -1,4 +1,4 @@
-/** What there is when all is healed: as any client sees it, and then in the stores. */
+/** The final reads after healing: first through Weir, then directly from each UFS. */
 import type { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
 import { eventually } from "../../test/support/eventually.ts";
@@ -14,19 +14,19 @@ import { Performer } from "./perform.ts";
 import { stuckMs } from "./setup.ts";
 
 export interface Store {
-  /** Path of what is in it. */
+  /** The UFS's mount path in Weir. */
   readonly mount: string;
-  /** What it has at a path below; undefined: nothing. */
+  /** Reads a file directly from the UFS. Returns undefined if it does not exist. */
   read(path: string): Promise<Uint8Array | undefined>;
 }
 
-/** Until all can be read, and is in its store. */
+/** Timeout for all files to become readable and persisted. */
 const healingMs = 60_000;
 
 export interface LastLook {
-  /** Each file that there is or was, read whole, twice. */
+  /** Two full reads of every path that was ever used. */
   readonly readings: readonly BytesOperation[];
-  /** Why a store does not have all, in lines. */
+  /** Messages that explain why write-back is incomplete. */
   readonly wrong: readonly string[];
 }
 
@@ -51,7 +51,7 @@ export async function lookAtAll(
   for (const path of paths) {
     const read = () => reader.perform({ kind: "read", path, from: 0, length: wholeFile });
     let reading = await read();
-    // Those who were down may still be telling the masters what they have.
+    // Restarted workers may still be reporting their replicas.
     while (reading.result.kind !== "ok" && performance.now() < untilMs) reading = await read();
     readings.push(reading);
   }

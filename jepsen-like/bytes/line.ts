@@ -1,18 +1,18 @@
-/** The versions of something that one client changes, in order, with what is known of when each came to be. */
+/** One version of a single-writer value, with bounds on when it took effect. */
 
 interface Version<T> {
   readonly value: T;
-  /** No read that returned before saw it. */
+  /** A read that returned before this time cannot have seen the version. */
   readonly sinceNs: bigint;
-  /** No read that is called after this sees an older one; undefined while that is in doubt. */
+  /** Reads that start after this time cannot see an older version. Undefined while uncertain. */
   byNs: bigint | undefined;
 }
 
 export class Line<T> {
   readonly #versions: Version<T>[];
-  /** Place of the last version that is certain, while later ones are not. */
+  /** Index of the last certain version, while later ones are uncertain. */
   #base: number | undefined;
-  /** Place of the newest version that a read was of. */
+  /** Index of the newest version that has been read. */
   #seen = 0;
 
   constructor(first: T) {
@@ -31,31 +31,31 @@ export class Line<T> {
     return this.#base !== undefined;
   }
 
-  /** Place of the last version that is certain. */
+  /** Index of the last certain version. */
   get certain(): number {
     return this.#base ?? this.#versions.length - 1;
   }
 
-  /** `byNs` undefined: they are in doubt, which is to be settled before the next change. */
+  /** Adds versions. Without `byNs` they are uncertain and must be settled before the next add. */
   add(values: readonly T[], when: Pick<Version<T>, "sinceNs" | "byNs">): void {
     if (this.isInDoubt) throw new Error("Cannot go on with a history: what is in doubt is changed");
     if (when.byNs === undefined) this.#base = this.#versions.length - 1;
     this.#versions.push(...values.map((value) => ({ value, ...when })));
   }
 
-  /** The version at a place is the present one: later ones never came to be. */
+  /** Makes the version at index `place` current and discards later ones. */
   settle(place: number, byNs: bigint): void {
     this.#versions.length = place + 1;
     this.#versions[place]!.byNs ??= byNs;
     this.#base = undefined;
   }
 
-  /** Place of the newest version from `from` on that fits; -1 when none does. */
+  /** Returns the index of the newest matching version at or after `from`, or -1. */
   findLast(from: number, fits: (value: T, place: number) => boolean): number {
     return this.#versions.findLastIndex(({ value }, i) => i >= from && fits(value, i));
   }
 
-  /** Place of the oldest version that fits and that a read can be of, which was called and returned then; else -1. */
+  /** Returns the index of the oldest matching version visible in the interval, or -1. */
   find(calledNs: bigint, returnedNs: bigint, fits: (value: T) => boolean): number {
     const oldest = Math.max(this.#seen, this.#oldestAt(calledNs));
     return this.#versions.findIndex(
@@ -63,7 +63,7 @@ export class Line<T> {
     );
   }
 
-  /** What it was at any time between. */
+  /** Returns every value that may have been current during the interval. */
   between(fromNs: bigint, toNs: bigint): T[] {
     return this.#versions
       .slice(this.#oldestAt(fromNs))
@@ -71,7 +71,7 @@ export class Line<T> {
       .map(({ value }) => value);
   }
 
-  /** A read that has returned was of the version at a place. */
+  /** Records that a completed read saw the version at index `place`. */
   saw(place: number): void {
     this.#seen = Math.max(this.#seen, place);
   }

@@ -1,4 +1,4 @@
-/** The files of the "bytes" workload as a program has them on a FUSE mount. */
+/** File access through a FUSE mount for the "bytes" workload. */
 import { constants } from "node:fs";
 import { type FileHandle, open, rename, unlink, utimes } from "node:fs/promises";
 import { join } from "node:path";
@@ -9,16 +9,16 @@ const { O_APPEND, O_CREAT, O_DIRECT, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY } = con
 const flagsOf = { r: O_RDONLY, "r+": O_RDWR, a: O_WRONLY | O_APPEND };
 
 const pageBytes = 4096;
-/** What the kernel hands to the mount in one request, however it lies in memory. */
+/** The largest I/O that fits in one FUSE request at any buffer alignment. */
 export const requestBytes = 2 ** 20 - pageBytes;
 
 declare const WebAssembly: { Memory: new (size: { initial: number }) => { buffer: ArrayBuffer } };
-/** A MiB that begins with a page, as no other memory in Node does. */
+/** A 1 MiB buffer. WebAssembly memory is the only page-aligned memory in Node. */
 const pages = Buffer.from(new WebAssembly.Memory({ initial: 16 }).buffer);
 
 /**
- * What `isOwn` is read through the kernel's cache. All else goes past it, in one request for each call: the kernel would cut it into
- * pages, between which a file may change.
+ * Reads the client's own files through the page cache. Other files bypass it, because the kernel
+ * would split a read into pages, between which the file could change.
  */
 export function mountedFiles(mountPoint: string, isOwn: (path: string) => boolean): Files {
   const at = (path: string) => join(mountPoint, path);
@@ -52,7 +52,7 @@ async function openFile(path: string, flags: number): Promise<Handle> {
   };
 }
 
-/** Where the kernel reads the file of a tier by itself, O_DIRECT has the rules of that disk. */
+/** Reads whole pages: with passthrough, O_DIRECT has the alignment rules of the tier's disk. */
 async function readPages(file: FileHandle, target: Uint8Array, offset: number): Promise<number> {
   const before = offset % pageBytes;
   const length = Math.ceil((before + target.length) / pageBytes) * pageBytes;
@@ -60,7 +60,7 @@ async function readPages(file: FileHandle, target: Uint8Array, offset: number): 
   return pages.copy(target, 0, before, bytesRead);
 }
 
-/** An errno does not say whether the call has had its effect. */
+/** Converts errors. An errno does not reveal whether the call took effect. */
 async function told<T>(call: Promise<T>): Promise<T> {
   try {
     return await call;

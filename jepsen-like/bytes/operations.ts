@@ -1,12 +1,12 @@
-/** What the clients of the "bytes" workload do, and what they are answered. */
+/** Operations and results of the "bytes" workload. */
 import type { Failure, Timed } from "../history.ts";
 import type { Content, Piece } from "./content.ts";
 
 export type WriteType = "MUST_CACHE" | "ASYNC_THROUGH" | "CACHE_THROUGH" | "THROUGH";
 
-/** A file is changed by the client whose it is, and by nobody else; it is read by all. */
+/** Only a file's owner changes it. Every client reads it. */
 export type BytesInput =
-  /** The whole file anew, piece by piece. The write type is that of a file that is made by it. */
+  /** Rewrites the whole file in pieces. The write type applies if this creates the file. */
   | {
       readonly kind: "write";
       readonly path: string;
@@ -26,8 +26,8 @@ export type BytesInput =
   /** Bytes [from, from + length), fewer at the end of the file. */
   | { readonly kind: "read"; readonly path: string; readonly from: number; readonly length: number }
   /**
-   * By the one whose file it is, after a change whose outcome is unknown: first a change to something else, after which the
-   * session's older ones can take effect no more, then the whole file is read.
+   * Resolves an unknown outcome. The owner first makes an unrelated change, which fences the
+   * session's older requests, and then reads the whole file.
    */
   | { readonly kind: "settle"; readonly path: string };
 
@@ -40,7 +40,7 @@ export type BytesOutput =
 export type BytesResult =
   | { readonly kind: "ok"; readonly output: BytesOutput }
   | Failure
-  /** It had no answer long after its deadline; `waitedFor` is the call. It may take effect, then or later. */
+  /** The call `waitedFor` was still pending long after its deadline. It may yet take effect. */
   | { readonly kind: "stuck"; readonly waitedFor: string };
 
 export interface BytesOperation extends Timed {
@@ -48,7 +48,7 @@ export interface BytesOperation extends Timed {
   readonly result: BytesResult;
 }
 
-/** A read that was answered. */
+/** A read that completed. */
 export type BytesReading = BytesOperation & {
   readonly input: Extract<BytesInput, { kind: "read" | "settle" }>;
   readonly result: { readonly kind: "ok" };
@@ -62,7 +62,7 @@ export function isReading(operation: BytesOperation): operation is BytesReading 
 /** Longer than any file. */
 export const wholeFile = 2 ** 30;
 
-/** The client that reads all files when everything is healed: it must be answered. */
+/** The client that reads all files after healing. Its reads must succeed. */
 export const lastReader = -1;
-/** Reads what the stores have then, past the cluster. */
+/** The client that then reads directly from each UFS. */
 export const storeReader = -2;

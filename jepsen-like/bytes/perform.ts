@@ -1,4 +1,4 @@
-/** Does the operations of the "bytes" workload, through the public interface, and says what came of them. */
+/** Executes "bytes" operations through the public API and returns their results. */
 import { WeirError } from "../../src/client/sdk.ts";
 import { bytesOf, type Content, checksumsOf } from "./content.ts";
 import { isOwnedBy } from "./generator.ts";
@@ -11,7 +11,7 @@ import {
   type WriteType,
 } from "./operations.ts";
 
-/** What is used of the SDK, and what a mount does as well. All failures are a `WeirError`. */
+/** The subset of the SDK that a mount can also provide. Every failure is a `WeirError`. */
 export interface Files {
   touch(path: string): Promise<void>;
   rename(from: string, to: string): Promise<void>;
@@ -35,20 +35,20 @@ export interface Handle {
 export interface PerformerOptions {
   readonly files: Files;
   readonly client: number;
-  /** A directory that the client may touch, so as to change something. */
+  /** A directory that the client touches when it needs a dummy change. */
   readonly own: string;
-  /** Longest time of one call to the interface; who waits longer is stuck. */
+  /** A call that takes longer than this counts as stuck. */
   readonly stuckMs: number;
 }
 
 const chunkBytes = 2 ** 20;
-/** More than any file of a run has. */
+/** Larger than any file in a run. */
 const targetBytes = 24 * 2 ** 20;
 
-/** A client that does one operation after the other. It may go on when one is stuck, but not with the same file. */
+/** Runs operations sequentially. After a stuck one it may continue with other files. */
 export class Performer {
   readonly #options: PerformerOptions;
-  /** Takes what is read. */
+  /** The read buffer. */
   #target = Buffer.allocUnsafeSlow(targetBytes);
 
   constructor(options: PerformerOptions) {
@@ -61,7 +61,7 @@ export class Performer {
     const calledNs = process.hrtime.bigint();
     const result = await Promise.race([this.#answer(input, call), call.stuck]);
     call.end();
-    // What never returned may still fill it.
+    // The stuck call may still write to the old buffer.
     if (result.kind === "stuck") this.#target = Buffer.allocUnsafeSlow(targetBytes);
     return { client, input, calledNs, returnedNs: process.hrtime.bigint(), result };
   }
@@ -127,7 +127,7 @@ export class Performer {
     await call.to("closing", () => handle.close());
   }
 
-  /** A file that others may change meanwhile is read in one call, since what is read in several may be of several versions. */
+  /** Reads another client's file in a single call, because several could see different versions. */
   async #read(
     { path, from, length, isOwn }: { path: string; from: number; length: number; isOwn: boolean },
     call: Call,
@@ -146,7 +146,7 @@ export class Performer {
         const part = wanted.subarray(done, isOwn ? done + chunkBytes : undefined);
         const got = await call.to("reading", () => handle.readInto(part, from + done));
         done += got;
-        // The kernel's cache gives what it has got before an error, and the error to the next call.
+        // The page cache returns a short read before an error, and the error on the next call.
         if (!isOwn || got === 0 || done === wanted.length) break;
       }
     } finally {
@@ -156,7 +156,7 @@ export class Performer {
   }
 }
 
-/** What an operation is waiting for at the moment. */
+/** Tracks the call that an operation is waiting for. */
 class Call {
   readonly stuck: Promise<BytesResult>;
   readonly #stuckMs: number;

@@ -1,6 +1,6 @@
 /**
- * One run of the "bytes" workload: clients write and read files whose every byte is known, while workers, masters, NATS and a
- * store fail. When all is healed every file is read, by the cluster and then in its store.
+ * Runs the "bytes" workload: clients write and read known content while workers, masters, NATS and
+ * a UFS fail. After healing, every file is read through Weir and from its UFS.
  */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -69,7 +69,7 @@ async function mountStores({ bucket, cluster }: World, client: WeirClient): Prom
   const local = { mount: localMount, read };
   if (bucket === undefined) return [local];
   const { uri, options } = bucket;
-  // On a busy machine all workers may just have been taken for lost.
+  // Retry, because on a busy machine all workers may briefly be declared lost.
   const add = () => client.mounts.add(bucketMount, uri, { options }).then(() => true);
   await eventually("the bucket to be mounted", add);
   return [local, { mount: bucketMount, read: bucket.read }];

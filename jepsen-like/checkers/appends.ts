@@ -1,4 +1,4 @@
-/** Whether any order explains what transactions appended to lists and read of them, and the name of what is wrong if none does. */
+/** Checks list-append transactions for strict serializability and classifies anomalies. */
 import { cyclesIn, nameOf } from "./cycles.ts";
 import { dependenciesOf, type Edge } from "./dependencies.ts";
 import {
@@ -10,14 +10,14 @@ import {
   wrongReads,
 } from "./transactions.ts";
 
-/** All kinds of anomalies that a history has; none when there is an order, in which real time is respected too. */
+/** Returns the anomalies in a history, or none if it is strictly serializable. */
 export function checkAppends<Of extends Transaction>(history: readonly Of[]): Anomaly<Of>[] {
   const versions = versionsOf(history);
   const wrong = [...wrongReads(history, versions), ...shrinkingReads(history)];
   const seen = new Set(
     [...versions.orders].flatMap(([key, order]) => order.map((element) => wordOf(key, element))),
   );
-  // What nobody heard of took effect for sure only where it was seen.
+  // A transaction with an unknown outcome counts only if a read observed it.
   const effective = history.filter(
     ({ outcome, appends }) =>
       outcome === "ok" ||
@@ -37,7 +37,7 @@ export function checkAppends<Of extends Transaction>(history: readonly Of[]): An
   ];
 }
 
-/** Why the transaction at a place of the cycle, counted from 1, was before the next. */
+/** Explains why a transaction in the cycle precedes the next. The text numbers them from 1. */
 function reasonOf({ kind, key }: Edge, i: number, length: number): string {
   const [one, next] = [`(${i + 1})`, `(${((i + 1) % length) + 1})`];
   const list = key ?? "";

@@ -1,13 +1,13 @@
-/** Cycles in a graph of dependencies: where there is one, no order of the transactions explains what they saw. */
+/** Finds dependency cycles, each of which proves that no serial order exists. */
 import type { Dependency, Edge, Graph } from "./dependencies.ts";
 
 /** Which edges count. */
 type Filter = (edge: Edge) => boolean;
 
-/** Cycles that are looked at to find a short one. */
+/** Maximum number of cycles examined in the search for a short one. */
 const maxStarts = 200;
 
-/** One cycle of each knot of the graph, of the gravest kind that there is in it, and short. */
+/** Returns a short cycle of the most severe kind for each strongly connected component. */
 export function cyclesIn(graph: Graph): readonly (readonly Edge[])[] {
   return knotsOf(graph, () => true).map((knot) => {
     const inside = new Set(knot);
@@ -24,7 +24,10 @@ export function cyclesIn(graph: Graph): readonly (readonly Edge[])[] {
   });
 }
 
-/** G0, G1c, G-single or G2 of Adya and of Elle; `-realtime` where it contradicts no more than the clock. */
+/**
+ * Classifies a cycle as G0, G1c, G-single or G2 (Adya, Elle), with `-realtime` if it violates only
+ * real-time order.
+ */
 export function nameOf(cycle: readonly Edge[]): string {
   const count = (kind: Dependency) => cycle.filter((edge) => edge.kind === kind).length;
   const suffix = count("real-time") > 0 ? "-realtime" : "";
@@ -49,7 +52,7 @@ function shortestCycle(
   return shortest;
 }
 
-/** A cycle with exactly one `rw`: back from where that leads, without another. */
+/** Finds a cycle with exactly one `rw` edge. */
 function cycleByOneRw(
   graph: Graph,
   nodes: readonly number[],
@@ -69,7 +72,7 @@ function cycleByOneRw(
   return shortest;
 }
 
-/** By as few edges as possible, at least one. */
+/** Finds a shortest path of at least one edge. */
 function pathBetween(
   graph: Graph,
   from: number,

@@ -1,12 +1,12 @@
 /**
- * What must have come before what, as a graph: its nodes are transactions by their places, and an edge says why one is before the
- * other. See transactions.ts for the source.
+ * Builds the dependency graph. Nodes are transaction indexes, and each edge records why one
+ * transaction precedes another. See transactions.ts for the source.
  */
 import { type Transaction, type Versions, wordOf } from "./transactions.ts";
 
 /**
- * `ww`: it appended right behind the other. `wr`: it read what the other appended last. `rw`: it appended what the other did not
- * see yet. `real-time`: it was called after the other had returned.
+ * For an edge from A to B: `ww`, B appended directly after A; `wr`, B's read ended with A's append;
+ * `rw`, A's read missed B's append; `real-time`, B started after A returned.
  */
 export type Dependency = "ww" | "wr" | "rw" | "real-time";
 
@@ -14,11 +14,11 @@ export interface Edge {
   readonly from: number;
   readonly to: number;
   readonly kind: Dependency;
-  /** The list that shows it. */
+  /** The list that causes the dependency. */
   readonly key?: string;
 }
 
-/** Edges by the place that they leave. */
+/** Outgoing edges by transaction index. */
 export type Graph = readonly (readonly Edge[])[];
 
 export function dependenciesOf<Of extends Transaction>(
@@ -55,7 +55,7 @@ export function dependenciesOf<Of extends Transaction>(
   return graph;
 }
 
-/** Places of those whose append was acknowledged and seen by nobody: it came after all that was seen. */
+/** Finds acknowledged appends that no read saw. They must follow all observed appends. */
 function unseenAppends(
   transactions: readonly Transaction[],
   orders: ReadonlyMap<string, readonly string[]>,
@@ -75,8 +75,8 @@ function unseenAppends(
 }
 
 /**
- * As few edges as say it all: from those that had returned, without the ones before them. Who got no answer may have taken effect
- * at any time from its call on, and is before nobody.
+ * Adds the transitive reduction of real-time order. A transaction without a response may take
+ * effect at any later time, so it precedes nothing.
  */
 function addRealTime(transactions: readonly Transaction[], graph: Edge[][]): void {
   const moments = transactions

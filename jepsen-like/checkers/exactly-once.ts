@@ -1,39 +1,40 @@
 /**
- * Requests that are sent again and again, and turn something over each time they are executed. Each must be executed once: all
- * its answers are one, no two have the same, and what is turned over lies as often turned as there were requests.
+ * Checks that retried requests execute exactly once. Each request swaps a pair of names. All
+ * responses to one request must agree, different requests must have different log positions, and
+ * the pair's state must match the number of requests.
  *
- * A session whose requests are executed lives on for `sessionTimeoutMs`: within that time the masters must know it, whoever leads.
+ * Every leader must know a session for `sessionTimeoutMs` after its last executed request.
  *
- * Once a request has no answer at all, nobody knows how its pair lies: what is seen of that pair from then on says nothing.
+ * If a request never gets a response, later observations of its pair are ignored.
  */
 import { groupBy, type Operation, type Violation } from "../history.ts";
 
 export type SessionsInput =
-  /** One sending of a request that exchanges the names of a pair of files. */
+  /** One attempt of a request that swaps the names of two files. */
   | {
       readonly kind: "turn";
       readonly pair: string;
       readonly session: number;
       readonly sequence: number;
     }
-  /** Whether the pair lies turned. */
+  /** Reads whether the pair is swapped. */
   | { readonly kind: "see"; readonly pair: string };
 
 export type SessionsOutput =
   | { readonly kind: "turned" }
-  /** The masters know that they have forgotten the result: it is not executed. */
+  /** The masters have discarded the result and do not execute the request again. */
   | { readonly kind: "forgotten" }
   | { readonly kind: "seen"; readonly isTurned: boolean };
 
 type Op = Operation<SessionsInput, SessionsOutput>;
 
-/** Of the masters that the history is of. */
+/** The session timeout of the masters under test. */
 export const sessionTimeoutMs = 30_000;
 
 interface Turn {
   readonly operations: readonly Op[];
   readonly calledNs: bigint;
-  /** When somebody first heard that it was done; undefined: never. */
+  /** Time of the first successful response, if any. */
   readonly doneNs: bigint | undefined;
 }
 
@@ -42,7 +43,7 @@ export function checkExactlyOnce(history: readonly Op[]): Violation<Op>[] {
   return [...positionsTwice(history), ...[...pairs.values()].flatMap(checkPair)];
 }
 
-/** Each position in the log is that of one request. */
+/** Finds log positions claimed by more than one request. */
 function positionsTwice(history: readonly Op[]): Violation<Op>[] {
   const first = new Map<number, Op>();
   const violations: Violation<Op>[] = [];
@@ -85,10 +86,10 @@ function checkPair(history: readonly Op[]): Violation<Op>[] {
         operations: [forgotten, ...(turns.at(-1)?.operations ?? [])],
       });
     }
-    // A request that was never heard of by a master did nothing.
+    // A request that never reached a master had no effect.
     if (operations.every(({ result }) => result.kind === "failed")) continue;
     const calledNs = min(operations.map((each) => each.calledNs))!;
-    // It was executed after its first call.
+    // The request cannot have executed before its first attempt.
     if (answers.length > 0) aliveUntilNs = calledNs + BigInt(sessionTimeoutMs) * 1_000_000n;
     turns.push({
       operations,
@@ -105,7 +106,7 @@ function checkPair(history: readonly Op[]): Violation<Op>[] {
     const last = before.at(-1)?.operations ?? [];
     const explanation = `after ${before.length} requests the pair lies ${result.output.isTurned ? "" : "not "}turned`;
     violations.push({ explanation, operations: [operation, ...last] });
-    // All that is seen later is wrong by the same.
+    // Later observations would repeat the same violation.
     break;
   }
   return violations;

@@ -1,7 +1,7 @@
 /**
- * Mutual exclusion. A client has a lock for certain from the answer that it has it until the call of the last operation that was
- * done under the session of the lock: masters refuse what comes under a session that is over, and with it goes the lock. Locks
- * that exclude each other must not be had for certain at the same time.
+ * Checks mutual exclusion. A client certainly holds a lock from the grant until the start of its
+ * last successful operation in that session, because masters reject requests from expired sessions.
+ * These intervals must not overlap for conflicting locks.
  */
 import { groupBy, type Operation, type Violation } from "../history.ts";
 
@@ -14,21 +14,21 @@ export interface WantedLock {
   readonly to: number;
 }
 
-/** Each stay with a lock has an id of its own. */
+/** Each lock acquisition has a unique id. */
 export type LocksInput =
   | ({ readonly kind: "lock"; readonly hold: string } & WantedLock)
-  /** Something that is done under the session of the lock. */
+  /** An operation in the lock's session. */
   | { readonly kind: "use"; readonly hold: string }
   | { readonly kind: "unlock"; readonly hold: string };
 
 export type LocksOutput =
   | { readonly kind: "done" }
-  /** Others have it. */
+  /** Another client holds the lock. */
   | { readonly kind: "refused"; readonly code: string };
 
 type Op = Operation<LocksInput, LocksOutput>;
 
-/** A lock that was had for certain in [fromNs, toNs]. */
+/** A lock that was certainly held during [fromNs, toNs]. */
 interface Hold extends WantedLock {
   readonly fromNs: bigint;
   readonly toNs: bigint;

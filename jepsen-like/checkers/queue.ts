@@ -1,18 +1,18 @@
 /**
- * A queue whose elements clients put and take: each element that was put is either waiting or with exactly one taker. What nobody
- * heard an answer of may have happened or not; what is found in the end says which.
+ * Checks that each enqueued element is either still queued or taken by exactly one client. The
+ * final state resolves operations with unknown outcomes.
  */
 import { groupBy, type Operation, type Violation } from "../history.ts";
 
 export type QueueInput =
   | { readonly kind: "put"; readonly element: string }
   | { readonly kind: "take"; readonly element: string }
-  /** All that is in a place, when everything is over. */
+  /** Lists one location at the end of the run. */
   | { readonly kind: "look"; readonly place: string };
 
 export type QueueOutput =
   | { readonly kind: "done" }
-  /** Somebody else has it. */
+  /** Another client took the element. */
   | { readonly kind: "refused"; readonly code: string }
   | { readonly kind: "elements"; readonly elements: readonly string[] };
 
@@ -20,7 +20,7 @@ type Op = Operation<QueueInput, QueueOutput>;
 
 export const waiting = "waiting";
 
-/** The place of a client's elements. */
+/** Returns the location of the elements that a client has taken. */
 export function takenBy(client: number): string {
   return `taken-${String(client)}`;
 }
@@ -53,7 +53,7 @@ export function checkQueue(history: readonly Op[]): Violation<Op>[] {
   ];
 }
 
-/** `places`: where the element was in the end; undefined where nobody looked. */
+/** `places` holds the element's final locations, or is undefined without a final read. */
 function validationErrorOf(
   operations: readonly Op[],
   places: readonly string[] | undefined,

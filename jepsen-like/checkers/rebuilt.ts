@@ -1,10 +1,10 @@
 /**
- * Files that recorded jobs make of each other. Each has the lines of the file that it is made of, and one of its own: so what it
- * must have is known, whoever makes it, and however often it was lost.
+ * Checks files produced by recorded jobs. Each job copies its input and adds a line, so the
+ * expected content is known however often the file is recomputed.
  */
 import type { Operation, Violation } from "../history.ts";
 
-/** `lines`: all that the file must have. */
+/** `lines` is the file's expected content. */
 export type LineageInput =
   | { readonly kind: "record"; readonly path: string; readonly lines: readonly string[] }
   | { readonly kind: "read"; readonly path: string; readonly lines: readonly string[] };
@@ -15,11 +15,11 @@ export type LineageOutput =
 
 type Op = Operation<LineageInput, LineageOutput>;
 
-/** The client that reads all when nothing is broken any more: it must be answered. */
+/** The client that reads all files after healing. Its reads must succeed. */
 export const lastReader = -1;
 
 export function checkRebuilt(history: readonly Op[]): Violation<Op>[] {
-  // What is made again is the same file for who has it open: it is committed once.
+  // Recomputation must preserve the version, so that open handles stay valid.
   const versions = new Map<string, number>();
   return history.flatMap((operation) => {
     const { input, result, client } = operation;

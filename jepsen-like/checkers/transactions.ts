@@ -1,8 +1,9 @@
 /**
- * Lists to which elements are appended, each element once, and which are read whole. So a read shows in which order all that it
- * has was appended: the longest one gives the order of the versions of a list, and the others must each be a beginning of it.
+ * Transactions append unique elements to lists and read whole lists. The longest read of a list
+ * gives its version order, and every other read must be a prefix of it.
  *
- * Source: K. Kingsbury, P. Alvaro, Elle: Inferring Isolation Anomalies from Experimental Observations (2020).
+ * Source: K. Kingsbury, P. Alvaro, Elle: Inferring Isolation Anomalies from Experimental
+ * Observations (2020).
  */
 import { groupBy, type Timed } from "../history.ts";
 
@@ -12,14 +13,14 @@ export interface Entry {
   readonly elements: readonly string[];
 }
 
-/** What takes effect at once, or not at all. */
+/** Operations that take effect atomically. */
 export interface Transaction extends Timed {
   readonly outcome: "ok" | "unknown" | "failed";
   readonly appends: readonly Entry[];
   readonly reads: readonly Entry[];
 }
 
-/** A phenomenon by the name that the literature has for it, or a plain word. */
+/** An anomaly, named as in the literature where possible. */
 export interface Anomaly<Of extends Transaction> {
   readonly name: string;
   readonly explanation: string;
@@ -29,7 +30,7 @@ export interface Anomaly<Of extends Transaction> {
 export interface Versions<Of extends Transaction> {
   /** All elements that a read showed, by list, in order. */
   readonly orders: ReadonlyMap<string, readonly string[]>;
-  /** Who appended an element; `wordOf` gives the key. */
+  /** The transaction that appended each element, keyed by `wordOf`. */
   readonly writers: ReadonlyMap<string, Of>;
 }
 
@@ -51,7 +52,7 @@ export function versionsOf<Of extends Transaction>(transactions: readonly Of[]):
   return { orders, writers };
 }
 
-/** What a single read shows to be wrong. */
+/** Finds anomalies that are evident from a single read. */
 export function wrongReads<Of extends Transaction>(
   transactions: readonly Of[],
   versions: Versions<Of>,
@@ -97,7 +98,7 @@ function validationErrorOf<Of extends Transaction>(
   return undefined;
 }
 
-/** Where a client saw less than it had seen before. */
+/** Finds non-monotonic reads, in which a client saw less than before. */
 export function shrinkingReads<Of extends Transaction>(transactions: readonly Of[]): Anomaly<Of>[] {
   const anomalies: Anomaly<Of>[] = [];
   for (const own of groupBy(transactions, ({ client }) => client).values()) {

@@ -1,4 +1,4 @@
-/** A bucket of a real S3 server, behind a tap that can hold requests up, refuse them, or lose their answers. */
+/** A real S3 bucket behind a proxy (tap) that can delay or reject requests and drop responses. */
 import { randomUUID } from "node:crypto";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { clientOf } from "../../src/ufs/s3/client.ts";
@@ -7,21 +7,21 @@ import { S3Tap } from "../../test/support/servers/s3-tap.ts";
 import { lacks } from "../lacks.ts";
 
 export interface Bucket {
-  /** What its mount needs. */
+  /** The URI for mounting the bucket. */
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
   readonly tap: S3Tap;
   readonly name: string;
   /** A client that bypasses the tap. */
   readonly direct: S3Client;
-  /** The object of a key, past the tap; undefined: there is none. */
+  /** Reads an object, bypassing the tap. Returns undefined if it does not exist. */
   readonly read: (key: string) => Promise<Uint8Array | undefined>;
   readonly close: () => Promise<void>;
 }
 
-/** An empty one, whose tap listens at `address` of this process. */
+/** Creates an empty bucket whose tap listens on `address`. */
 export async function makeBucket(address: string): Promise<Bucket> {
-  // That of a run with namespaces goes with them.
+  // A private /run is cleaned up together with the run's namespaces.
   const starting = s3Server(lacks("netns") ? undefined : "/run");
   const [sdk, server] = await Promise.all([import("@aws-sdk/client-s3"), starting]);
   const Bucket = `weir-${randomUUID()}`;

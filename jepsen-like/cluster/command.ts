@@ -1,11 +1,11 @@
-/** Programs of the system that make hosts and disks, and do harm to them. */
+/** Runs the system commands that set up hosts and disks and inject faults. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { text } from "node:stream/consumers";
 
 /**
- * Runs a program to its end, with `input` on its standard input, and returns what it printed.
- * @throws Error with the command and what it said, when it fails or is not there
+ * Runs a program with `input` on standard input and returns its output.
+ * @throws Error with the command and its output, if it fails or is missing
  */
 export async function run(words: readonly string[], input = ""): Promise<string> {
   const [program, ...args] = words;
@@ -23,7 +23,7 @@ export async function run(words: readonly string[], input = ""): Promise<string>
   throw new Error(`Cannot run "${words.join(" ")}": ${complaint.trim() || `status ${status}`}`);
 }
 
-/** Compiles a source in C. @throws Error with the cure where there is no compiler */
+/** Compiles a C file. @throws Error with installation advice if there is no compiler */
 export async function compile(source: string, options: readonly string[]): Promise<void> {
   await run(["gcc", "-O2", ...options, source]).catch((cause: unknown) => {
     const { message } = cause as Error;

@@ -1,15 +1,15 @@
 /**
- * A small disk of its own for a directory: a file system in a file, behind a loop device. It can lose power: then it has what was
- * synced, and of the rest what the kernel happened to have written.
+ * A small loop-device file system that can simulate power loss. Synced data survives, and other
+ * data survives only if the kernel happened to write it.
  *
- * Mounts lie in the namespaces of the run (scripts/jepsen.sh), and end with it.
+ * Its mount disappears with the run's namespaces (scripts/jepsen.sh).
  */
 import { mkdir, readdir, readFile, rm, rmdir, statfs, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { eventually } from "../../test/support/eventually.ts";
 import { run } from "./command.ts";
 
-/** EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: nothing more is written, not even what the kernel holds. */
+/** EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH stops all writes, even of dirty pages. */
 const shutdown = `
   open(my $disk, "<", $ARGV[0]) or die $!;
   my $how = pack("L", 2);
@@ -22,7 +22,7 @@ export class Disk {
     this.directory = directory;
   }
 
-  /** An empty one. @throws Error naming the command that failed */
+  /** Mounts an empty disk. @throws Error naming the command that failed */
   static async mount(directory: string, sizeBytes: number): Promise<Disk> {
     const disk = new Disk(directory);
     await mkdir(directory, { recursive: true });
@@ -34,12 +34,12 @@ export class Disk {
     return disk;
   }
 
-  /** @throws Error when a loss of power would not do what it should */
+  /** @throws Error if simulated power loss does not work on this machine */
   async probe(): Promise<void> {
     const [synced, held] = [join(this.directory, "synced"), join(this.directory, "held")];
     await writeFile(synced, "as it was");
     await run(["sync", synced]);
-    // In place, as a journal is written.
+    // Overwrite in place, as the journal does.
     await writeFile(synced, "as it is!", { flag: "r+" });
     await writeFile(held, "");
     await this.cutPower();
@@ -52,12 +52,12 @@ export class Disk {
     await rm(synced);
   }
 
-  /** From now on every call about it fails. */
+  /** Makes all further I/O on the disk fail. */
   async cutPower(): Promise<void> {
     await run(["perl", "-e", shutdown, this.directory]);
   }
 
-  /** As a machine finds it that is switched on again. Whoever used it must have ended. */
+  /** Remounts the disk as after a reboot. All processes that used it must have exited. */
   async restorePower(): Promise<void> {
     await this.close();
     await this.#mount();
@@ -70,10 +70,10 @@ export class Disk {
     );
   }
 
-  /** Takes nearly all its room. Returns what gives it back. */
+  /** Fills the disk almost completely. Returns a function that frees the space. */
   async fill(): Promise<() => Promise<void>> {
     const ballast = join(this.directory, "ballast");
-    // Its owner may take some of the room between the look and the call.
+    // Retry, because free space may shrink between measuring and allocating it.
     await eventually("a disk to be full", async () => {
       await rm(ballast, { force: true });
       const { bavail, bsize } = await statfs(this.directory);

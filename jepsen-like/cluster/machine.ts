@@ -1,4 +1,4 @@
-/** What masters and workers take for their machines: clocks that can be wrong, and disks that can be slow or write wrongly (machine.c). */
+/** Simulates clock errors, slow disks and corrupt writes for a process (machine.c). */
 import { openSync, writeSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { join } from "node:path";
@@ -6,15 +6,18 @@ import { compile, run } from "./command.ts";
 
 const source = fileURLToPath(new URL("machine.c", import.meta.url));
 
-/** What is wrong with a machine; each is 0 on a good one. */
+/** A machine's fault settings. All are 0 when it is healthy. */
 export interface Illness {
-  /** Of the wall clock. */
+  /** Offset of the wall clock. */
   readonly clockOffsetMs: number;
-  /** What each sync takes longer, and each write to a file that is open for synchronous ones. */
+  /** Delay added to each sync and each synchronous write. */
   readonly syncDelayMs: number;
   /** How much faster all clocks run, in millionths; slower when negative. */
   readonly driftPpm: number;
-  /** The first write of a process to a snapshot that comes in goes wrong: if odd, this bit of it flips; else its end is left out. */
+  /**
+   * Corrupts a process's first write to an incoming snapshot. An odd value flips that bit, and an
+   * even value truncates the write.
+   */
   readonly snapshotDamage: number;
 }
 
@@ -23,7 +26,7 @@ export class Machine {
   readonly #file: number;
   readonly #library: string;
   #illness: Illness = { clockOffsetMs: 0, syncDelayMs: 0, driftPpm: 0, snapshotDamage: 0 };
-  /** Since when the drift is as it is, and what the clocks had gained by then. They never go back. */
+  /** Start of the current drift, and the gain until then. Keeps the clocks monotonic. */
   #drift = { sinceNs: process.hrtime.bigint(), gainedNs: 0n };
   #writes = 0;
 
@@ -35,8 +38,8 @@ export class Machine {
   }
 
   /**
-   * One for each name, with its state below `directory`.
-   * @throws Error with the cure where there is no compiler, or a process does not believe in its machine
+   * Creates one machine per name, with its state under `directory`.
+   * @throws Error if there is no compiler or the preloaded library has no effect
    */
   static async createAll(
     directory: string,
@@ -50,12 +53,12 @@ export class Machine {
     );
   }
 
-  /** What the command line of a process begins with that is to run on it. */
+  /** The command prefix that runs a process on this machine. */
   get command(): readonly string[] {
     return ["env", `LD_PRELOAD=${this.#library}`, `WEIR_JEPSEN_MACHINE=${this.#path}`];
   }
 
-  /** Holds at once, for processes that run. */
+  /** Changes the fault settings, with immediate effect on running processes. */
   set(change: Partial<Illness>): void {
     const nowNs = process.hrtime.bigint();
     const { sinceNs, gainedNs } = this.#drift;
@@ -65,7 +68,7 @@ export class Machine {
     const { clockOffsetMs, syncDelayMs, driftPpm, snapshotDamage } = this.#illness;
     const state = [clockOffsetMs, syncDelayMs, snapshotDamage, driftPpm].map(BigInt);
     const words = BigInt64Array.of(...state, nowNs, this.#drift.gainedNs);
-    // Whoever looks meanwhile still sees the other state.
+    // Double buffering: concurrent readers still see the previous state.
     const place = this.#writes++ % 2;
     writeSync(this.#file, words, 0, words.byteLength, 8 + place * words.byteLength);
     writeSync(this.#file, BigInt64Array.of(BigInt(place)), 0, 8, 0);

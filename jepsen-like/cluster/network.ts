@@ -1,8 +1,8 @@
 /**
- * The hosts of a run: network namespaces, each with an address of its own, on one bridge. What passes from one to another can be
- * dropped there, by both addresses; the harness itself, which is at the bridge, reaches all of them whatever is cut.
+ * Simulates hosts as network namespaces on one bridge. Packets can be dropped by source and
+ * destination. The harness sits on the bridge and can always reach every host.
  *
- * All of it lies in namespaces that end with the run (scripts/jepsen.sh): nothing is left where it is not closed.
+ * Everything disappears with the run's namespaces (scripts/jepsen.sh), even without `close`.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,25 +12,25 @@ import { fileURLToPath } from "node:url";
 import type { Host } from "../../test/support/local-cluster.ts";
 import { compile, run } from "./command.ts";
 
-/** For tests of networks (RFC 2544): none that the machine is in has them. */
+/** Reserved for network tests (RFC 2544), so it cannot clash with a real network. */
 const subnet = "198.18.0";
 /** Where the hosts reach the harness. */
 export const bridgeAddress = `${subnet}.1`;
-/** Holds frames up (late.c); where the run keeps what the system keeps in /run. */
+/** The frame delay program (late.c), in the run's private /run. */
 const late = "/run/weir-late";
 
 export type Link = readonly [from: string, to: string];
 
-/** What lies between the processes of a run. */
+/** The network links between a run's processes. */
 export interface Links {
-  /** Nothing passes on these until the returned function is called. */
+  /** Drops all traffic on the links until the returned function is called. */
   drop(links: readonly Link[]): Promise<() => Promise<void>>;
   close(): Promise<void>;
 }
 
 export class Network implements Links {
   readonly #hosts: ReadonlyMap<string, Host>;
-  /** Of nft, by who wants them. */
+  /** nftables rules, keyed by the fault that added them. */
   readonly #rules = new Map<object, readonly string[]>();
   #written: Promise<unknown> = Promise.resolve();
 
@@ -46,7 +46,7 @@ export class Network implements Links {
     await run(
       ["ip", "-batch", "-"],
       [
-        // Else it takes the address of one of its ports, and another one when these change.
+        // Without a fixed MAC address, the bridge's address changes with its ports.
         "link add bridge0 address 02:00:00:00:00:01 type bridge",
         `address add ${bridgeAddress}/24 dev bridge0`,
         "link set bridge0 up",
@@ -81,7 +81,7 @@ export class Network implements Links {
     );
   }
 
-  /** Whoever runs there must have ended. */
+  /** Removes the hosts. Their processes must have exited. */
   async close(): Promise<void> {
     const names = [...this.#hosts.keys()];
     const lines = names.flatMap((name) => [`link delete ${name}`, `netns delete ${name}`]);
@@ -89,14 +89,14 @@ export class Network implements Links {
     await run(["nft", "delete", "table", "bridge", "faults"]);
   }
 
-  /** @throws Error when there is none of that name */
+  /** @throws Error if the host does not exist */
   host(name: string): Host {
     const host = this.#hosts.get(name);
     if (host === undefined) throw new Error(`Cannot find host "${name}": it was not made`);
     return host;
   }
 
-  /** Drops `percent` of what passes on these links, in their directions, until the returned function is called. */
+  /** Drops `percent` of the packets on these directed links. Returns an undo function. */
   async drop(links: readonly Link[], percent = 100): Promise<() => Promise<void>> {
     const pairs = links.map(
       ([from, to]) => `${this.host(from).address} . ${this.host(to).address}`,
@@ -113,7 +113,7 @@ export class Network implements Links {
     };
   }
 
-  /** @throws Error when packets cannot be lost by chance here, or cannot be held up */
+  /** @throws Error if this machine cannot inject packet loss or delay */
   async probe(): Promise<void> {
     const [one, other] = [...this.#hosts.keys()];
     const restore = await this.drop([[one!, other!]], 50);
@@ -125,8 +125,8 @@ export class Network implements Links {
   }
 
   /**
-   * What a host sends and is sent takes so many milliseconds more, each packet its own time, so that some overtake others; until the
-   * returned function is called.
+   * Delays each packet to or from a host by a random time, which also reorders packets. Returns an
+   * undo function.
    */
   async delay(
     host: string,
@@ -135,14 +135,14 @@ export class Network implements Links {
     if (!existsSync(late)) {
       await compile(fileURLToPath(new URL("late.c", import.meta.url)), ["-o", late]);
     }
-    // One end is on the bridge in the place of the host's own, and the program between the other and that.
+    // One end replaces the host on the bridge. The delay program links the other to the host.
     const [near, far] = [`${host}-n`, `${host}-f`];
     await run(
       ["ip", "-batch", "-"],
       `link add ${near} type veth peer name ${far}\n` +
         `link set ${host} nomaster\nlink set ${far} master bridge0 up\nlink set ${near} up\n`,
     );
-    // Who asks for the address of the bridge is to hear that from the bridge alone.
+    // Only the bridge may respond to ARP requests for its address.
     for (const name of [host, near])
       await writeFile(`/proc/sys/net/ipv4/conf/${name}/arp_ignore`, "8");
     const child = spawn(late, [host, near, String(minMs), String(maxMs)], {
@@ -158,7 +158,7 @@ export class Network implements Links {
     };
   }
 
-  /** What a host is sent waits in a queue of up to half a second, behind which it is lost. */
+  /** Limits a host's inbound bandwidth. Packets queue for up to 0.5 s and are then dropped. */
   async slow(host: string, kilobits: number): Promise<void> {
     const limits = ["tbf", "rate", `${kilobits}kbit`, "burst", "16kb", "latency", "500ms"];
     await run(["tc", "qdisc", "add", "dev", host, "root", ...limits]);
@@ -168,7 +168,7 @@ export class Network implements Links {
     await run(["tc", "qdisc", "del", "dev", host, "root"]);
   }
 
-  /** All at once, so that no moment sees some of the rules, and in order, so that the last ones stay. */
+  /** Writes the rules atomically. Writes are serialized, so the latest rules win. */
   async #write(): Promise<void> {
     const rules = [...this.#rules.values()]
       .flat()

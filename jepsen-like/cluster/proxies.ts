@@ -1,6 +1,7 @@
 /**
- * What stands in for a network where there can be no hosts: all processes are on loopback, and reach NATS through TCP proxies of their
- * own, as masters reach each other. Requests to masters go past them: a master that does not lead tells where the leader really is.
+ * The fallback when network namespaces are unavailable. Processes run on loopback, and NATS and
+ * Raft traffic passes through per-process TCP proxies. RPCs to masters bypass the proxies, because
+ * followers redirect to the leader's real address.
  */
 import type { Config } from "../../src/lib/config/config.ts";
 import { freePorts } from "../../test/support/free-ports.ts";
@@ -8,7 +9,7 @@ import { SwitchableProxy } from "../../test/support/servers/switchable-proxy.ts"
 import type { Link, Links } from "./network.ts";
 
 export class Proxies implements Links {
-  /** Where the cluster is to listen, as `LocalCluster` takes them. */
+  /** The cluster's listening ports, in the order that `LocalCluster` expects. */
   readonly ports: readonly number[];
   readonly #proxies = new Map<string, SwitchableProxy>();
 
@@ -26,7 +27,7 @@ export class Proxies implements Links {
     return made;
   }
 
-  /** The variables by which a process finds its proxies in the place of its peers. */
+  /** Returns the environment variables that point a process at its proxies. */
   environmentOf(name: string, { masters }: Config): Record<string, string> {
     const portTo = (peer: string) => this.#proxies.get(keyOf([name, peer]))?.port;
     const nats = portTo("nats");
@@ -35,7 +36,7 @@ export class Proxies implements Links {
     return { WEIR_MASTERS: JSON.stringify(seen) };
   }
 
-  /** Both ways of the connections that these links begin. */
+  /** Blocks both directions of the connections opened over these links. */
   async drop(links: readonly Link[]): Promise<() => Promise<void>> {
     const cut = links.flatMap((link) => this.#proxies.get(keyOf(link)) ?? []);
     for (const proxy of cut) proxy.swallow();

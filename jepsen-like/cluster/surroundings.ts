@@ -1,4 +1,4 @@
-/** What is around the processes of a run, as far as its faults need it: hosts, disks, machines, a bucket. Each is tried before all starts. */
+/** Sets up and probes the hosts, disks, machines and bucket that a run's faults require. */
 import { join } from "node:path";
 import type { Host } from "../../test/support/local-cluster.ts";
 import { type Means, needing } from "../faults/kinds.ts";
@@ -9,10 +9,10 @@ import { Machine } from "./machine.ts";
 import { bridgeAddress, Network } from "./network.ts";
 import { Proxies } from "./proxies.ts";
 
-/** Of a master, whose journal and state are on it, or of a worker, whose tiers are. */
+/** Disk size for a master's journal and metastore, or for a worker's tiers. */
 const diskBytes = 384 * 2 ** 20;
 
-/** Who takes part in a run. */
+/** The names of a run's processes. */
 export interface Names {
   readonly masters: readonly string[];
   readonly workers: readonly string[];
@@ -21,7 +21,7 @@ export interface Names {
 
 export interface Surroundings {
   readonly links: Network | Proxies;
-  /** By the names of processes; none where nothing is to happen to them. */
+  /** Keyed by process name. Empty if no fault needs them. */
   readonly disks: ReadonlyMap<string, Disk>;
   readonly machines: ReadonlyMap<string, Machine>;
   readonly bucket: Bucket | undefined;
@@ -32,11 +32,11 @@ export interface SurroundOptions {
   readonly faults: readonly string[];
   readonly names: Names;
   readonly hasBucket: boolean;
-  /** Is told how to take away each thing, once no process is left. */
+  /** Registers a cleanup function to run after all processes have exited. */
   readonly atTheEnd: (close: () => unknown) => void;
 }
 
-/** @throws Error naming the faults that cannot be made here, and how to do without them */
+/** @throws Error naming the faults that this machine cannot inject and how to exclude them */
 export async function surround(options: SurroundOptions): Promise<Surroundings> {
   const { directory, faults, names, hasBucket, atTheEnd } = options;
   const { masters, workers, clients } = names;
@@ -81,7 +81,7 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
 /** Where the process of that name runs. */
 export function hostIn({ links, machines }: Surroundings, name: string): Host {
   if (links instanceof Proxies) {
-    // No namespace takes it along when the run is killed. The mount of a client has to unmount.
+    // Without namespaces, a signal must end orphans. Clients get SIGTERM so that they unmount.
     const signal = name.startsWith("client") ? "TERM" : "KILL";
     return { address: "127.0.0.1", command: ["setpriv", "--pdeathsig", signal] };
   }

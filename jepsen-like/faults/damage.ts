@@ -1,4 +1,4 @@
-/** Flipped bits and files that are cut short, on one master or one worker. */
+/** Bit flips and file truncation on one master or worker. */
 import { join } from "node:path";
 import type { Random } from "../../src/lib/clock.ts";
 import { exitCodeOf } from "../../src/lib/errors.ts";
@@ -13,7 +13,10 @@ const maxDamaged = 16;
 
 export function damageStrikes(victims: Victims) {
   const { masters, workers, directory } = victims.cluster;
-  /** Kills a master and damages one of its files. It must end with a word on that, or else be allowed to go on. */
+  /**
+   * Kills a master and corrupts one of its files. On restart it must report the corruption and
+   * exit, unless `mayBeRunning` is set.
+   */
   const damageMaster = async (files: RegExp, random: Random, { mayBeRunning = false } = {}) => {
     const master = one(masters, random);
     await kill(master);
@@ -35,11 +38,11 @@ export function damageStrikes(victims: Victims) {
   return {
     "damage-journal": (random) => damageMaster(/^journal\/.*\.wal$/, random),
 
-    // A state without its last batches is an older one, from which the journal leads on: then it must come to equal the others.
+    // A metastore that lost its last batches is only stale. Journal replay must make it converge.
     "damage-state": (random) =>
       damageMaster(/^state.*(\.ldb|\.log|MANIFEST-\d+)$/, random, { mayBeRunning: true }),
 
-    // A snapshot is a file only while it comes in, so the disk damages it as it is written. The next one must do.
+    // A snapshot file exists only during transfer, so corrupt the write. The retry must succeed.
     "damage-snapshot": async (random) => {
       const master = one(masters, random);
       const machine = victims.machines.get(master.name)!;
@@ -47,12 +50,12 @@ export function damageStrikes(victims: Victims) {
       machine.set({ snapshotDamage: 1 + random.below(2 ** 20) });
       await joinAnew(master, victims);
       machine.set({ snapshotDamage: 0 });
-      // Early in a run the log still reaches back to its beginning.
+      // Early in a run the log is not yet compacted, so no snapshot is sent.
       if (!(await master.log()).includes("a snapshot comes in")) return undefined;
       return { victim: master.name, heal: () => Promise.resolve() };
     },
 
-    // Bytes and their sums, under a worker that serves them, or before its start.
+    // Corrupts block data and checksums while the worker is running or stopped.
     "damage-blocks": async (random) => {
       const worker = workers[0]!;
       const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "block-files"));

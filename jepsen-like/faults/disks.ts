@@ -5,13 +5,13 @@ import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
 /**
- * Those that take from a worker what it had said to have. They all strike the first one: so one of two holders stays whole, and nothing
- * may be lost.
+ * Faults that destroy acknowledged replicas. They all target the first worker, so one of two
+ * holders stays intact and no data may be lost.
  */
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;
 
 export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
-  /** Every call about its disk fails, until its machine is started anew. */
+  /** Fails all I/O on the process's disk until the simulated reboot. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
     needRunning(owner);
     const disk = disks.get(owner.name)!;
@@ -24,13 +24,13 @@ export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
     return { victim: owner.name, heal };
   };
   const cutPower = async (owners: readonly ControlledProcess[]) => {
-    // In this order: who is killed first still ends the write that he is at.
+    // Fail the disks first, because a killed process still completes its current write.
     const struck = await together(owners.map(fail));
     await Promise.all(owners.map((owner) => owner.kill()));
     return struck;
   };
   return {
-    // All at once, or some: what was acknowledged is on the disks.
+    // Acknowledged writes must survive power loss on some or all masters.
     "cut-power": (random) => cutPower(random.below(2) === 0 ? masters : some(masters, random)),
     "cut-worker-power": () => cutPower([workers[0]!]),
     "fail-disk": (random) => fail(one(masters, random)),
@@ -41,7 +41,7 @@ export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
       const free = await disks.get(master.name)!.fill();
       const heal = async () => {
         await free();
-        // One whose state did not fit any more has ended.
+        // A master exits when its metastore runs out of space.
         if (!master.running) await startAgain(master);
       };
       return { victim: master.name, heal };

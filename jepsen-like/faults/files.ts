@@ -1,11 +1,12 @@
-/** What a bad disk does to files. */
+/** Corrupts and deletes files, as a failing disk would. */
 import { open, readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import type { Random } from "../../src/lib/clock.ts";
 
 /**
- * Flips a bit of a file, or cuts it short, and says which; undefined where it is gone or has nothing but zeros. A bit is one in the
- * first half of what was written: the end of a log may be something of which nobody knows whether it was.
+ * Flips a bit or truncates the file and returns a description, or undefined if the file is missing
+ * or all zeros. Only bits in the first half of the data are flipped, because a corrupt log tail
+ * looks like a torn write.
  */
 export async function damage(path: string, random: Random): Promise<string | undefined> {
   const file = await open(path, "r+").catch((error: unknown) => {
@@ -39,7 +40,7 @@ export async function filesIn(directory: string, pattern: RegExp): Promise<strin
     .map((name) => join(directory, name));
 }
 
-/** Leaves a directory empty: it may be the root of a disk. */
+/** Empties a directory without removing it, since it may be a mount point. */
 export async function wipe(directory: string): Promise<void> {
   for (const name of await readdir(directory)) {
     // The jobs of a worker that was killed may still be writing.

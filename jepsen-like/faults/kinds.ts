@@ -1,7 +1,10 @@
-/** All kinds of fault: the nemesis that each belongs to, what it needs of the machine, and which of them may come together. */
+/** All fault kinds, with their nemesis, their requirements and which of them may overlap. */
 import type { Need } from "../../scripts/tests/needs.ts";
 
-/** What faults are made with, besides signals, files and cuts of whole connections. All but a bucket are root's, with namespaces. */
+/**
+ * Facilities that faults need beyond signals, files and proxies. All except the bucket require root
+ * and namespaces.
+ */
 export type Means =
   | "hosts"
   | "shaping"
@@ -10,7 +13,7 @@ export type Means =
   | "machines"
   | "bucket";
 
-/** Faults of one lane come one after the other; those of the others may come at the same time. */
+/** Faults in one lane run sequentially. Different lanes run concurrently. */
 const laneNames = ["masters", "around", "workers"] as const;
 
 type Row = readonly [nemesis: string, lane: (typeof laneNames)[number], needs?: Means];
@@ -68,7 +71,7 @@ const table = {
   "slow-store": ["store", "around", "bucket"],
   "busy-store": ["store", "around", "bucket"],
 
-  // Not behind proxies: a change of the members writes their real addresses into the log.
+  // Proxies do not suffice, because a membership change logs the real addresses.
   "replace-master": ["members", "masters", "hosts"],
   "restart-masters": ["members", "masters"],
   "move-lead": ["members", "around"],
@@ -93,13 +96,13 @@ export function mayBeKilled(client: number): boolean {
 
 export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind));
 
-/** All but the one after which bytes are rightly gone that no store has and no job makes. */
+/** Excludes the fault that legitimately loses unpersisted data without lineage. */
 export const survivable = clusterFaults.filter((kind) => kind !== "lose-workers");
 
 /** A nemesis is a family of faults. */
 export const nemeses = [...new Set(faultKinds.map((kind) => table[kind][0]))];
 
-/** The kinds that a word stands for: `all`, `none`, a nemesis, or one kind. Undefined for any other. */
+/** Expands `all`, `none`, a nemesis or a fault kind. Returns undefined for other words. */
 export function kindsNamed(word: string): readonly FaultKind[] | undefined {
   const named = faultKinds.filter((kind) => ["all", kind, table[kind][0]].includes(word));
   return named.length > 0 || word === "none" ? named : undefined;
@@ -113,14 +116,14 @@ export function needing(means: Means, kinds: readonly string[]): string[] {
   return kinds.filter((kind) => rows[kind]![2] === means);
 }
 
-/** What a machine must have for a kind, by the name under which tests do without it. */
+/** Returns a fault's requirement, named as in `WEIR_TEST_WITHOUT`. */
 export function needOf(kind: FaultKind): Need | undefined {
   if (mountFaults.includes(kind)) return "root";
   const means = rows[kind]![2];
   return means && (means === "bucket" ? "s3" : "netns");
 }
 
-/** Of those that last longer than others where a run has time for it: processes stay stopped for up to a minute. */
+/** Returns the maximum durations of long faults. In long runs, pauses last up to a minute. */
 export function longestMs(durationMs: number): Partial<Record<FaultKind, number>> {
   const stopped = Math.min(60_000, Math.max(3000, durationMs / 4));
   const away = 10_000;
@@ -134,7 +137,7 @@ export function longestMs(durationMs: number): Partial<Record<FaultKind, number>
   };
 }
 
-/** Three masters have no minority but one of them, and a ring of three is whole. */
+/** These need five masters. With three, a minority is one master and a ring cuts nothing. */
 const ofFive: readonly string[] = ["cut-minority", "cut-majority", "cut-ring"];
 
 export function mastersFor(kinds: readonly string[]): 3 | 5 {

@@ -1,4 +1,4 @@
-/** Clocks that go wrong, and disks that take their time. */
+/** Clock faults and slow disks. */
 import type { Random } from "../../src/lib/clock.ts";
 import type { Illness } from "../cluster/machine.ts";
 import type { Strikes } from "../nemesis.ts";
@@ -15,12 +15,12 @@ export function machineStrikes({ machines }: Victims) {
     return Promise.resolve({ victim: `${struck.map(([name]) => name).join(", ")}: ${how}`, heal });
   };
   return {
-    // There and back: by seconds to days, into the future or the past.
+    // Moves the clock forward or backward by seconds to days, until healed.
     "skip-clock": (random) => {
       const offsetMs = signOf(random) * 1000 * 10 ** random.below(7);
       return make(random, "clockOffsetMs", offsetMs, `${offsetMs / 1000} s`);
     },
-    // From what a cheap clock does to far more than any: a twentieth.
+    // The drift ranges from that of a cheap clock up to 5%.
     "drift-clock": (random) => {
       const driftPpm = signOf(random) * 100 * (1 + random.below(500));
       return make(random, "driftPpm", driftPpm, `${driftPpm / 10_000} % too fast`);

@@ -1,4 +1,4 @@
-/** Masters that lose all they have and join anew, and leaders that hand over. */
+/** Master replacement and leadership transfer. */
 import { join } from "node:path";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
@@ -23,8 +23,8 @@ export function memberStrikes(victims: Victims) {
 }
 
 /**
- * Takes from a master all that it has, and has it take the place of the one that it was; resolves when it decides again. Until then no
- * other one may lose anything.
+ * Wipes a master and rejoins it as its own replacement. Resolves when it is a voter again. No other
+ * master may lose data until then.
  */
 export async function joinAnew(
   master: ControlledProcess,
@@ -56,7 +56,7 @@ export async function joinAnew(
   await master.ready(longestStartMs);
 }
 
-/** The leader hands over to whoever is furthest, and that is all; undefined when it does not. */
+/** Transfers leadership to the most up-to-date follower. Returns undefined on failure. */
 async function handOver(masters: MasterConnection): Promise<Struck | undefined> {
   const options = { deadlineMs: answerMs, idempotent: false };
   const answer = await masters

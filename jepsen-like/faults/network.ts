@@ -1,4 +1,4 @@
-/** Harm to what lies between hosts. */
+/** Network faults. */
 import assert from "node:assert/strict";
 import type { Random } from "../../src/lib/clock.ts";
 import { Network } from "../cluster/network.ts";
@@ -7,7 +7,7 @@ import type { Strike, Strikes, Struck } from "../nemesis.ts";
 import { between, type Shape, shapes } from "./partitions.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
-/** Some hear nothing of others, and are not told so. */
+/** Returns partition faults, which drop traffic silently. */
 export function cutStrikes(victims: Victims) {
   const { masters, workers, clients } = victims.names;
   const inShape =
@@ -26,14 +26,14 @@ export function cutStrikes(victims: Victims) {
   const ofMasters = Object.entries(shapes).map(([kind, shape]) => [kind, inShape(shape)]);
   return {
     ...(Object.fromEntries(ofMasters) as Strikes<keyof typeof shapes>),
-    // It goes on to serve, and does not know whether it still may write to stores.
+    // The worker keeps serving, but cannot know whether it may still write to a UFS.
     "isolate-worker": (random) => part([one(workers, random)], masters),
     "cut-worker": (random) => part([one(workers, random)], ["nats"]),
     "cut-clients": () => part(clients, ["nats"]),
   } satisfies Strikes;
 }
 
-/** Packets are lost, late, or wait in line. */
+/** Returns packet loss, delay and bandwidth faults. */
 export function packetStrikes({ links, names: { masters, workers, clients } }: Victims) {
   const network = () => {
     assert(links instanceof Network);

@@ -1,4 +1,4 @@
-/** Who no longer hears whom: the shapes in which a network falls apart. */
+/** Network partition topologies. */
 import type { Random } from "../../src/lib/clock.ts";
 import type { Link } from "../cluster/network.ts";
 
@@ -10,7 +10,7 @@ export interface Parties {
 }
 
 export interface Cut {
-  /** Who is cut off, for people. */
+  /** A description of the isolated processes, for the report. */
   readonly victim: string;
   readonly links: readonly Link[];
 }
@@ -29,7 +29,7 @@ export const shapes = {
   /** The leader is left with a minority. */
   "cut-majority": (parties, random) =>
     split(parties, parties.masters.slice(0, minorityOf(parties)), random),
-  /** Each hears its two neighbours: all of five hear a majority, and no two the same one. */
+  /** Each of five masters reaches its two neighbours, so each sees a different majority. */
   "cut-ring": ({ masters }, random) => {
     const ring = shuffled(masters, random);
     const areNeighbours = (i: number, k: number) => [1, ring.length - 1].includes(Math.abs(i - k));
@@ -38,7 +38,7 @@ export const shapes = {
     );
     return { victim: `ring of ${ring.join(", ")}`, links };
   },
-  /** Two halves, and one master that both hear. */
+  /** Two halves, and one master that both can reach. */
   "cut-bridge": ({ masters }, random) => {
     const [bridge, ...ends] = shuffled(masters, random);
     const half = Math.ceil(ends.length / 2);
@@ -47,7 +47,7 @@ export const shapes = {
       links: between(ends.slice(0, half), ends.slice(half)),
     };
   },
-  /** It hears the other masters and they do not hear it, or the other way round. */
+  /** One master can receive from the others but not send, or the reverse. */
   "cut-one-way": ({ masters }, random) => {
     const one = masters[random.below(2) === 0 ? 0 : random.below(masters.length)]!;
     const rest = masters.filter((master) => master !== one);
@@ -57,7 +57,10 @@ export const shapes = {
   },
 } satisfies Record<string, Shape>;
 
-/** Half of the time the others reach all masters, so that they may ask whoever is cut off; else each is on one side. */
+/**
+ * Partitions the masters. Half of the time workers and clients can reach both sides. Otherwise each
+ * is assigned to one side.
+ */
 function split({ masters, others }: Parties, side: readonly string[], random: Random): Cut {
   const aside = random.below(2) === 0 ? [] : others.filter(() => random.below(2) === 0);
   const withSides = aside.length > 0;
@@ -70,7 +73,7 @@ function minorityOf({ masters }: Parties): number {
   return Math.floor((masters.length - 1) / 2);
 }
 
-/** In both directions. */
+/** Returns the links between two groups, in both directions. */
 export function between(some: readonly string[], others: readonly string[]): Link[] {
   return some.flatMap((one) =>
     others.flatMap((other): Link[] => [

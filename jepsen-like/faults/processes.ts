@@ -1,4 +1,4 @@
-/** Harm to processes: they are killed or stopped, and come back with what their disks have. */
+/** Faults that kill, pause and restart processes. */
 import { join } from "node:path";
 import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
@@ -7,7 +7,7 @@ import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
-/** For a process to be ready, on a machine that is busy with all others. */
+/** Startup timeout, generous enough for a busy machine. */
 export const longestStartMs = 120_000;
 
 export function processStrikes(victims: Victims) {
@@ -34,9 +34,9 @@ export function processStrikes(victims: Victims) {
     "kill-some": (random) => together(some(masters, random).map(kill)),
     "kill-masters": () => together(masters.map(kill)),
     "kill-worker": (random) => kill(one(workers, random)),
-    // With their disks: new ones come in their places.
+    // Replaces workers with new ones that have empty disks.
     "lose-workers": (random) => together(some(workers, random).map(lose)),
-    // It says nothing when it is ready: who needs it connects again.
+    // NATS prints no READY line. Its clients reconnect by themselves.
     "kill-nats": async () => ({ ...(await kill(nats)), heal: async () => nats.start() }),
 
     "pause-leader": async () => {
@@ -47,7 +47,7 @@ export function processStrikes(victims: Victims) {
     "pause-worker": (random) => pause(one(workers, random)),
     "pause-nats": () => pause(nats),
 
-    // One after the other, each told to end, as for a new version.
+    // A graceful rolling restart, as in an upgrade.
     "restart-masters": async () => {
       for (const master of masters) {
         needRunning(master);
@@ -59,7 +59,7 @@ export function processStrikes(victims: Victims) {
   } satisfies Strikes;
 }
 
-/** Resolves when it is ready. @throws Error with its last words, when it ends instead */
+/** Restarts a process and waits until it is ready. @throws Error with its log if it exits */
 export async function startAgain(ended: ControlledProcess): Promise<void> {
   ended.start();
   if (await comesUp(ended)) return;
@@ -68,26 +68,26 @@ export async function startAgain(ended: ControlledProcess): Promise<void> {
   );
 }
 
-/** Whether a process that was started gets ready, or ends. @throws Error when it does neither */
+/** Returns true when the process is ready, or false if it exits. @throws Error on timeout */
 export async function comesUp(started: ControlledProcess): Promise<boolean> {
   const hasDecided = async () => !started.running || /^READY /m.test(await started.log());
   await eventually(`${started.name} to be ready`, hasDecided, longestStartMs);
   return started.running;
 }
 
-/** @throws Error where it has crashed: the new start after a fault would hide that */
+/** @throws Error if the process has crashed, which the restart after a fault would hide */
 export function needRunning({ name, running }: ControlledProcess): void {
   if (!running) throw new Error(`${name} has ended by itself`);
 }
 
-/** kill -9, and a new start. */
+/** Sends SIGKILL. Healing restarts the process. */
 export async function kill(victim: ControlledProcess): Promise<Struck> {
   needRunning(victim);
   await victim.kill();
   return { victim: victim.name, heal: () => startAgain(victim) };
 }
 
-/** SIGSTOP and SIGCONT. */
+/** Sends SIGSTOP. Healing sends SIGCONT. */
 async function pause(victim: ControlledProcess): Promise<Struck> {
   victim.pause();
   return { victim: victim.name, heal: async () => victim.resume() };

@@ -1,4 +1,4 @@
-/** A bucket that is away, slow, or asks to slow down. */
+/** UFS faults: an unreachable, slow or throttling bucket. */
 import { sleep } from "../../src/lib/clock.ts";
 import { type S3Tap, slowDown } from "../../test/support/servers/s3-tap.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
@@ -17,7 +17,7 @@ export function storeStrikes({ bucket }: Victims) {
     return { victim: "store", heal };
   };
   return {
-    // What was done all the same is not told either.
+    // Responses to requests that did execute are dropped too.
     "cut-store": (random) =>
       mislead({
         beforeCall: async () => random.below(2) === 0,

@@ -1,4 +1,4 @@
-/** Who faults can happen to, and how some of them are chosen. */
+/** Fault targets and their random selection. */
 import type { Random } from "../../src/lib/clock.ts";
 import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import type { LocalCluster } from "../../test/support/local-cluster.ts";
@@ -8,7 +8,7 @@ import type { Struck } from "../nemesis.ts";
 export interface Victims extends Surroundings {
   readonly cluster: LocalCluster;
   readonly names: Names;
-  /** Not harmed by anything that happens to the network. */
+  /** A connection that network faults do not affect. */
   readonly masters: MasterConnection;
 }
 
@@ -16,13 +16,13 @@ export function one<T>(all: readonly T[], random: Random): T {
   return all[random.below(all.length)]!;
 }
 
-/** Any number of them from one on. */
+/** Returns a random non-empty subset. */
 export function some<T>(all: readonly T[], random: Random): readonly T[] {
   const chosen = all.filter(() => random.below(2) === 0);
   return chosen.length > 0 ? chosen : [one(all, random)];
 }
 
-/** Harm to several is one fault. */
+/** Combines faults on several targets into one. */
 export async function together(striking: readonly Promise<Struck>[]): Promise<Struck> {
   const struck = await Promise.all(striking);
   const heal = async () => {

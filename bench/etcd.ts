@@ -1,6 +1,6 @@
 /**
- * The peer of the metadata bench: three etcd members on this machine (Debian's etcd-server), measured by etcd's own
- * load generator (`etcdctl check perf`).
+ * The peer of the metadata bench: three etcd members on this machine (Debian's etcd-server),
+ * measured by etcd's own load generator (`etcdctl check perf`).
  */
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";

@@ -21,7 +21,9 @@ export function seedContent(textBytes: number): Buffer {
   return gzipSync(lines.join(""));
 }
 
-/** Takes an equal part of the lines of each input, gives them new keys by `salt`, and sorts them. */
+/**
+ * Takes an equal part of the lines of each input, gives them new keys by `salt`, and sorts them.
+ */
 function shuffle(inputs: readonly string[], output: string, salt: number): GraphJob {
   const rekey = `NR % ${inputs.length} == 0 { printf "%07d %s\\n", ($1 * 7919 + NR + ${salt}) % 9999991, $1 }`;
   return { inputs, output, script: `gzip -dc "$@" | awk '${rekey}' | sort | gzip -n` };
@@ -44,7 +46,9 @@ export function fan(count: number): GraphJob[] {
   return [...parts, sum(parts)];
 }
 
-/** Diamonds: each job reads two neighbours in the row before, and one more job reads the last row. */
+/**
+ * Diamonds: each job reads two neighbours in the row before, and one more job reads the last row.
+ */
 export function grid({ rows, columns }: { rows: number; columns: number }): GraphJob[] {
   const nameAt = (row: number, column: number) => `part-${row}-${column % columns}`;
   const parts = Array.from({ length: rows * columns }, (_, i) => {

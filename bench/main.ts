@@ -1,6 +1,6 @@
 /**
- * `npm run bench -- NAME [--json] [options of the bench]`: runs one bench and prints its figures, as a table or as one
- * JSON object per line. Exit status 1 when it, or its peer, could not be run.
+ * `npm run bench -- NAME [--json] [options of the bench]`: runs one bench and prints its figures,
+ * as a table or as one JSON object per line. Exit status 1 when it, or its peer, could not be run.
  */
 import { availableParallelism } from "node:os";
 import { readCommandLine, refuse } from "../scripts/command-line.ts";
@@ -29,7 +29,9 @@ export interface BenchOptions {
   readonly seconds: number;
   /** Operations to measure, or empty for all. Not every benchmark supports this. */
   readonly only: readonly string[];
-  /** Where to write CPU profiles; the peer is not measured then. Benches without profiles ignore it. */
+  /**
+   * Where to write CPU profiles; the peer is not measured then. Benches without profiles ignore it.
+   */
   readonly profile: string | undefined;
   /** Leader kills in `failover`. Every four kills add one SIGTERM, transfer and pause. */
   readonly kills: number;
@@ -49,19 +51,20 @@ const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--only LIST] [--profile DIR]
   NAME          one of ${known}
-  --json        one JSON object per line instead of a table
+  --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
-  --kills N     leaders that failover kills (default: 60)
-  --files N     files that scale makes (default: 1000000), load loads or fuse searches (100000), or a worker
-                finds in block files (1000000)
-  --masters N   masters of scale and fuse, 1 or 3 (default: 3)
-  --filled      scale: put the files into the state of one master, and measure its start and a new member alone
-  --apart       scale: the leader has one processor to itself, as on a small machine of its own
+  --kills N     failover: number of leader kills (default: 60)
+  --files N     number of files (default: 1000000 for scale and block-files, 100000 for load and fuse)
+  --masters N   scale, fuse: number of masters, 1 or 3 (default: 3)
+  --filled      scale: prefill one master, then measure only startup and adding a member
+  --apart       scale: give the leader a dedicated CPU
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
-  --only LIST   metadata: only these of alone, create, batched, stat, stale, any, stale-any, list, rename, delete; without the peer
-                lineage: only these of chain, fan, grid, write
-                fuse: only these of native, kernel, passthrough
-  --profile DIR metadata: write CPU profiles of the client and of the masters there; without the peer
+  --only LIST   run only the listed measurements
+                metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
+                  rename, delete
+                lineage: chain, fan, grid, write
+                fuse: native, kernel, passthrough
+  --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
 `;
 
 const { values, positionals } = readCommandLine("run a bench", usage, {

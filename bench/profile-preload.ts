@@ -1,6 +1,7 @@
 /**
- * Loaded into a process with `--import`: SIGUSR2 starts a CPU profile, the next SIGUSR2 writes it to
- * `$WEIR_PROFILE_DIR/<name>-<count>.cpuprofile` (for the performance tab of Chrome, or speedscope) and so on.
+ * Loaded into a process with `--import`: SIGUSR2 starts a CPU profile, the next SIGUSR2 writes it
+ * to `$WEIR_PROFILE_DIR/<name>-<count>.cpuprofile` (for the performance tab of Chrome, or
+ * speedscope) and so on.
  */
 import { renameSync, writeFileSync } from "node:fs";
 import { Session } from "node:inspector";

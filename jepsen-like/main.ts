@@ -1,4 +1,7 @@
-/** Runs workloads on real processes under faults and prints one line of result for each; exit status 1 on a violation. */
+/**
+ * Runs workloads on real processes under faults and prints one line of result for each; exit status
+ * 1 on a violation.
+ */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdir, rm } from "node:fs/promises";

@@ -1,15 +1,12 @@
-/**
- * Faults on a schedule that a seed fixes: what is done to whom and when. One follows the other, each is healed before the
- * next, so that unavailability has an end.
- */
+/** Injects faults on a seeded schedule. Each is healed before the next, which bounds outages. */
 import { type Random, seededRandom, sleep } from "../src/lib/clock.ts";
 
-/** Does harm to somebody; undefined when there is nobody to be harmed. */
+/** Injects a fault. Returns undefined if there is no suitable target. */
 export type Strike = (random: Random) => Promise<Struck | undefined>;
 
 export interface Struck {
   readonly victim: string;
-  /** Resolves when the victim is at work again. */
+  /** Resolves when the target has recovered. */
   heal(): Promise<void>;
 }
 
@@ -17,29 +14,32 @@ export type Strikes<Kind extends string = string> = Readonly<Record<Kind, Strike
 
 export interface Fault {
   readonly kind: string;
-  /** Quiet time before it. */
+  /** Quiet time before the fault. */
   readonly afterMs: number;
-  /** How long it stays unhealed. */
+  /** Time until the fault is healed. */
   readonly lastsMs: number;
 }
 
-/** What was done, for the report. */
+/** An injected fault, as recorded for the report. */
 export interface InflictedFault extends Fault {
   readonly victim: string;
   readonly beganNs: bigint;
   readonly endedNs: bigint;
-  /** Why the victim did not get to work again; no further fault followed then. */
+  /** Why the target failed to recover. No further faults follow in that case. */
   readonly unhealed?: string | undefined;
 }
 
-/** For a part of a run, from 0 on, below 1000. Generators of seeds that are neighbours would begin alike. */
+/**
+ * Returns the generator for `part` (0 to 999) of a run. Seeds are mixed, because adjacent ones
+ * would start with similar output.
+ */
 export function randomOf(seed: number, part: number): Random {
   return seededRandom(Math.imul(seed * 1000 + part + 1, 0x9e3779b1));
 }
 
 /**
- * The faults of a run: about one every three seconds, of each kind one before another of the same. Each lasts 0.5 s to
- * `longestMs` of its kind, 3 s unless told.
+ * Schedules about one fault every three seconds, using every kind before repeating any. Each lasts
+ * from 0.5 s to its kind's `longestMs` (default 3 s).
  */
 export function schedule(
   random: Random,
@@ -66,8 +66,8 @@ export function schedule(
 }
 
 /**
- * Inflicts the faults one after the other and heals each; resolves when the last is healed. Healing takes time that no schedule
- * knows: what would end after `durationMs` by that is left out.
+ * Injects and heals the faults in order. Healing time is unpredictable, so faults that would end
+ * after `durationMs` are skipped.
  */
 export async function inflict(
   faults: readonly Fault[],
@@ -94,7 +94,7 @@ export async function inflict(
   return inflicted;
 }
 
-/** How many there were, and of which kinds. */
+/** Summarizes the number and kinds of faults. */
 export function wordsOf(faults: readonly InflictedFault[]): string {
   const kinds = [...new Set(faults.map(({ kind }) => kind))];
   return `${faults.length} faults (${kinds.join(", ") || "none"})`;

@@ -1,4 +1,4 @@
-/** The command line, and the runs that it asks for. */
+/** Parses the command line into a list of runs. */
 import { join } from "node:path";
 import { readCommandLine, refuse } from "../scripts/command-line.ts";
 import { workloads } from "./catalog.ts";
@@ -7,48 +7,48 @@ import { lacks } from "./lacks.ts";
 import type { RunOptions } from "./workload.ts";
 
 export interface PlannedRun extends RunOptions {
-  /** Its column in a matrix. */
+  /** The run's column in the matrix. */
   readonly nemesis: string | undefined;
 }
 
 export interface Plan {
-  /** All runs of a round, counted from 0: each has seeds of its own. */
+  /** Returns the runs of a zero-based round. Each round uses new seeds. */
   readonly runsOf: (round: number) => PlannedRun[];
-  /** Further rounds begin for so long. */
+  /** New rounds start until this time has passed. */
   readonly soakMs: number;
   readonly isMatrix: boolean;
   /** Runs at a time. */
   readonly parallel: number;
 }
 
-/** What `npm test` has time for. */
+/** The default workloads, short enough for the test suite. */
 const usual = ["creates", "names", "append", "sessions", "bytes", "pipeline"].filter(
   (name) => !(workloads[name]!.needsMount && lacks("fuse")),
 );
-/** Of each run, unless told. */
+/** Default duration of each run. */
 const matrixSeconds = 60;
 const soakSeconds = 300;
 
 const indent = " ".repeat(23);
 const usage = `Usage: npm run jepsen -- [options]
-  --workload LIST      what the clients do, one after the other (default: ${usual.join(",")}): some of
+  --workload LIST      workloads to run in order (default: ${usual.join(",")}), from:
 ${indent}${Object.keys(workloads).join(",")}
-  --nemesis LIST       none, all, or some of these nemeses and of their faults (default: what a short run has time for):
+  --nemesis LIST       faults to inject: none, all, or these groups and faults (default: a short set):
 ${nemeses.map((name) => `${indent}${name.padEnd(11)}${kindsNamed(name)!.join(",")}`).join("\n")}
-  --without LIST       and not these
-  --all                the matrix: each workload under each nemesis that it knows, and under all, for ${matrixSeconds} s; prints a table in
-${indent}Markdown. --workload and --nemesis name its rows and columns
-  --soak HOURS         all workloads under all faults, for ${soakSeconds} s each, again and again with new seeds, until the time
-${indent}is over or something is wrong
-  --time SECONDS       how long each run takes (default: 8 to 25, by its workload)
-  --seed N             of the faults and the operations (default: one by chance)
-  --clients N          side by side (default: 2 to 5, by the workload)
-  --rate N             how often in a second each client begins something (default: as often as it can)
-  --parallel N         runs at a time, each with a cluster of its own (default: 1)
-  --out DIR            where histories, reports and logs stay (default: a new one, removed after a good run)
+  --without LIST       faults or groups to exclude
+  --all                run each workload under each supported group, and under all, for ${matrixSeconds} s.
+${indent}Prints a Markdown table; --workload and --nemesis select its rows and columns
+  --soak HOURS         repeat all workloads under all faults, for ${soakSeconds} s each, with new seeds,
+${indent}until the time is up or a run fails
+  --time SECONDS       duration of each run (default: 8 to 25, depending on the workload)
+  --seed N             seed for faults and operations (default: random)
+  --clients N          concurrent clients (default: 2 to 5, depending on the workload)
+  --rate N             operations per second per client (default: unlimited)
+  --parallel N         concurrent runs, each with its own cluster (default: 1)
+  --out DIR            directory for histories, reports and logs (default: temporary, kept on failure)
 `;
 
-/** Ends the process, with the usage, where the command line is wrong or asks for a fault that cannot be made. */
+/** Parses the command line. Prints the usage and exits on bad options or unsupported faults. */
 export function readPlan(): Plan {
   const text = { type: "string" } as const;
   const { values } = readCommandLine("run a workload", usage, {
@@ -75,7 +75,7 @@ export function readPlan(): Plan {
   const names = values.workload?.split(",") ?? (isLong ? Object.keys(workloads) : usual);
   const words = values.nemesis?.split(",") ?? (isLong && !isMatrix ? ["all"] : undefined);
   const without = kindsOf(values.without?.split(",") ?? []);
-  // The script that runs this gives one, and removes it after a good run.
+  // scripts/jepsen.sh supplies a directory and removes it after a successful run.
   if (out === undefined) refuse("Cannot run without a directory: wanted --out", usage);
 
   const columns = isMatrix ? (words ?? [...nemeses, "all"]) : [undefined];
@@ -111,7 +111,7 @@ export function readPlan(): Plan {
   };
 }
 
-/** The arguments that ask for the same run again. */
+/** Returns the arguments that repeat a run. */
 export function argumentsOf({
   workload,
   seed,

@@ -1,6 +1,6 @@
 /**
- * One run of a workload: a real cluster, client processes under load, faults from a seed, and at the end a last look at the healed
- * cluster; then the verdict over the whole history.
+ * Runs a workload on a real cluster under seeded faults, reads the final state after healing, and
+ * checks the whole history.
  */
 import { join } from "node:path";
 import { Session } from "../src/client/session.ts";
@@ -14,9 +14,9 @@ import { complaintsOf, verdictOf, wrongWith } from "./verdict.ts";
 import type { Verdict, Workload } from "./workload.ts";
 import { withWorld, workUnderFaults, type World } from "./world.ts";
 
-/** Of what is wrong. */
+/** Maximum number of violations printed. */
 const maxTold = 10;
-/** A short run has time for these. */
+/** Default faults, few enough for a short run. */
 const usualFaults: readonly FaultKind[] = [
   ...(["kill-leader", "pause-leader", "kill-follower", "kill-worker", "lose-workers"] as const),
   ...(["kill-masters", "cut-leader", "cut-one-way"] as const),
@@ -52,7 +52,7 @@ async function runIn<Input, Output>(
   try {
     await workload.prepare?.(control);
     const { history: theirs, faults } = await workUnderFaults<Op>(world, "client-process.ts");
-    // What cannot be read any more, or does not come to rest, is wrong as well.
+    // A final read that fails or never finishes also fails the run.
     const unhealed = await complaintsOf(() => workload.lastLook(control, theirs).then(() => []));
     const history = [...theirs, ...ours];
     await writeLines(join(options.directory, "history.jsonl"), history);

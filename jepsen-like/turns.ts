@@ -1,6 +1,6 @@
 /**
- * Objects that all clients use at the same time, each for a short while only: then they go on with the next one, in another
- * directory. So each object has a history that can be searched for an order that explains it (linearizability.ts).
+ * All clients use one object for a short "turn", then move on to a new one in another directory.
+ * This keeps each history short enough for the search in linearizability.ts.
  */
 import type { InodeId } from "../src/lib/ids.ts";
 import { eventually } from "../test/support/eventually.ts";
@@ -8,27 +8,27 @@ import { groupBy, type Operation, type Result, type Violation } from "./history.
 import { checkLinearizable, type Specification } from "./linearizability.ts";
 import { type ClientOptions, directoryOf } from "./masters-workload.ts";
 
-/** What an operation on one of the objects says besides. */
+/** Identifies the object that an operation targets. */
 export interface Placed {
   readonly directory: InodeId;
 }
 
-/** For so long all clients are in one directory, unless told. */
+/** Default duration of a turn. */
 const usualStayNs = 400_000_000n;
-/** Where something takes several requests, or workers. */
+/** Turn duration for operations that need several requests or involve workers. */
 export const longStayNs = 1_500_000_000n;
-/** What came before an answer that cannot be: the last of it. */
+/** Number of preceding operations shown with a violation. */
 const maxShown = 8;
 
 export interface Turn {
   readonly directory: InodeId;
-  /** Acts of this client before, in all turns. */
+  /** Number of this client's earlier actions, across all turns. */
   readonly acts: number;
-  /** It is the first act of this client here. */
+  /** Whether this is the client's first action in this turn. */
   readonly isNew: boolean;
 }
 
-/** Has a client act until its time is over. */
+/** Runs a client's actions until its deadline. */
 export async function inTurns<Input, Output>(
   options: ClientOptions<Input, Output>,
   name: string,
@@ -48,7 +48,7 @@ export async function inTurns<Input, Output>(
   }
 }
 
-/** Has each object read once more, until that is answered. */
+/** Reads each object a final time, retrying until the read succeeds. */
 export async function lookAtEach<Input extends Placed, Output>(
   history: readonly Operation<Input, Output>[],
   read: (directory: InodeId) => Promise<Result<Output>>,
@@ -58,7 +58,7 @@ export async function lookAtEach<Input extends Placed, Output>(
   }
 }
 
-/** The objects whose answers no order explains. */
+/** Returns a violation for each object whose history is not linearizable. */
 export function judgeTurns<State, Input extends Placed, Output>(
   specification: Specification<State, Input, Output>,
   history: readonly Operation<Input, Output>[],

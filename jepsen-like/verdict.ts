@@ -1,4 +1,4 @@
-/** What a run comes to: its history is judged by its workload, and the run itself and what it leaves of the cluster here. */
+/** Combines the workload's history check with checks of the run and the final cluster state. */
 import { wrongStates } from "./masters.ts";
 import { wordsOf } from "./nemesis.ts";
 import { longestUnavailableMs } from "./report/availability.ts";
@@ -7,11 +7,11 @@ import type { World } from "./world.ts";
 
 export interface Judged {
   readonly shown: Verdict["shown"];
-  /** Of the first violations, for people. */
+  /** Descriptions of the first violations. */
   readonly details: readonly string[];
-  /** What is wrong besides, a line each. */
+  /** Other problems, one per line. */
   readonly wrong: readonly string[];
-  /** What the line of the result says besides. */
+  /** Extra text for the result line. */
   readonly remark?: string | undefined;
 }
 
@@ -43,7 +43,10 @@ export function verdictOf(options: Pick<RunOptions, "faults">, judged: Judged): 
   };
 }
 
-/** What is wrong with a cluster whose faults are healed. `mayLose`: files may be lost, until somebody has their jobs run again. */
+/**
+ * Returns the problems of a healed cluster. `mayLose` permits lost files that lineage has not yet
+ * recomputed.
+ */
 export async function wrongWith(
   { cluster, masters }: World,
   { mayLose }: { readonly mayLose: boolean },
@@ -53,7 +56,7 @@ export async function wrongWith(
   return complaintsOf(() => wrongStates(masters, { mayLose }));
 }
 
-/** What `look` finds wrong, in lines; also that it could not look. */
+/** Returns the problems that `look` finds, or its error as a problem. */
 export async function complaintsOf(
   look: () => Promise<readonly string[]>,
 ): Promise<readonly string[]> {

@@ -1,11 +1,12 @@
 /**
- * Linearizability by witness: every answered operation names the log position that it reflects. If replaying the
- * operations in that order explains every output, and the order agrees with real time, the history is linearizable;
- * finding a violation takes O(n log n), not a search. What it trusts is only that positions are what the server says:
- * a server that lies about them fails the replay or the real-time rule.
+ * Linearizability by witness: every answered operation names the log position that it reflects. If
+ * replaying the operations in that order explains every output, and the order agrees with real
+ * time, the history is linearizable; finding a violation takes O(n log n), not a search. What it
+ * trusts is only that positions are what the server says: a server that lies about them fails the
+ * replay or the real-time rule.
  *
- * An operation of unknown outcome has no position. It may appear in the state from some read on (`mayAppear`), and once
- * seen it stays.
+ * An operation of unknown outcome has no position. It may appear in the state from some read on
+ * (`mayAppear`), and once seen it stays.
  */
 import type { Operation } from "./history.ts";
 
@@ -13,9 +14,12 @@ import type { Operation } from "./history.ts";
 export interface Model<State, Input, Output> {
   readonly init: () => State;
   readonly isWrite: (input: Input) => boolean;
-  /** Applies an acknowledged write; an answer is an explanation why this output cannot be. */
+  /** Applies an acknowledged write. Returns an explanation if the output is impossible. */
   readonly write: (state: State, input: Input, output: Output) => string | undefined;
-  /** Compares a read with the state; `maybe` gives the inputs of unknown writes called before the read returned. */
+  /**
+   * Compares a read with the state; `maybe` gives the inputs of unknown writes called before the
+   * read returned.
+   */
   readonly read: (
     state: State,
     input: Input,

@@ -1,4 +1,4 @@
-/** What a kind of run is to the command line. */
+/** The interface between the command line and a workload. */
 import type { FaultKind } from "./faults/kinds.ts";
 import type { Run } from "./report/shown.ts";
 
@@ -7,7 +7,7 @@ export interface RunOptions {
   readonly seed: number;
   readonly seconds: number;
   readonly clients: number;
-  /** How often in a second a client begins something, at most; undefined: as often as it can. */
+  /** Maximum operations per second per client, or undefined for no limit. */
   readonly rate: number | undefined;
   readonly faults: readonly FaultKind[];
   /** Logs, history and state of the run. */
@@ -16,23 +16,23 @@ export interface RunOptions {
 
 export interface Verdict {
   readonly isGood: boolean;
-  /** What was done, in a line. */
+  /** A one-line summary of the run. */
   readonly summary: string;
-  /** What was wrong, in lines. */
+  /** The problems found, as lines of text. */
   readonly details: readonly string[];
   /** For the report. */
   readonly shown: Pick<Run, "history" | "faults" | "violations" | "isWrite">;
 }
 
 export interface Workload {
-  /** Those under which its promises hold. */
+  /** Faults that the workload must tolerate. */
   readonly faults: readonly FaultKind[];
-  /** Of a run that is told none. */
+  /** Faults used when the command line names none. */
   readonly usualFaults: readonly FaultKind[];
-  /** Unless told otherwise. */
+  /** Default duration of a run. */
   readonly seconds: number;
   readonly clients: number;
-  /** It cannot do without FUSE. */
+  /** Whether the workload requires FUSE. */
   readonly needsMount: boolean;
   run(options: RunOptions): Promise<Verdict>;
 }

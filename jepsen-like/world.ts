@@ -1,6 +1,6 @@
 /**
- * What a run acts on: a real cluster with a host for each process and each client, and all that can happen to it. Where there can be
- * no hosts all is on loopback, and less can happen.
+ * A run's environment: a real cluster with one host per process and client, plus fault injection.
+ * Without network namespaces everything runs on loopback, with fewer fault kinds.
  */
 import { join } from "node:path";
 import { systemClock } from "../src/lib/clock.ts";
@@ -26,15 +26,18 @@ import { type Timed, writeLines } from "./history.ts";
 import { inflict, type InflictedFault, randomOf, schedule, type Strikes } from "./nemesis.ts";
 import type { RunOptions } from "./workload.ts";
 
-/** What a workload wants of its world. */
+/** A workload's cluster requirements. */
 export interface Setup {
-  /** Laid over the configuration. */
+  /** Configuration overrides. */
   readonly settings?: LocalClusterOptions["overrides"];
   /** Default: as few as its faults allow. */
   readonly workers?: number;
-  /** Of the two tiers of each worker. Default: more than a run needs. */
+  /** Quotas of each worker's two tiers. Default: more than a run needs. */
   readonly quotaBytes?: LocalClusterOptions["quotaBytes"];
-  /** It mounts a bucket by itself. Else there is one only where faults are to strike a store, and it is that of `/`. */
+  /**
+   * Whether the workload mounts a bucket itself. Otherwise a bucket exists only in runs with UFS
+   * faults, as the root UFS.
+   */
   readonly mountsBucket?: boolean;
   /** Whether the host of a client has a FUSE mount. */
   readonly mounted?: (client: number) => boolean;
@@ -42,12 +45,12 @@ export interface Setup {
 
 export interface World extends Victims {
   readonly options: RunOptions;
-  /** By the clients that have one. */
+  /** FUSE mount points by client number. */
   readonly mountPoints: ReadonlyMap<number, string>;
   readonly clientMounts: readonly ClientMount[];
 }
 
-/** What the clients did, and what happened meanwhile. */
+/** The clients' history and the injected faults. */
 export interface Worked<Of> {
   readonly history: Of[];
   readonly faults: readonly InflictedFault[];
@@ -56,14 +59,14 @@ export interface Worked<Of> {
 /** Faults stop this long before the clients do, so that every run also sees recovery. */
 const calmEndMs = 4000;
 const mebibyte = 2 ** 20;
-/** So that a small disk has room for it. */
+/** Journal settings that fit on a small disk. */
 const smallJournal = {
   segmentBytes: 16 * mebibyte,
   reservedDiskBytes: 32 * mebibyte,
   retainedBytes: 64 * mebibyte,
 };
 
-/** Runs `use` on a world with its state in the directory of the run, and ends all of it, whatever fails. */
+/** Runs `use` on a new world in the run's directory, and always shuts the world down. */
 export async function withWorld<T>(
   options: RunOptions,
   setup: Setup,
@@ -78,7 +81,8 @@ export async function withWorld<T>(
 }
 
 /**
- * Has each client run `program` (see client-start.ts) while faults strike. Resolves when all have ended and the last fault is healed.
+ * Has each client run `program` (see client-start.ts) while faults strike. Resolves when all have
+ * ended and the last fault is healed.
  * @throws Error when a client fails, or a fault cannot be inflicted
  */
 export async function workUnderFaults<Of extends Timed>(
@@ -104,10 +108,10 @@ export async function workUnderFaults<Of extends Timed>(
       ),
     ),
   );
-  // Both to their ends, whatever fails: faults that are healed later would start what was ended.
+  // Wait for both even on failure, because a late heal would restart stopped processes.
   const [worked, faults] = await Promise.allSettled([
     working,
-    // On a busy machine clients take long to start, and faults before there is work show nothing.
+    // Start the faults only after the first operation, since clients may be slow to start.
     Promise.race([begun, working]).then(() => inflictAll(world)),
   ]);
   if (faults.status === "rejected") throw faults.reason;
@@ -194,7 +198,7 @@ function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {
   };
 }
 
-/** Those of the workload, and those under which Weir promises to lose nothing by the faults of the run. */
+/** Combines the workload's settings with those required to survive the faults without loss. */
 function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Surroundings) {
   const root = setup.mountsBucket === true ? undefined : bucket;
   return {
@@ -202,7 +206,7 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
     master: {
       ...(disks.size > 0 && smallJournal),
       ...(root && { rootUri: root.uri, rootOptions: root.options }),
-      // Whoever was away for some seconds needs a snapshot.
+      // Force a snapshot for any master that is down for a few seconds.
       ...(faults.includes("damage-snapshot") && { retainedEntries: 50 }),
       ...setup.settings?.master,
     },
@@ -210,7 +214,7 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
     worker: { shutdownTimeoutMs: 5000, ...setup.settings?.worker },
     client: {
       strictWriteReplicas: losesReplicas(faults),
-      // Who reads the files of a tier by himself compares no sums.
+      // Short-circuit reads do not verify checksums.
       shortCircuit: !faults.includes("damage-blocks"),
       ...setup.settings?.client,
     },

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds what changed, then measures it: the processes of a bench run what users run, not what the sources are turned
-# into on the fly. Standard output is the bench's alone; arguments are those of bench/main.ts.
+# Builds, then runs a benchmark on the same compiled programs that users run. Only the benchmark
+# writes to standard output. Arguments are passed to bench/main.ts.
 set -eu
 cd "$(dirname "$0")/.."
 sh scripts/build.sh programs >&2

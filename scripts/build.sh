@@ -1,9 +1,8 @@
 #!/bin/sh
-# Builds what is older than its sources:
-#   dist/programs   each of Weir's own programs and threads with all modules and packages in one file, for they start in half the
-#                   time so (see launcher.js)
-#   dist/src        module by module, with types, for programs that import Weir. Nothing here runs it, and the compiler takes long:
-#                   `build.sh programs` leaves it out
+# Rebuilds stale outputs:
+#   dist/programs   one bundle per program and thread, for faster startup (see launcher.js)
+#   dist/src        separate modules with types, for programs that import Weir. This is slow
+#                   and not needed to run Weir, so `build.sh programs` skips it.
 set -eu
 cd "$(dirname "$0")/.."
 is_stale() {
@@ -17,7 +16,7 @@ if is_stale "$stamp"; then
   touch dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
   programs="cli/main master/main worker/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader"
-  # Packages with native code, and the one that few need, stay where npm put them.
+  # Native packages and one rarely used package are not bundled.
   node_modules/.bin/esbuild $(printf 'src/%s.ts ' $programs) \
     --bundle --platform=node --target=node20 --format=cjs --out-extension:.js=.cjs --sourcemap \
     --external:classic-level --external:msgpackr-extract --external:@node-rs/crc32 --external:koffi --external:fuse-native \
@@ -26,7 +25,7 @@ if is_stale "$stamp"; then
     --outbase=src --outdir=dist/programs --supported:dynamic-import=false --log-override:empty-import-meta=silent --log-level=warning
   for program in $programs; do
     cp scripts/launcher.js "dist/programs/$program.js"
-    # Whatever it says to being called so: it was loaded.
+    # Ignore the result: the program only has to be loaded.
     WEIR_KEEP_COMPILED=1 node "dist/programs/$program.js" --help >/dev/null 2>&1 || :
   done
   chmod +x dist/programs/cli/main.js

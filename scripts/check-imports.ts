@@ -1,8 +1,11 @@
-/** Who may import whom (docs/ARCHITECTURE.md). Prints each import that may not be; the exit status is 0 only when there is none. */
+/** Enforces the import rules of docs/ARCHITECTURE.md. Prints violations and fails on any. */
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 
-/** Folder → folders below src/ that it may import. `main.ts` files are composition roots and may import anything. */
+/**
+ * Folder → folders below src/ that it may import. `main.ts` files are composition roots and may
+ * import anything.
+ */
 const mayImport: Readonly<Record<string, readonly string[]>> = {
   lib: [],
   raft: ["lib"],
@@ -15,11 +18,11 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   lineage: ["lib", "rpc"],
   client: ["lib", "rpc", "blocks"],
   fuse: ["lib", "client", "rpc"],
-  // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
+  // The offline tools for backups and stopped masters live in src/master.
   cli: ["lib", "client", "rpc", "journal", "lineage", "master/backup", "master/fsck"],
 };
 
-/** As the formatter writes them. */
+/** Matches imports as the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
 
 for (const file of readdirSync("src", { recursive: true, encoding: "utf8" })) {

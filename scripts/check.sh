@@ -1,5 +1,5 @@
 #!/bin/sh
-# The one gate of the code: types, lint, imports, format. All of them run, so that one call shows everything.
+# Checks types, lint, imports and format. All checks run even if one fails.
 cd "$(dirname "$0")/.." || exit 1
 PATH=$PWD/node_modules/.bin:$PATH
 status=0
@@ -16,7 +16,7 @@ check() {
   fi
 }
 
-# With what may hinder `npm run build` from telling the types of a module to others.
+# Also catches errors that would keep `npm run build` from emitting type declarations.
 check types "" tsc --declaration
 check lint "" oxlint --type-aware --format unix
 check imports "" node --import tsx scripts/check-imports.ts

@@ -1,16 +1,16 @@
-/** The command lines of our own programs: what `--help` shows, and how one that makes no sense is refused. */
+/** Shared argument parsing and `--help` handling for the development scripts. */
 import { parseArgs, type ParseArgsConfig } from "node:util";
 
-/** Says in one line what is wrong, shows the usage, and ends with status 64. */
+/** Prints the error and the usage, and exits with status 64. */
 export function refuse(message: string, usage: string): never {
   process.stderr.write(`${message}\n\n${usage}`);
   process.exit(64);
 }
 
 /**
- * What the command line holds, as `parseArgs` reads it. `--help` and `-h` show the usage and end with status 0; an option
- * that is unknown, or lacks its value, is refused.
- * @param doing what cannot be done otherwise: `run a bench`
+ * Parses the command line with `parseArgs`. `--help` and `-h` print the usage and exit with 0.
+ * Unknown options and missing values are rejected.
+ * @param doing completes "Cannot …" in errors, for example `run a bench`
  */
 export function readCommandLine<T extends ParseArgsConfig>(
   operation: string,

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs a command in new namespaces of processes, mounts and the network. They end with it, and with who has started this.
+# Runs a command in new PID, mount and network namespaces, which end when the command or the caller
+# exits.
 #
-# ip(8) keeps its names in /run. The shell inside takes leave of processes whose parents have ended.
+# ip(8) stores namespace names in /run. The inner shell reaps orphaned processes.
 exec setpriv --pdeathsig KILL unshare --mount --net --pid --fork --kill-child --mount-proc \
   sh -c 'mount -t tmpfs weir-jepsen /run && ip link set lo up && "$@"; exit $?' sh "$@"

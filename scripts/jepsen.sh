@@ -1,9 +1,9 @@
 #!/bin/sh
 # Runs workloads on real processes under faults; arguments are those of jepsen-like/main.ts.
 #
-# A run of root's is in namespaces of its own, of processes, mounts and the network, which has a host for each process
-# (jepsen-like/cluster/). They end with it, and with this script, whatever ends those: the kernel takes all away that was in them.
-# WEIR_TEST_WITHOUT=netns does without, and all processes share loopback, as they do for other users.
+# As root, a run gets its own PID, mount and network namespaces, with one host per process (jepsen-
+# like/cluster/). The kernel cleans them up however the run or this script exits. For other users,
+# or with WEIR_TEST_WITHOUT=netns, all processes share loopback.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 case $(id -u),,${WEIR_TEST_WITHOUT:-}, in
@@ -13,16 +13,16 @@ case $(id -u),,${WEIR_TEST_WITHOUT:-}, in
 esac
 if [ "${WEIR_TEST_DIST:-}" != 1 ]; then
   case ,${WEIR_TEST_WITHOUT:-}, in *,fuse,*) fuse=--no-fuse ;; *) fuse= ;; esac
-  # The S3 server installs itself for who needs it, but not from within namespaces.
+  # The S3 server is installed on demand, which is impossible inside the namespaces.
   case ,${WEIR_TEST_WITHOUT:-}, in *,s3,*) s3= ;; *) s3=${hosts:+--s3} ;; esac
   sh scripts/setup.sh $fuse $s3 $hosts >&2 || exit 1
   sh scripts/build.sh programs >&2 || exit 1
   export WEIR_TEST_DIST=1
 fi
-# Nothing from here on leaves the machine, and each of the many processes would take a tenth of a second to read them.
+# All further traffic is local, and loading extra certificates slows every process start.
 unset NODE_EXTRA_CA_CERTS
 
-# History, logs and disks, unless --out says otherwise. What a killed run left is removed by the next.
+# Default directory for history, logs and disks. Leftovers of killed runs are removed.
 for file in "${TMPDIR:-/tmp}"/weir-jepsen-*/under-way; do
   [ -f "$file" ] && [ ! -d "/proc/$(cat "$file")" ] && rm -rf "$(dirname "$file")"
 done
@@ -37,7 +37,7 @@ if [ -n "$hosts" ]; then
     rm -rf "$out"
     exit 1
   fi
-  # A server that runs already cannot be reached from in there.
+  # An already running server is unreachable from inside the namespaces.
   unset WEIR_TEST_S3
   export WEIR_JEPSEN_HOSTS=1
   set -- sh scripts/in-namespaces.sh "$@"
@@ -56,9 +56,9 @@ if [ -n "$interrupted" ]; then
   wait $child
   status=143
 fi
-# Only a run that went wrong is worth a look.
+# Keep the directory only if the run failed.
 if [ $status -eq 0 ] || [ -n "$interrupted" ]; then
-  # What was killed may still be writing.
+  # Killed processes may still be writing.
   for _ in 1 2 3 4 5 6 7 8 9 10; do
     rm -rf "$out" 2>/dev/null && break
     sleep 0.2

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Sets up, builds what changed, then runs real programs on mounts of it; arguments are those of test/programs/main.ts.
+# Sets up, builds, and runs real programs on Weir mounts. See test/programs/main.ts for options.
 set -eu
 cd "$(dirname "$0")/.."
 sh scripts/setup.sh --programs

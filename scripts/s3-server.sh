@@ -26,13 +26,13 @@ fail() {
   exit 1
 }
 
-# Ends every process that wrote its pid here, politely first.
+# Stops every process that has a pid file here, gracefully at first.
 end_processes() {
   pids=
   for file in "$dir"/run/*.pid; do
     [ -f "$file" ] || continue
     pid=$(cat "$file")
-    # A pid file may be stale and its number somebody else's by now.
+    # A stale pid file may name an unrelated process.
     if tr '\0' ' ' <"/proc/$pid/cmdline" 2>/dev/null | grep -qF "$dir/ceph.conf"; then
       pids="$pids $pid"
       kill "$pid" 2>/dev/null || true
@@ -72,7 +72,7 @@ install_missing() {
   } >&2 || fail "installing failed; as root: $how"
 }
 
-# Two ports that nobody uses now.
+# Finds two free ports.
 free_ports() {
   node -e '
     const { createServer } = require("node:net");
@@ -95,7 +95,7 @@ public_addr = 127.0.0.1
 auth_cluster_required = none
 auth_service_required = none
 auth_client_required = none
-# One copy of everything: it is a test.
+# One replica is enough for tests.
 osd_pool_default_size = 1
 osd_pool_default_min_size = 1
 osd_pool_default_pg_num = 1
@@ -116,13 +116,13 @@ mon_data = $dir/mon
 [osd.0]
 osd_data = $dir/osd
 [client.rgw]
-# Without it the end of each answer waits 40 ms for the client to acknowledge its beginning.
+# Without this, delayed ACKs add 40 ms to each response.
 rgw_frontends = beast endpoint=127.0.0.1:$port tcp_nodelay=1
 rgw_data = $dir/rgw
 CONF
 }
 
-# Runs a step with its chatter in the log; shows the end of it when the step fails.
+# Runs a step with its output in the log, and prints the log's tail on failure.
 step() {
   "$@" >>"$dir/log/start.log" 2>&1 || give_up "$1"
 }
@@ -133,11 +133,11 @@ give_up() {
   fail "\"$1\" failed; see $dir/log"
 }
 
-# The monitor refuses all for a moment, while it does not know yet which cluster it is in: what asks it is tried again.
+# Retries a step, because the monitor rejects requests until it knows its cluster.
 patiently() {
   tries=0
   until "$@" >>"$dir/log/start.log" 2>&1; do
-    # 124: it was not refused, but had no answer in its time.
+    # Status 124 means a timeout, not a rejection.
     [ $? -ne 124 ] && [ $tries -lt 10 ] || give_up "$1"
     tries=$((tries + 1))
     sleep 0.5

@@ -1,11 +1,15 @@
 #!/bin/sh
-# Makes sure that what Weir runs on is there, and installs what it may: npm packages from the lock file, Debian
-# packages with apt-get. What it cannot install it names, each with its command, and exits 1. Quiet when all is there.
+# Installs missing dependencies: npm packages from the lock file and Debian packages with apt-get.
+# If it cannot, it prints the commands to run and exits with 1. It prints nothing when everything is
+# installed.
 #
 #   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--slurm] [--dask]
 #   setup.sh --npm-only    installs no Debian package
-#     --no-fuse: nothing for the mount;  --s3: also what the S3 server needs;  --programs: also those that are tried on a mount
-#     --netns: also what makes hosts of network namespaces, and cuts them off;  --slurm, --dask: also that engine of jobs
+#     --no-fuse         skip the FUSE packages
+#     --s3              add the S3 test server
+#     --programs        add the programs that are tested on a mount
+#     --netns           add the tools for network namespaces and partitions
+#     --slurm, --dask   add that job engine
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
@@ -36,7 +40,7 @@ if [ "$major" -lt 20 ] || { [ "$major" -eq 20 ] && [ "$minor" -lt 19 ]; }; then
   exit 1
 fi
 
-# --- npm packages: when there are none, when an install was cut short, when the lock file changed ---
+# --- npm packages: install if missing, incomplete, or the lock file changed ---
 stamp=node_modules/.weir-lock.json
 packages_are_current() {
   [ -e node_modules/.package-lock.json ] || return 1
@@ -62,7 +66,7 @@ fi
 cmp -s package-lock.json "$stamp" || cp package-lock.json "$stamp"
 [ "${1:-}" != --npm-only ] || exit 0
 
-# --- Debian packages, by the thing they bring ---
+# --- Debian packages, detected by the files they provide ---
 has_library() {
   for directory in /lib /usr/lib /usr/local/lib /lib/*-linux-gnu /usr/lib/*-linux-gnu /lib64 /usr/lib64; do
     [ -e "$directory/$1" ] && return 0
@@ -134,7 +138,7 @@ if [ -n "$missing" ]; then
       $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >>"$log" 2>&1
     }
     updated=no
-    # Each call of apt-get costs seconds: one by one only what did not come with the others.
+    # apt-get is slow, so install individually only the packages that are still missing.
     install $missing
     for package in $(missing_packages); do
       alternative=$package
@@ -146,7 +150,7 @@ if [ -n "$missing" ]; then
         install "$package" || install "$alternative"
       fi
     done
-    # These packages start servers of their own, which Weir does not use; the one on port 4222 would stand in its way.
+    # These packages start system services that Weir does not use. One would occupy port 4222.
     for package in $missing; do
       case $package in
         nats-server | munge | slurmctld | slurmd)

@@ -104,7 +104,8 @@ function pathBetween(
 /**
  * Strongly connected components of two nodes or more.
  *
- * Source: R. Tarjan, Depth-first search and linear graph algorithms (1972), without recursion: histories are long.
+ * Source: R. Tarjan, Depth-first search and linear graph algorithms (1972), without recursion:
+ * histories are long.
  */
 function knotsOf(graph: Graph, filter: Filter, nodes: Iterable<number> = graph.keys()): number[][] {
   const order = new Map<number, number>();

@@ -1,7 +1,7 @@
 /*
- * Stands between two interfaces and passes frames on, each after a time of its own: some overtake others (network.ts).
+ * Forwards frames between two interfaces with random delays, which reorders some (network.ts).
  *
- * Usage: late INTERFACE OTHER LEAST_MS MOST_MS. Says "ready" when it does, and goes on until it is killed.
+ * Usage: late INTERFACE OTHER LEAST_MS MOST_MS. Prints "ready" and runs until killed.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -17,7 +17,7 @@
 #include <sys/socket.h>
 #include <time.h>
 
-/* What several segments weigh that the kernel hands over as one, with what it says of them in front. */
+/* Maximum size of a segmentation-offload frame, including the kernel's header. */
 enum { most_bytes = 65536 + 64, most_held = 8192 };
 
 struct frame {
@@ -27,7 +27,7 @@ struct frame {
   char bytes[];
 };
 
-/* A heap: the first is due first. */
+/* A min-heap ordered by due time. */
 static struct frame *held[most_held + 1];
 static int count;
 
@@ -66,12 +66,12 @@ static void fail(const char *what) {
   exit(1);
 }
 
-/* All frames that arrive at the interface, and none that leave it. */
+/* Captures the interface's incoming frames only. */
 static int open_interface(const char *name) {
   int file = socket(AF_PACKET, SOCK_RAW, 0);
   if (file < 0) fail("socket");
   int on = 1, bytes = 8 << 20;
-  /* What comes in segments or without a sum is passed on as that. */
+  /* Preserve segmentation and checksum offload information. */
   if (setsockopt(file, SOL_PACKET, PACKET_VNET_HDR, &on, sizeof on) != 0) fail("PACKET_VNET_HDR");
   if (setsockopt(file, SOL_PACKET, PACKET_IGNORE_OUTGOING, &on, sizeof on) != 0) {
     fail("PACKET_IGNORE_OUTGOING");
@@ -97,7 +97,7 @@ int main(int argc, char **argv) {
   for (;;) {
     while (count > 0 && held[1]->due_ns <= now_ns()) {
       struct frame *frame = take_first();
-      /* An interface that takes nothing loses what it is given, as a wire does. */
+      /* If the interface rejects the frame, it is lost, as on a real network. */
       if (send(frame->to, frame->bytes, frame->size, 0) < 0 && errno == ENETDOWN) return 0;
       free(frame);
     }

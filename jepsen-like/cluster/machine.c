@@ -1,6 +1,6 @@
 /*
- * What a process takes for its machine, preloaded into it: clocks that are wrong or run too fast or too slowly, and a disk that takes
- * its time or damages a snapshot. How much stands in a file, which is mapped, so that it can change while the process runs (machine.ts).
+ * A preloaded library that simulates clock offset and drift, slow disks and snapshot corruption.
+ * Its settings are in a memory-mapped file, so they can change at run time (machine.ts).
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -16,17 +16,17 @@
 #include <unistd.h>
 
 struct state {
-  /* Of the wall clock. */
+  /* Offset of the wall clock. */
   int64_t offset_ms;
   int64_t sync_delay_ms;
   int64_t snapshot_damage;
-  /* Of all clocks, from `since_ns` of the real monotonic clock on; what they had gained by then is `gained_ns`. */
+  /* Drift of all clocks since `since_ns` (real monotonic time), on top of `gained_ns`. */
   int64_t drift_ppm;
   int64_t since_ns;
   int64_t gained_ns;
 };
 
-/* The one that counts is exchanged when it is complete. */
+/* Double buffered: a state becomes current only once it is fully written. */
 struct machine {
   int64_t present;
   struct state states[2];
@@ -59,7 +59,7 @@ static int64_t ns_of(const struct timespec *time) {
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-  /* The constructors of others may ask for the time before ours has run. */
+  /* Other libraries' constructors may read the clock before ours has run. */
   if (real_clock_gettime == NULL) real_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
   int status = real_clock_gettime(clock, now);
   int is_cpu_time = clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID;
@@ -93,7 +93,7 @@ time_t time(time_t *now) {
   return exact.tv_sec;
 }
 
-/* The disk: it is slow to sync, whether that is asked for by a call or by how the file was opened. */
+/* Disk: delays both explicit syncs and synchronous writes. */
 
 static void wait_for_disk(void) {
   int64_t ms = present()->sync_delay_ms;
@@ -107,7 +107,7 @@ static void wait_if_synchronous(int file) {
   if (flags >= 0 && (flags & O_DSYNC) != 0) wait_for_disk();
 }
 
-/* What is to go wrong with this write: 0 for all but the first one to a snapshot. */
+/* Returns the corruption to apply, which is 0 except for the first write to a snapshot. */
 static int64_t damage_of(int file) {
   static int is_done;
   int64_t damage = present()->snapshot_damage;

@@ -60,7 +60,9 @@ function isAcknowledgedWrite({ input, result }: OutsideOperation): boolean {
   return isWrite && result.kind === "ok" && result.output.kind === "done";
 }
 
-/** A change that was acknowledged before the write began must spare it, however late its write-back. */
+/**
+ * A change that was acknowledged before the write began must spare it, however late its write-back.
+ */
 function mayDestroy(change: OutsideOperation, write: OutsideOperation): boolean {
   const { input, result, returnedNs } = change;
   if (change === write || !["overwrite", "replace", "remove"].includes(input.kind)) return false;

@@ -1,6 +1,7 @@
 /**
- * Shows that fault runs can be trusted: builds Weir with a known bug in it, once for each, and looks how long a workload needs to see
- * it. Prints a table in Markdown; exit status 1 when a bug is not found within five minutes of its workload.
+ * Validates the fault tests: builds Weir with one known bug at a time and measures how long a
+ * workload takes to detect it. Prints a Markdown table, and exits with 1 if a bug goes undetected
+ * for five minutes.
  */
 import { spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -12,15 +13,15 @@ import { copyTree } from "../../test/mutation/tree.ts";
 import { type PlantedBug, plantedBugs } from "./bugs.ts";
 
 const root = resolve(import.meta.dirname, "../..");
-/** Runs of a workload, each with faults of its own, in seconds: most bugs show soon, some need luck. Five minutes in all. */
+/** Durations of successive runs, each with different faults. Most bugs appear early. */
 const runSeconds = [20, 40, 60, 90, 90];
-/** Of output that says why a run could not be made. */
+/** How much output to show when a run cannot complete. */
 const toldBytes = 2000;
 
 const usage = `Usage: npm run planted -- [options]
-  --only TEXT   bugs whose name contains it; may be given again, for more
-  --seed N      of the faults of the first run; the others follow (default: 1)
-  --list        names the bugs, with what is to find each, and ends
+  --only TEXT   test only bugs whose name contains TEXT (repeatable)
+  --seed N      fault seed of the first run; later runs use the next seeds (default: 1)
+  --list        list each bug and the workload that should detect it, then exit
 `;
 const { values } = readCommandLine("plant bugs", usage, {
   options: {
@@ -54,7 +55,7 @@ let running: ReturnType<typeof spawn> | undefined;
 process.on("exit", () => rmSync(place, { recursive: true, force: true }));
 for (const signal of ["SIGINT", "SIGTERM"] as const) {
   process.on(signal, () => {
-    // It takes along what it started.
+    // The child stops its own subprocesses.
     running?.once("exit", () => process.exit(143)).kill("SIGTERM");
     if (running === undefined) process.exit(143);
   });
@@ -73,7 +74,7 @@ for (const planted of chosen) {
   );
 }
 
-/** What the workload said of the bug, and for how long it had run; undefined when all its runs were good. */
+/** Returns the workload's finding and the time to detect it, or undefined if all runs pass. */
 async function search({ bug, workload, nemesis }: PlantedBug) {
   const planted = plant(place, bug);
   try {
@@ -90,7 +91,7 @@ async function search({ bug, workload, nemesis }: PlantedBug) {
       const lines = output.split("\n");
       const verdict = lines.findIndex((line) => line.startsWith("✗ "));
       if (verdict < 0) throw new Error(`Cannot judge "${bug.name}": ${output.slice(-toldBytes)}`);
-      // A cluster that does not start, or a fault that cannot be made, shows nothing of a bug.
+      // A failure to start the cluster or to inject a fault does not count as detection.
       if (!/ \d+ violations; /.test(lines[verdict]!)) {
         process.stderr.write(`${lines[verdict]!}\n`);
         continue;

@@ -1,9 +1,9 @@
-/** For how long nothing was acknowledged, fault by fault. */
+/** Measures write unavailability for each fault. */
 import { groupBy } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";
 import { quantile, type Run, type ShownOperation } from "./shown.ts";
 
-/** Of the faults of one kind, in milliseconds. */
+/** Outage statistics for one fault kind, in milliseconds. */
 export interface Unavailability {
   readonly kind: string;
   readonly faults: number;
@@ -13,8 +13,8 @@ export interface Unavailability {
 }
 
 /**
- * The longest time without an acknowledged write that began before or during each fault and ended during or after it, by kinds in
- * alphabetical order. After the last write it lasts as long as clients still wait for something.
+ * Finds the longest gap between acknowledged writes that overlaps each fault, grouped by kind in
+ * alphabetical order. The gap after the last write ends when the clients stop waiting.
  */
 export function unavailabilityOf<Of extends ShownOperation>({
   history,
@@ -33,7 +33,10 @@ export function unavailabilityOf<Of extends ShownOperation>({
     .toSorted((a, b) => (a.kind < b.kind ? -1 : 1));
 }
 
-/** Longest time without an acknowledged write in all of a run, in milliseconds; undefined where nothing was written. */
+/**
+ * Longest time without an acknowledged write in all of a run, in milliseconds; undefined where
+ * nothing was written.
+ */
 export function longestUnavailableMs<Of extends ShownOperation>(
   of: Pick<Run<Of>, "history" | "isWrite">,
 ): number | undefined {
@@ -43,12 +46,12 @@ export function longestUnavailableMs<Of extends ShownOperation>(
   return Math.round(gaps.reduce((longest, gap) => Math.max(longest, gap), 0));
 }
 
-/** When writes returned that were acknowledged, in order, and behind them when the clients ended. */
+/** Returns the sorted times of write acknowledgements, followed by the clients' end time. */
 function acknowledgedNs<Of extends ShownOperation>({
   history,
   isWrite,
 }: Pick<Run<Of>, "history" | "isWrite">): bigint[] {
-  // The last look, by nobody's number, comes when all clients have ended.
+  // Exclude the final reads, which use negative client numbers.
   const ofClients = history.filter(({ client }) => client >= 0);
   const returns = ofClients
     .filter(({ result }) => result.kind === "ok")
@@ -63,7 +66,7 @@ function acknowledgedNs<Of extends ShownOperation>({
   return lastNs === undefined || endedNs <= lastNs ? returns : [...returns, endedNs];
 }
 
-/** None where there was no write before or after the fault. */
+/** Returns no gap unless there was a write both before and after the fault. */
 function longestGapMs(
   returns: readonly bigint[],
   { beganNs, endedNs }: InflictedFault,
@@ -78,7 +81,7 @@ function longestGapMs(
   return [Math.round(Number(longest) / 1e6)];
 }
 
-/** Place of the first that is later, by halving. */
+/** Finds the index of the first time after `ns` by binary search. */
 function firstAfter(sorted: readonly bigint[], ns: bigint): number {
   let [from, to] = [0, sorted.length];
   while (from < to) {

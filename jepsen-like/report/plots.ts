@@ -1,4 +1,4 @@
-/** Plots of a run over its time, as SVG: how long operations took, and how many were answered. Faults are bands behind them. */
+/** SVG plots of latency and throughput over time, with faults as background bands. */
 import { quantile, type Run, spanOf } from "./shown.ts";
 
 const width = 960;
@@ -35,7 +35,10 @@ interface Axis {
 
 type Plotted = Pick<Run, "history" | "faults">;
 
-/** Median, 99th percentile and longest time of the answered operations that returned in each step, on a logarithmic axis. */
+/**
+ * Median, 99th percentile and longest time of the answered operations that returned in each step,
+ * on a logarithmic axis.
+ */
 export function latencyPlot(run: Plotted): string {
   const sorted = stepsOf(run, "ok").map((all) =>
     all.map(({ milliseconds }) => milliseconds).toSorted((a, b) => a - b),
@@ -52,7 +55,7 @@ export function latencyPlot(run: Plotted): string {
   return plot(run, "Time to an answer", lines, logarithmic(lines.flatMap(({ values }) => values)));
 }
 
-/** Operations per second by what came of them. */
+/** Plots operations per second by outcome. */
 export function ratePlot(run: Plotted): string {
   const { seconds } = spanOf(run);
   const line = (name: string, colour: string, kind: "ok" | "failed" | "unknown"): Line => ({
@@ -68,7 +71,7 @@ export function ratePlot(run: Plotted): string {
   return plot(run, "Operations per second", lines, linear(max));
 }
 
-/** What returned in each step of the run. */
+/** Groups operations by the time step in which they returned. */
 function stepsOf(run: Plotted, wanted: string): { readonly milliseconds: number }[][] {
   const { beganNs, seconds } = spanOf(run);
   const all = Array.from({ length: steps }, (): { milliseconds: number }[] => []);
@@ -156,7 +159,7 @@ function pathOf(
     .join("");
 }
 
-/** Some eight of them, round ones. */
+/** Returns about eight round tick values for the time axis. */
 function secondsBetween(seconds: number): number[] {
   const step = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800].find((each) => seconds / each <= 9);
   const each = step ?? 3600 * Math.ceil(seconds / 3600 / 9);
@@ -167,7 +170,7 @@ function round(value: number): number {
   return Math.round(value * 10) / 10;
 }
 
-/** For markup, also within quotes. */
+/** Escapes text for markup, including quoted attributes. */
 export function escapeText(text: string): string {
   return text.replace(/[&<>"']/g, (each) => `&#${each.charCodeAt(0)};`);
 }

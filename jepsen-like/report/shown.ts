@@ -1,18 +1,18 @@
-/** What a report is made of, for all workloads alike. */
+/** Workload-independent input for reports. */
 import type { Timed } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";
 
 /** An operation of any workload. */
 export interface ShownOperation extends Timed {
   readonly input: unknown;
-  /** `ok`, `failed`, `unknown`, or what a workload has besides. */
+  /** `ok`, `failed`, `unknown`, or a workload-specific kind. */
   readonly result: { readonly kind: string };
 }
 
 export interface Run<Of extends ShownOperation = ShownOperation> {
   readonly workload: string;
   readonly seed: number;
-  /** The line that says how it went. */
+  /** The one-line result. */
   readonly summary: string;
   readonly isGood: boolean;
   readonly history: readonly Of[];
@@ -40,7 +40,7 @@ export function spanOf({ history, faults }: Pick<Run, "history" | "faults">): {
   return { beganNs, seconds: Math.max(1, Number((last ?? beganNs) - beganNs) / 1e9) };
 }
 
-/** The value that a share of all are at or below; `sorted` has one at least. */
+/** Returns the quantile `share` of a sorted, non-empty array. */
 export function quantile(sorted: readonly number[], share: number): number {
   return sorted[Math.min(sorted.length - 1, Math.ceil(sorted.length * share) - 1)]!;
 }

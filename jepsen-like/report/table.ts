@@ -4,7 +4,7 @@ import type { Summary } from "./write.ts";
 export interface Row {
   readonly workload: string;
   readonly nemesis: string;
-  /** Undefined: it came to no end. */
+  /** Undefined if the run did not complete. */
   readonly summary: Summary | undefined;
 }
 
@@ -24,7 +24,7 @@ export function tableOf(rows: readonly Row[]): string {
       pooled === undefined
         ? "–"
         : [pooled.p50Ms, pooled.p99Ms, pooled.longestMs].map(count).join(" / "),
-      // A run may fail by what is left behind, too.
+      // A run can also fail the final state check.
       isGood || violations > 0 ? count(violations) : "state",
     ];
   });

@@ -1,24 +1,24 @@
 /**
- * A page that shows a run: a lane of bars for each client, faults as bands across them, and what is wrong in red. All is in one
- * file. What clients named and wrote is data in it, never markup; timeline-page.html draws it.
+ * Builds a self-contained HTML timeline with one lane per client, faults as bands and violations in
+ * red. Client text is embedded as data, never as markup. timeline-page.html draws it.
  */
 import { readFileSync } from "node:fs";
 import { encodeLine } from "../history.ts";
 import { escapeText, latencyPlot, ratePlot } from "./plots.ts";
 import { type Run, type ShownOperation, spanOf } from "./shown.ts";
 
-/** More than that are thinned: a browser must hold them. */
+/** Longer histories are sampled, so that a browser can display them. */
 const maxShown = 20_000;
-/** Of what an operation was asked and answered. */
+/** Maximum displayed length of an operation's input and output. */
 const longestText = 300;
 const maxViolations = 100;
-/** Bars of one client that may lie above each other, for operations at the same time. */
+/** Maximum rows per client for concurrent operations. */
 const maxRows = 4;
 
 interface Bar {
   readonly operation: ShownOperation;
   readonly client: number;
-  /** From 0 on: where operations of a client overlap. */
+  /** Zero-based row that separates a client's overlapping operations. */
   readonly row: number;
   readonly isWrong: boolean;
 }
@@ -66,7 +66,7 @@ export function timelinePage<Of extends ShownOperation>(run: Run<Of>): string {
       ? `${count(bars.length)} of ${count(run.history.length)} operations are shown: what is wrong, what was not answered, the slowest, and of the others one every so often. All are in history.jsonl.`
       : `All ${count(bars.length)} operations are shown.`,
     plots: latencyPlot(run) + ratePlot(run),
-    // As text of a script: nothing in it can end that, or begin a comment.
+    // Escape "<", so that the data cannot close the script element or open a comment.
     data: JSON.stringify(data).replaceAll("<", "\\u003c"),
   };
   const page = readFileSync(new URL("timeline-page.html", import.meta.url), "utf8");
@@ -93,7 +93,10 @@ export function barsOf(
     });
 }
 
-/** First what is wrong, then what was not answered, then half of the room for the slowest, and the rest evenly. */
+/**
+ * Samples operations: violations first, then those without a response. Half of the remaining budget
+ * goes to the slowest, and the rest is spread evenly.
+ */
 function thin(
   history: readonly ShownOperation[],
   wrong: ReadonlySet<ShownOperation>,
@@ -120,7 +123,7 @@ function thin(
   return [...shown];
 }
 
-/** For each client how many rows its bars take, by the clients' numbers. */
+/** Returns [client, row count] pairs, ordered by client. */
 function rowsOf(bars: readonly Bar[]): [number, number][] {
   const rows = new Map<number, number>();
   for (const { client, row } of bars) rows.set(client, Math.max(rows.get(client) ?? 1, row + 1));

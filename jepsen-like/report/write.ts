@@ -1,4 +1,4 @@
-/** Writes what stays of a run into its directory, beside its history and its logs. */
+/** Writes a run's report next to its history and logs. */
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type Unavailability, unavailabilityOf } from "./availability.ts";
@@ -11,16 +11,16 @@ export interface Summary {
   readonly workload: string;
   readonly seed: number;
   readonly isGood: boolean;
-  /** Operations of the clients by what came of them: ok, failed, unknown. */
+  /** Operation counts by outcome: ok, failed, unknown. */
   readonly operations: Readonly<Record<string, number>>;
   readonly faults: number;
   readonly violations: number;
   readonly unavailability: readonly Unavailability[];
-  /** The same over the faults of all kinds. */
+  /** Unavailability across all fault kinds. */
   readonly pooled: Unavailability | undefined;
 }
 
-/** `timeline.html`, `latency.svg`, `rate.svg` and `summary.json`; answers the last. */
+/** Writes `timeline.html`, `latency.svg`, `rate.svg` and `summary.json`. Returns the summary. */
 export async function writeReport<Of extends ShownOperation>(
   directory: string,
   run: Run<Of>,
@@ -51,7 +51,7 @@ export async function writeReport<Of extends ShownOperation>(
   return summary;
 }
 
-/** Undefined where the run came to no end. */
+/** Reads a run's summary. Returns undefined if the run did not complete. */
 export async function readSummary(directory: string): Promise<Summary | undefined> {
   const text = await readFile(join(directory, "summary.json"), "utf8").catch(() => undefined);
   return text === undefined ? undefined : (JSON.parse(text) as Summary);

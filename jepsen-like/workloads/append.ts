@@ -1,7 +1,7 @@
 /**
- * The "append" workload: clients append lines to the same files and read them whole. Every line is one of its kind, so what is read
- * shows the order of all appends; checkers/appends.ts looks for an order that explains everything. After a while the clients go on
- * with other files, for each read is as long as its file.
+ * The "append" workload: clients append unique lines to shared files and read them whole. Reads
+ * reveal the append order, which checkers/appends.ts verifies. Clients periodically switch to new
+ * files to keep reads short.
  */
 import { Weir } from "../../src/client/sdk.ts";
 import { WeirClient } from "../../src/client/client.ts";
@@ -29,7 +29,7 @@ type Options = ClientOptions<Input, Output>;
 type Op = Operation<Input, Output>;
 
 const fileCount = 3;
-/** For so long the same files are used. */
+/** How long each set of files is used. */
 const stayNs = 3_000_000_000n;
 const directoryName = "append";
 /** Longer than any file becomes. */
@@ -51,7 +51,7 @@ export const append: MastersWorkload<Input, Output> = {
       const file = `${String(stay)}-${String(random.below(fileCount))}`;
       if (random.below(2) === 0) await read(options, weir, file);
       else {
-        // All of one append is seen at once, or nothing of it.
+        // A multi-line append must be atomic.
         const count = 1 + random.below(3);
         const lines = Array.from({ length: count }, (_, j) => `${client}.${i}.${j}`);
         await perform(options, { kind: "append", file, lines }, () => appendTo(weir, file, lines));
@@ -86,7 +86,7 @@ function transactionOf(operation: Op): Transaction & { readonly operation: Op } 
   };
 }
 
-/** Makes the files of a while, whoever comes first; false when nobody can say that they are there. */
+/** Creates a period's files if needed. Returns false if their existence is unconfirmed. */
 async function makeFiles(options: Options, stay: bigint): Promise<boolean> {
   const parent = await directoryOf(options, directoryName);
   if (parent === undefined) return false;
@@ -124,9 +124,9 @@ function read(options: Options, weir: Weir, file: string) {
     const handle = await weir.open(`/${directoryName}/${file}`);
     try {
       const bytes = Buffer.alloc(longestBytes);
-      // In one call, which is of one version.
+      // A single call reads a single version.
       const length = await handle.readInto(bytes, 0);
-      // What stands behind the last line's end is the beginning of a line, and shows as one that nobody wrote.
+      // A trailing partial line is reported as a line that nobody wrote.
       const lines = bytes.toString("latin1", 0, length).split("\n");
       if (lines.at(-1) === "") lines.pop();
       return { kind: "ok", output: { kind: "lines", lines }, position: 0 };

@@ -1,8 +1,8 @@
 /**
- * The "bank" workload: coins are files, accounts are directories, and a transfer renames a coin from one into another. A coin is
- * always in exactly one account, so what the accounts hold adds up to the same, whoever looks and whenever.
+ * The "bank" workload: coins are files, accounts are directories, and a transfer is a rename. Each
+ * coin is always in exactly one account, so the total never changes.
  *
- * Each bank is open for a short while (turns.ts). Who makes its directory also makes what is in it, and opens it when all is there.
+ * Each bank lasts one turn (turns.ts). The client that creates it populates it and marks it open.
  */
 import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
@@ -43,7 +43,7 @@ const coins = [0, 1, 2, 3, 4, 5];
 const opened = "user.open";
 const openingMs = 5;
 
-/** The state names for each coin the account that has it, in one letter. */
+/** The state has one letter per coin, which names the coin's account. */
 export const bankSpecification: Specification<string, BankInput, BankOutput> = {
   initial: coins.map(firstAccountOf).join(""),
   step: (state, input, output) => {
@@ -62,7 +62,7 @@ export const bankSpecification: Specification<string, BankInput, BankOutput> = {
 };
 
 export const bank: MastersWorkload<Input, BankOutput> = {
-  // Of these, 4 s are calm.
+  // Includes 4 s without faults.
   seconds: 15,
   isWrite: ({ kind }) => kind === "move",
   run: async (options) => {
@@ -134,7 +134,7 @@ async function answered(
   return { kind: "ok", position, output: { kind: "done" } };
 }
 
-/** The accounts of a bank once it is open, which this client sees to if nobody has begun; undefined when it is not yet. */
+/** Returns the bank's accounts, or undefined if it is not open yet. Creates it if needed. */
 async function enter(options: Options, directory: InodeId): Promise<Accounts | undefined> {
   const { session, masters, client } = options;
   const mark = (name: string): ClientCommand => ({
@@ -162,7 +162,7 @@ async function enter(options: Options, directory: InodeId): Promise<Accounts | u
     await masters.call(masterApi.getXattr, request, readFrom(options));
     return await accountsIn(options, directory);
   } catch (error) {
-    // It is not open yet, or never will be where its opener was cut off.
+    // The bank is not open yet, and never will be if its creator was cut off.
     if (hasCode(error, "NoData", ...outOfOrder)) {
       await sleep(openingMs);
       return undefined;

@@ -1,14 +1,14 @@
 /**
- * The model of the "creates" workload: clients create files of unique names in one directory and list it, page by page.
- * A page shows every file of its range of names whose create has an earlier position, none of a later one, each once; a
- * file of unknown outcome may appear, and then stays.
+ * The model of the "creates" workload. A listing page must show, once each, exactly the files in
+ * its name range that were created at an earlier log position. A file whose create had an unknown
+ * outcome may appear, and must then stay.
  */
 import type { Model } from "../witness-order.ts";
 import { SortedNames } from "./sorted-names.ts";
 
 export type CreatesInput =
   | { readonly kind: "create"; readonly name: string }
-  /** The page of names behind `after`, in byte order; without it the first one. */
+  /** Lists the page after the name `after` in byte order, or the first page. */
   | { readonly kind: "list"; readonly after?: string | undefined };
 
 export type CreatesOutput =

@@ -1,7 +1,7 @@
 /**
- * The "creates" workload: clients make files of unique names in one directory and look at pages of it, one operation after the
- * other. One client only looks, and asks each master itself: who led before he was cut off or stopped must say what is true, or
- * nothing. The model is in creates-model.ts.
+ * The "creates" workload: clients create uniquely named files in one directory and list pages of
+ * it. One client only lists, asking each master directly, to catch stale reads from a deposed
+ * leader. The model is in creates-model.ts.
  */
 import { type InodeId, maxCommandsPerEntry } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
@@ -21,11 +21,11 @@ import { type CreatesInput, type CreatesOutput, createsModel } from "./creates-m
 
 type Options = ClientOptions<CreatesInput, CreatesOutput>;
 
-/** Names in a page; at most what masters give. */
+/** Names per page. Must not exceed the masters' limit. */
 const pageSize = 500;
-/** One operation in so many is a page. */
+/** One in this many operations is a listing. */
 const lookEvery = 5;
-/** Who only looks. */
+/** The client that only lists. */
 const watcher = 1;
 
 export const creates: MastersWorkload<CreatesInput, CreatesOutput> = {
@@ -77,7 +77,7 @@ async function create(
   directory: InodeId,
   name: string,
 ): Promise<Answer<CreatesOutput>> {
-  // Nobody else uses this name: an answer that it exists means that it was made twice.
+  // The name is unique, so `AlreadyExists` means that the request executed twice.
   const { position, status } = await execute(session, {
     ...{ kind: "create", parent: directory, name, fileKind: "file", mode: 0o644 },
     ...{ uid: 0, gid: 0, target: undefined, lease: false, exclusive: true },

@@ -1,7 +1,7 @@
 /**
- * The "lineage" workload: clients record jobs that make files of files, and read what they make. That lies with one worker alone; when
- * one is silent for a short while its files are lost, and whoever reads them waits until jobs have made them again. What they must
- * have then is known (checkers/rebuilt.ts).
+ * The "lineage" workload: clients record jobs and read their outputs. Each output has one replica,
+ * so a brief worker outage loses it, and readers wait for recomputation. checkers/rebuilt.ts
+ * verifies the content.
  */
 import { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
@@ -18,10 +18,10 @@ import {
 } from "../masters-workload.ts";
 
 type Options = ClientOptions<LineageInput, LineageOutput>;
-/** A file that a recorded job makes, or that was written. */
+/** A job output or a directly written file. */
 type Made = Pick<LineageInput, "path" | "lines">;
 
-/** Files above each other, the first of which was written. */
+/** Maximum length of a dependency chain, including its source file. */
 const longestChain = 5;
 /** Files that a client goes on reading. */
 const maxKept = 12;
@@ -32,9 +32,9 @@ const script = 'cat "$1" > "$2" && echo "$3" >> "$2"';
 export const lineage: MastersWorkload<LineageInput, LineageOutput> = {
   seconds: 20,
   faults: clusterFaults,
-  /** Less than a killed worker needs to be back. */
+  /** Shorter than a worker restart, so that a kill loses files. */
   setup: { settings: { master: { workerTimeoutMs: 2000 } } },
-  // Clients that wait for jobs record none meanwhile: that counts as unavailable.
+  // Clients record nothing while they wait for jobs, which counts as unavailability.
   isWrite: ({ kind }) => kind === "record",
   run: async (options) => {
     const { client, random } = options;
@@ -80,7 +80,7 @@ async function connect({ config, client }: Options): Promise<Weir> {
   return new Weir(await WeirClient.connect({ config, logger: silentLogger, name }));
 }
 
-/** Does what the rest needs, again and again while masters or workers are away. */
+/** Retries a setup step while masters or workers are unavailable. */
 async function until({ untilNs }: Options, act: () => Promise<void>): Promise<void> {
   while (process.hrtime.bigint() < untilNs) {
     try {

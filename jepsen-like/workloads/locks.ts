@@ -1,7 +1,7 @@
 /**
- * The "locks" workload: clients want the same few files by flock(2) and by fcntl(2), alone or with others, at once or waiting for
- * it. Some end their session while they have a lock, and some fall silent until it is over: then others must get the lock, and who
- * had it must be refused. Mutual exclusion is judged by checkers/locks.ts.
+ * The "locks" workload: clients contend for flock(2) and fcntl(2) locks, shared or exclusive,
+ * blocking or not. Some close their session or let it expire while holding a lock. Others must then
+ * get the lock, and the old holder must be rejected. See checkers/locks.ts.
  */
 import { Session } from "../../src/client/session.ts";
 import { sleep, systemClock } from "../../src/lib/clock.ts";
@@ -32,17 +32,17 @@ import {
 
 type Options = ClientOptions<LocksInput, LocksOutput>;
 
-/** What does one command, exactly once, under a session that it alone uses. */
+/** Executes commands exactly once in a private session. */
 interface Holder {
   readonly session: SessionId;
   execute(command: ClientCommand): Promise<{ position: number; id: number | undefined }>;
-  /** Its locks go with it. */
+  /** Ends the session, which releases its locks. */
   end(): Promise<void>;
 }
 
 const files = ["x", "y"];
 const rangeEnds = [0, 10, 20, 30];
-/** Of a session that nobody keeps. */
+/** Lifetime of a session without keep-alives. */
 const sessionTimeoutMs = 4000;
 const waitMs = 2000;
 const pollMs = 20;
@@ -62,14 +62,14 @@ export const locks: MastersWorkload<LocksInput, LocksOutput> = {
       const stays = isSilent ? 1 : 1 + options.random.below(20);
       for (let left = stays; left > 0 && process.hrtime.bigint() < options.untilNs; left--) {
         const hold = `${String(options.client)}-${String(i++)}`;
-        // The last lock of a session is left to its end.
+        // A session's last lock is released only by the end of the session.
         const stay = { hold, inodes, isLeft: left === 1, isSilent };
         if (!(await holdOnce(options, holder, stay))) break;
       }
       if (!isSilent) await holder.end();
     }
   },
-  /** No lock is left behind by those who are gone. */
+  /** Check that ended sessions left no locks behind. */
   lastLook: async (options) => {
     const inodes = await eventually("the files to lock", () => inodesOf(options));
     const holder = await livelyHolder(options);
@@ -97,7 +97,7 @@ interface Stay {
   readonly isSilent: boolean;
 }
 
-/** Gets a lock, uses it, and gives it back; false when the session is of no use any more. */
+/** Acquires, uses and releases a lock. Returns false if the session is no longer usable. */
 async function holdOnce(options: Options, holder: Holder, stay: Stay): Promise<boolean> {
   const { random } = options;
   const { hold, inodes, isLeft, isSilent } = stay;
@@ -119,7 +119,7 @@ async function holdOnce(options: Options, holder: Holder, stay: Stay): Promise<b
       const { position } = await holder.execute(command);
       return { kind: "ok", position, output: { kind: "done" } };
     });
-  // Who is silent finds out by this that it is over, at last.
+  // A client without keep-alives uses the lock until it finds its session expired.
   const uses = isSilent ? endless : random.below(3);
   for (let i = 0; i < uses && process.hrtime.bigint() < options.untilNs; i++) {
     for (const command of [use, remove]) {
@@ -143,7 +143,7 @@ function choose({ random }: Options, isSilent: boolean): WantedLock {
   return { file, family: "fcntl", isExclusive, from, to };
 }
 
-/** Half of the locks are waited for, for a while. */
+/** Requests a lock. Half of the requests block, with a timeout. */
 function lock(
   options: Options,
   holder: Holder,
@@ -163,7 +163,7 @@ function lock(
   );
 }
 
-/** @throws WeirError `Locked` when it was not had in time, and is not waited for any more */
+/** @throws WeirError `Locked` if the wait timed out and was cancelled */
 async function awaitLock(
   { masters, client }: Options,
   holder: Holder,
@@ -183,7 +183,7 @@ async function awaitLock(
     await sleep(pollMs);
   }
   const { id } = await holder.execute({ kind: "endLockWait", inode, wait });
-  // It came before the wait was ended.
+  // The lock was granted before the wait was cancelled.
   if (id === 1 && (await isHeld())) return;
   throw new WeirError("Locked", `Cannot lock inode ${String(inode)}: others have it`);
 }
@@ -218,7 +218,7 @@ async function livelyHolder({ masters, client }: Options): Promise<Holder> {
   };
 }
 
-/** Tells the masters nothing but its commands, so that its session may end while it has a lock. */
+/** Returns a holder without keep-alives, whose session can expire while it holds a lock. */
 async function silentHolder(options: Options): Promise<Holder> {
   const { masters, client } = options;
   const opening = { clientName: `silent-${String(client)}` };

@@ -1,6 +1,7 @@
 /**
- * The "mounts" workload: administrators mount the same few stores at the same few names and take them away again, for a short while
- * in each directory (turns.ts). A store is mounted once at most, and who looks below a name sees the files of the store that is there.
+ * The "mounts" workload: clients mount and unmount a few UFSs at a few shared names, one directory
+ * per turn (turns.ts). A UFS may be mounted at most once, and each mount point must list the files
+ * of its current UFS.
  */
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -23,7 +24,7 @@ import { inTurns, judgeTurns, longStayNs, lookAtEach, type Placed } from "../tur
 export type MountsInput =
   | { readonly kind: "mount"; readonly name: string; readonly store: string }
   | { readonly kind: "unmount"; readonly name: string }
-  /** Which store is there, by its files. */
+  /** Identifies the mounted UFS by its files. */
   | { readonly kind: "look"; readonly name: string }
   | { readonly kind: "list" };
 
@@ -40,7 +41,7 @@ type Options = ClientOptions<Input, MountsOutput>;
 const names = ["m", "n"];
 const stores = ["0", "1", "2"];
 
-/** The state: the store at each name that has one. */
+/** The state maps each mounted name to its UFS. */
 export const mountsSpecification: Specification<
   Readonly<Record<string, string>>,
   MountsInput,
@@ -57,7 +58,7 @@ export const mountsSpecification: Specification<
 };
 
 export const mounts: MastersWorkload<Input, MountsOutput> = {
-  // Of these, 4 s are calm.
+  // Includes 4 s without faults.
   seconds: 15,
   isWrite: ({ kind }) => kind === "mount" || kind === "unmount",
   run: (options) =>
@@ -127,7 +128,7 @@ async function answered(options: Options, input: Input): Promise<Answer<MountsOu
     case "look": {
       const inode = await find(options, input);
       const store = (await list(options, inode)).join();
-      // What was taken away between the two calls has nothing any more: that says nothing of the name.
+      // A mount removed between the two calls looks empty, which says nothing about the name.
       if (store === "" && (await find(options, input)) !== inode) {
         throw new WeirError(
           "Stale",
@@ -160,7 +161,7 @@ async function list(options: Options, directory: InodeId): Promise<string[]> {
   return entries.map(({ name }) => name);
 }
 
-/** A directory of the run, with one file that tells which it is. */
+/** Creates a local UFS directory with one file that identifies it. */
 async function storeOf(options: Options, inode: InodeId, store: string): Promise<string> {
   const directory = join(options.directory, "stores", String(inode), store);
   await mkdir(directory, { recursive: true });

@@ -1,14 +1,14 @@
 /**
- * What one directory of files does: names, hard links, renames of all kinds, and one extended attribute. A state says for each
- * name which file it leads to, and for each file what is written on it.
+ * Models one directory: names, hard links, all kinds of rename, and one extended attribute. The
+ * state maps names to files and files to attribute values.
  *
- * Of a file that was made without an answer nobody knows the inode. It is known by who made it, until somebody finds it. One
- * without a name is there until it is reaped, at a time that nobody is told.
+ * If a create gets no response, the file is identified by its creator until a read reveals its
+ * inode. An unlinked file exists until it is reaped, at an unknown time.
  */
 import type { Specification } from "../linearizability.ts";
 
 export type NamesInput =
-  /** `maker` is unique; the name must not be there. */
+  /** An exclusive create. `maker` is a unique id. */
   | { readonly kind: "make"; readonly name: string; readonly maker: string }
   | { readonly kind: "remove"; readonly name: string }
   | { readonly kind: "link"; readonly inode: number; readonly name: string }
@@ -31,15 +31,15 @@ export type NamesInput =
 export interface Found {
   readonly name: string;
   readonly inode: number;
-  /** Absent in a list: its names are of one moment, what is said of each file may be newer. */
+  /** Absent in listings, where attributes may be newer than the list of names. */
   readonly links?: number;
 }
 
 export type NamesOutput =
-  /** By the namespace's rules. */
+  /** Rejected by the namespace rules. */
   | { readonly kind: "refused"; readonly code: string }
   | { readonly kind: "done" }
-  /** What was made or found, or all that there is. */
+  /** The created or found file, or a full listing. */
   | { readonly kind: "found"; readonly found: readonly Found[] }
   | { readonly kind: "value"; readonly value: string };
 
@@ -69,7 +69,7 @@ interface Act {
   readonly after: NamesState;
 }
 
-/** What an operation does, and what it answers, but for what it finds. */
+/** Returns an operation's effect and expected response, excluding the files it finds. */
 function act(state: NamesState, input: NamesInput): Act {
   const { names, marks } = state;
   const refused = (code: string): Act => ({ answer: { kind: "refused", code }, after: state });
@@ -126,7 +126,7 @@ function found(after: NamesState): Act {
   return { answer: { kind: "found", found: [] }, after };
 }
 
-/** The state when exactly these were found; files without an inode are these from now on. */
+/** Returns the state after finding exactly these files, with unknown inodes resolved. */
 function stateFound(
   state: NamesState,
   input: NamesInput,

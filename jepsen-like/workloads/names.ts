@@ -1,6 +1,6 @@
 /**
- * The "names" workload: a few names in a directory that all clients make, find, link, rename, mark and remove at the same time,
- * for a short while (turns.ts).
+ * The "names" workload: clients concurrently create, look up, link, rename, set attributes on and
+ * remove a few shared names, one directory per turn (turns.ts).
  */
 import type { InodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
@@ -69,7 +69,7 @@ function choose({ random, client }: Options, i: number, inodes: readonly number[
   return { kind: "mark", inode, value: `${String(client)}-${String(i)}`, how };
 }
 
-/** Does one operation, and answers what it found. */
+/** Performs one operation and returns the files it found. */
 async function use(options: Options, input: Input): Promise<readonly Found[]> {
   const result = await perform(options, input, () => answered(options, input));
   const output = result.kind === "ok" ? result.output : undefined;
@@ -77,7 +77,7 @@ async function use(options: Options, input: Input): Promise<readonly Found[]> {
 }
 
 async function answered(options: Options, input: Input): Promise<Answer<NamesOutput>> {
-  // The position is what this workload does not believe.
+  // This workload does not rely on log positions.
   return orRefused(["NotFound", "AlreadyExists", "NoData"], async () => {
     const output = await act(options, input);
     return { kind: "ok", output, position: 0 };

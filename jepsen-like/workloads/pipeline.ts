@@ -1,7 +1,7 @@
 /**
- * The "pipeline" workload: programs on FUSE mounts read what a pipeline of recorded jobs has made (split, a hundred maps, two steps of
- * reduce), while workers are lost with all that they have and leaders are killed. A read may wait. It may not fail, nor give other bytes
- * than the same programs make on the local disk.
+ * The "pipeline" workload: programs on FUSE mounts read the outputs of recorded jobs (a split, 100
+ * maps and two reduce stages) while workers are wiped and leaders killed. A read may block, but
+ * must return the same bytes as a run on local disk.
  */
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
@@ -15,7 +15,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { run } from "../cluster/command.ts";
 import { type ClientOptions, type MastersWorkload, perform } from "../masters-workload.ts";
 
-/** `wanted`: the SHA-256 of the file on the local disk, in hex; so is the output. */
+/** `wanted` is the hex SHA-256 of the local reference file. The output has the same format. */
 export interface Input {
   readonly kind: "read";
   readonly name: string;
@@ -23,7 +23,7 @@ export interface Input {
 }
 type Options = ClientOptions<Input, string>;
 
-/** A text for a shell, whose arguments are the inputs and then the outputs. */
+/** A shell script whose arguments are the inputs followed by the outputs. */
 interface Step {
   readonly script: string;
   readonly inputs: readonly string[];
@@ -67,7 +67,7 @@ export const pipeline: MastersWorkload<Input, string> = {
     await withClient(options, (weir) => runRecorded(weir, options));
   },
   run: async (options) => {
-    // Past the kernel's cache, which would answer whatever is lost.
+    // Bypass the page cache, which would hide lost data.
     const flag = constants.O_RDONLY | constants.O_DIRECT;
     while (process.hrtime.bigint() < options.untilNs) {
       const name = outputs[options.random.below(outputs.length)]!;
@@ -140,7 +140,7 @@ function localOf({ directory }: Options, name: string): string {
   return join(directory, "local", name);
 }
 
-/** A file that each run of a job makes one byte longer. */
+/** Returns the path of a counter file, to which each job execution appends one byte. */
 function tallyOf({ directory }: Options): string {
   return join(directory, "jobs-run");
 }

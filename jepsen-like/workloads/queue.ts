@@ -1,6 +1,7 @@
 /**
- * The "queue" workload: elements are files in one directory, and who renames one into a directory of his own has taken it. All go for
- * the same few elements, and each must be had by exactly one (checkers/queue.ts).
+ * The "queue" workload: elements are files in one directory, and a client takes one by renaming it
+ * into its own. Clients compete for the same elements, and exactly one must win each
+ * (checkers/queue.ts).
  */
 import type { InodeId } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
@@ -25,11 +26,11 @@ import {
 
 type Options = ClientOptions<QueueInput, QueueOutput>;
 
-/** Elements that are gone for: the fewer, the more clients want the same one. */
+/** Number of candidate elements. Fewer means more contention. */
 const maxWanted = 3;
 
 export const queue: MastersWorkload<QueueInput, QueueOutput> = {
-  // Of these, 4 s are calm.
+  // Includes 4 s without faults.
   seconds: 15,
   isWrite: ({ kind }) => kind !== "look",
   run: async (options) => {
@@ -40,7 +41,7 @@ export const queue: MastersWorkload<QueueInput, QueueOutput> = {
     for (let i = 0; process.hrtime.bigint() < options.untilNs; i++) {
       if (wanted.length === 0 || random.below(3) === 0) {
         await put(options, source, `${String(i)}-${String(client)}`);
-        // What is taken for waiting may be gone by now: that is what makes clients meet.
+        // The listing may be stale, which creates the intended contention.
         wanted = (await list(options, source, undefined).catch(() => [])).slice(0, maxWanted);
       }
       const element = wanted[random.below(wanted.length)];

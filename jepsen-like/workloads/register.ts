@@ -1,7 +1,7 @@
 /**
- * The "register" workload: a value that is made where there is none, compared and exchanged, and taken away. It lies in attributes
- * of a directory: `user.value` has it, and `user.is-VALUE` is there while it is that one. So who removes the second by its name
- * compares, and all of a change is one request that is done whole or not at all.
+ * The "register" workload: create, compare-and-swap and delete on a value stored in extended
+ * attributes. `user.value` holds the value, and `user.is-VALUE` exists while it is current.
+ * Removing that marker in an atomic request implements the comparison.
  */
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
@@ -22,13 +22,13 @@ export type RegisterInput =
   | { readonly kind: "create"; readonly value: string }
   | { readonly kind: "swap"; readonly from: string; readonly to: string }
   | { readonly kind: "clear"; readonly from: string }
-  /** By what the attribute holds, or by the names that there are. */
+  /** Reads either the attribute's value or the marker names. */
   | { readonly kind: "read"; readonly by: "value" | "names" };
 
 export type RegisterOutput =
   | Refused
   | { readonly kind: "done" }
-  /** More than one is never right. */
+  /** More than one value is always a violation. */
   | { readonly kind: "values"; readonly values: readonly string[] };
 
 type Input = RegisterInput & Placed;
@@ -49,11 +49,11 @@ export const registerSpecification: Specification<string, RegisterInput, Registe
 };
 
 export const register: MastersWorkload<Input, RegisterOutput> = {
-  // Of these, 4 s are calm.
+  // Includes 4 s without faults.
   seconds: 15,
   isWrite: ({ kind }) => kind !== "read",
   run: async (options) => {
-    /** The value when this client last knew. */
+    /** The last value that this client observed. */
     let seen = "";
     await inTurns(options, "register", async ({ directory, isNew }) => {
       if (isNew) seen = "";
@@ -135,7 +135,7 @@ async function answered(options: Options, input: Input): Promise<Answer<Register
   return { kind: "ok", position, output: { kind: "values", values } };
 }
 
-/** The last that can be refused comes behind one that cannot: what that did must go with it. */
+/** A command that can fail follows one that cannot, which exercises rollback. */
 function commandsOf(input: Exclude<Input, { readonly kind: "read" }>): readonly ClientCommand[] {
   const { directory: inode } = input;
   const set = (name: string, value: string, how: "create" | "replace"): ClientCommand => ({

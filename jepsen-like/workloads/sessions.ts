@@ -1,7 +1,7 @@
 /**
- * The "sessions" workload: requests whose answers are lost. Each is sent several times under its session and sequence, not always to
- * the leader, and given up on after a moment; then again, side by side; and once more when later ones are done. What they do
- * shows when it is done twice: two files exchange their names.
+ * The "sessions" workload simulates lost responses. Each request is resent with the same session
+ * and sequence number: with short timeouts, to followers, concurrently, and after later requests. A
+ * request swaps two file names, so double execution is visible.
  */
 import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
@@ -33,7 +33,7 @@ type Options = ClientOptions<SessionsInput, SessionsOutput>;
 interface Pair {
   readonly name: string;
   readonly directory: InodeId;
-  /** That `a` leads to at first. */
+  /** The inode that `a` initially names. */
   readonly first: InodeId;
   readonly session: SessionId;
 }
@@ -43,13 +43,13 @@ interface Request {
   readonly acknowledgedBelow: number;
 }
 
-/** For an answer to a request that will be sent again: often none comes in time. */
+/** Timeouts short enough that responses are often missed. */
 const shortMs = [1, 3, 10, 100];
 const attemptTimeoutMs = 20_000;
 const pauseMs = 20;
 /** Requests for each pair. */
 const turnsOfPair = 200;
-/** How far behind the present one a late sending may be. */
+/** How many sequence numbers a late duplicate may lag behind. */
 const maxLate = 4;
 
 export const sessions: MastersWorkload<SessionsInput, SessionsOutput> = {
@@ -80,7 +80,7 @@ async function turnOften(options: Options, pair: Pair): Promise<void> {
   const late: Promise<unknown>[] = [];
   for (let sequence = 1; sequence <= turnsOfPair; sequence++) {
     if (process.hrtime.bigint() > untilNs) break;
-    // Half of the results are forgotten as early as may be.
+    // Let the masters discard half of the results as early as possible.
     const acknowledgedBelow = random.below(2) === 0 ? sequence : Math.max(1, sequence - maxLate);
     const isDone = await turn(options, pair, { sequence, acknowledgedBelow });
     if (!isDone) break;
@@ -95,7 +95,7 @@ async function turnOften(options: Options, pair: Pair): Promise<void> {
   await see(options, pair);
 }
 
-/** Sends a request until there is an answer; false when there will be none. */
+/** Retries a request until it gets a response. Returns false if it never will. */
 async function turn(options: Options, pair: Pair, request: Request): Promise<boolean> {
   const { random } = options;
   const untilMs = performance.now() + attemptTimeoutMs;
@@ -117,7 +117,7 @@ async function turn(options: Options, pair: Pair, request: Request): Promise<boo
   return false;
 }
 
-/** Sends a request to one master, whoever that is now, and waits for a while. */
+/** Sends one attempt to one master, with a timeout. */
 function send(
   options: Options,
   { name, session, directory }: Pair,
@@ -131,7 +131,7 @@ function send(
   };
   const request = { session, sequence, acknowledgedBelow, atomic: false, commands: [rename] };
   const other = masters.each[random.below(masters.each.length)]!;
-  // Mostly to who is believed to lead: the others only say that they do not.
+  // Prefer the presumed leader, since followers only redirect.
   const master = random.below(4) === 0 ? other : masters.leader;
   return perform(options, { kind: "turn", pair: name, session, sequence }, async () => {
     try {

@@ -1,18 +1,18 @@
-/** Very many names in order: adding one, and finding those behind another, costs little however many there are. */
+/** A sorted set of names, stored in pieces so that inserts and range scans stay cheap. */
 
-/** A piece with more is cut in two. */
+/** Larger pieces are split in two. */
 const maxInPiece = 1024;
 
 export class SortedNames {
   readonly #all = new Set<string>();
-  /** In order, and so are the names in each; only the first may be empty. */
+  /** Sorted pieces of sorted names. Only the first may be empty. */
   readonly #pieces: string[][] = [[]];
 
   has(name: string): boolean {
     return this.#all.has(name);
   }
 
-  /** It must be new. */
+  /** Adds a name, which must not already be present. */
   add(name: string): void {
     this.#all.add(name);
     const at = this.#pieceOf(name);
@@ -26,7 +26,7 @@ export class SortedNames {
     this.#pieces.splice(at + 1, 0, piece.splice(maxInPiece / 2));
   }
 
-  /** All that are greater, in order. */
+  /** Yields the names greater than `name`, in order. */
   *after(name: string): Generator<string> {
     for (let at = this.#pieceOf(name); at < this.#pieces.length; at++) {
       const piece = this.#pieces[at]!;
@@ -34,13 +34,13 @@ export class SortedNames {
     }
   }
 
-  /** The last that begins at or before the name, or the first. */
+  /** Returns the index of the last piece that starts at or before `name`, or 0. */
   #pieceOf(name: string): number {
     return Math.max(0, placeOf(this.#pieces, ([first = ""]) => first > name) - 1);
   }
 }
 
-/** Place of the first for which it is true, or the length: it must be so for all behind that. */
+/** Returns the first index at which the monotonic predicate holds, or the length. */
 function placeOf<T>(sorted: readonly T[], isBehind: (each: T) => boolean): number {
   let [from, to] = [0, sorted.length];
   while (from < to) {

@@ -1,6 +1,6 @@
 /**
- * Runs test files or a command as a child process within its budget, shows its failures as they come, and counts. A child that
- * crashes, hangs beyond the budget or says nothing counts as one failure: silence never passes.
+ * Runs test files or a command in a child process with a time limit, streams failures and counts
+ * results. A child that crashes, times out or reports nothing counts as one failure.
  */
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { createInterface } from "node:readline";
@@ -21,10 +21,12 @@ const toStdout: Print = (text) => void process.stdout.write(text);
 
 const mocha = "node_modules/mocha/bin/mocha.js";
 const slowMs = 10_000;
-/** For a phase that was told to end, to end what it has started. */
+/** Grace period for a terminated child to stop its subprocesses. */
 const endingMs = 5000;
 
-/** Runs mocha over `specs`; suites tagged with one of `without` are left out and counted as skipped. */
+/**
+ * Runs mocha over `specs`; suites tagged with one of `without` are left out and counted as skipped.
+ */
 export async function runMocha(options: {
   specs: readonly string[];
   without: readonly Need[];
@@ -129,8 +131,8 @@ async function readLines(child: ChildProcess, onLine: (line: string) => void): P
 }
 
 /**
- * The exit status or signal, or "budget" after the child was ended for taking too long. The child leads a process group
- * of its own, so that what it started ends with it, here and on Ctrl-C.
+ * Returns the exit status, the signal, or "budget" on timeout. The child leads its own process
+ * group, so its subprocesses are stopped with it on timeout and on Ctrl-C.
  */
 async function waitWithin(child: ChildProcess, budgetMs: number): Promise<number | string> {
   const signalGroup = (signal: NodeJS.Signals) => {
@@ -161,7 +163,7 @@ async function waitWithin(child: ChildProcess, budgetMs: number): Promise<number
   });
   for (const timer of timers) clearTimeout(timer);
   process.off("SIGINT", end).off("SIGTERM", end);
-  // What it had started. After an end of its own nothing should be left, and what is shows.
+  // Kill leftovers only after a forced stop, so that leaks after a normal exit stay visible.
   if (isEnded) signalGroup("SIGKILL");
   return overdue ? "budget" : status;
 }

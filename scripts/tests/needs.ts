@@ -1,6 +1,6 @@
 /**
- * What some tests need of the machine, as tags in the titles of their suites: `[needs: fuse]`. A need that is not met
- * fails the run, with its cure, unless it is switched off by name.
+ * Tests declare machine requirements as title tags, such as `[needs: fuse]`. An unmet requirement
+ * fails the run with advice on fixing it, unless it is explicitly disabled.
  */
 import { spawnSync } from "node:child_process";
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
@@ -15,8 +15,8 @@ export interface UnmetNeed {
 }
 
 /**
- * The needs that `WEIR_TEST_WITHOUT` names, comma-separated.
- * @throws Error naming a word that is no need
+ * Parses the comma-separated `WEIR_TEST_WITHOUT`.
+ * @throws Error for an unknown requirement
  */
 export function switchedOff(variable: string | undefined): Need[] {
   const words = (variable ?? "")
@@ -34,7 +34,7 @@ export function switchedOff(variable: string | undefined): Need[] {
   });
 }
 
-/** The needs that the titles in these test files name. */
+/** Returns the requirements tagged in these test files. */
 export function needsOf(files: readonly string[]): Need[] {
   const text = files.map((file) => readFileSync(file, "utf8")).join("\n");
   return needs.filter((need) => text.includes(`[needs: ${need}]`));
@@ -45,7 +45,7 @@ export function patternOf(some: readonly Need[]): string {
   return `\\[needs: (${some.join("|")})\\]`;
 }
 
-/** Those of `some` that this machine does not meet. */
+/** Returns the requirements in `some` that this machine does not meet. */
 export function probeNeeds(some: readonly Need[]): UnmetNeed[] {
   return some.flatMap((need) => {
     const unmet = probes[need]();
@@ -94,7 +94,7 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
         },
 };
 
-/** `packages`: of Debian, each with a program of its name. */
+/** Checks for Debian packages, each of which provides a program of the same name. */
 function withPackages(packages: readonly string[]): Omit<UnmetNeed, "need"> | undefined {
   const missing = packages.filter((program) => !hasProgram(program));
   if (missing.length === 0) return undefined;

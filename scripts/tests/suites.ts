@@ -77,7 +77,9 @@ const testFiles = readdirSync("test", { recursive: true, encoding: "utf8" })
   .sort();
 const suiteByFile = new Map(testFiles.map((file) => [file, suiteOf(file)]));
 
-/** Returns the test files of a suite, sorted. The fast and the slow unit tests share their files. */
+/**
+ * Returns the test files of a suite, sorted. The fast and the slow unit tests share their files.
+ */
 export function testFilesOf({ name, speed }: Suite): string[] {
   return testFiles.filter((file) => suiteByFile.get(file) === (speed ? "unit" : name));
 }

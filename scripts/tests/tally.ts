@@ -1,4 +1,4 @@
-/** What a run of tests came to. */
+/** The result counts of a test run. */
 export interface Tally {
   readonly passed: number;
   readonly failed: number;
@@ -15,7 +15,7 @@ export function addTally(a: Tally, b: Tally): Tally {
   };
 }
 
-/** `12 passed, 0 failed`, and `, 3 skipped` where there were any: the last line of every run. */
+/** Formats a run's last line: `12 passed, 0 failed`, plus `, 3 skipped` if any were. */
 export function totalsLine({ passed, failed, skipped }: Tally): string {
   const line = `${String(passed)} passed, ${String(failed)} failed`;
   return skipped === 0 ? line : `${line}, ${String(skipped)} skipped`;

@@ -1,6 +1,7 @@
 /**
- * Small files that grow while many open and read them: `DIRECTORY SECONDS SEED`. Whatever a reader gets is the beginning of one known
- * text. It is what `lanes` does too, close together: opens, reads of the last page and appends to it meet far more often.
+ * Appends to small files while many readers open and read them. Every read must be a prefix of a
+ * known text. Opens, tail reads and appends race far more often than in `lanes`. Arguments:
+ * `DIRECTORY SECONDS SEED`.
  */
 import assert from "node:assert/strict";
 import { appendFile, readFile, rename, writeFile } from "node:fs/promises";
@@ -36,7 +37,7 @@ async function write(path: string, random: Random): Promise<void> {
 async function read(path: string): Promise<void> {
   const bytes = await readFile(path).catch((error: unknown) => {
     const { code, syscall } = error as NodeJS.ErrnoException;
-    // Before its first version; through libfuse 2 also between two.
+    // The file is missing before its first version, and with libfuse 2 also between versions.
     if (code !== "ENOENT" || syscall !== "open") throw error;
   });
   if (bytes === undefined) return;

@@ -1,6 +1,6 @@
-/** Where bytes are not what they should be: a run that fails once in an hour has to say as much as it can. Pure. */
+/** Describes byte mismatches in detail, since a rare failure may be hard to reproduce. */
 
-/** Of two of the same length; undefined where they are equal. */
+/** Compares two buffers of equal length. Returns undefined if they match. */
 export function differenceOf(got: Buffer, wanted: Buffer): string | undefined {
   if (got.equals(wanted)) return undefined;
   const differs = (byte: number, at: number) => byte !== wanted[at];

@@ -1,9 +1,9 @@
 /**
- * 64 readers and writers in one process, side by side: `DIRECTORY SECONDS SEED`. All bytes are known, whoever wrote them.
+ * Runs 64 concurrent readers and writers on known content. Arguments: `DIRECTORY SECONDS SEED`.
  *
- * - Writers put new versions of a file of theirs in the place of the last one, or append to it, and read it again.
- * - Readers read the files of others, and must see one version of each, whole up to where it is being appended to.
- * - The rest share one file, of which each writes and reads a part of its own, at any place in it.
+ * - Writers replace or append to their own file, and read it back.
+ * - Readers read those files and must see one version, intact up to any append in progress.
+ * - The rest do random reads and writes in separate regions of one shared file.
  */
 import assert from "node:assert/strict";
 import { type FileHandle, open, rename } from "node:fs/promises";
@@ -15,7 +15,7 @@ import { differenceOf } from "./difference.ts";
 const laneCount = 64;
 const maxBytes = 1 << 20;
 const partBytes = 1 << 18;
-/** In front of a version: the number of the noise that it consists of, from its first byte on. */
+/** Each version starts with the number of the noise stream that fills it. */
 const headBytes = 4;
 
 const [directory, seconds, seed] = process.argv.slice(2) as [string, string, string];
@@ -49,7 +49,7 @@ async function write(writer: number, random: Random): Promise<void> {
   assert.equal(await verify(path), size, `${path}: the size of what its writer wrote`);
 }
 
-/** Reads a file whole; answers how long its version is. */
+/** Reads and verifies a whole file. Returns the length of its version. */
 async function verify(path: string): Promise<number> {
   const file = await open(path, "r");
   try {

@@ -1,4 +1,4 @@
-/** Runs real programs on mounts of a cluster and prints a line for each; exit status 1 when one did not do as on a local disk. */
+/** Runs real programs on Weir mounts. Exits with 1 if any behaves differently on local disk. */
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -13,13 +13,13 @@ import { programs } from "./programs.ts";
 const transports: readonly Transport[] = ["kernel", "native"];
 const names = Object.keys(programs);
 const usage = `Usage: npm run programs -- [options]
-  --only LIST          some of these, one after the other (default: all):
+  --only LIST          programs to run in order (default: all):
 ${names.map((name) => `                       ${name.padEnd(9)} ${programs[name]!.does}\n`).join("")}\
-  --transport LIST     of the mount: some of ${transports.join(",")} (default: both)
-  --short              as little of each as npm test does
-  --time SECONDS       how long appends, lanes and calls go on (default: 60)
-  --seed N             of what they do (default: one by chance)
-  --out DIR            where state and logs stay (default: a new one, removed after a good run)
+  --transport LIST     FUSE transports to test, from ${transports.join(",")} (default: both)
+  --short              use the reduced workloads of the test suite
+  --time SECONDS       duration of the appends, lanes and calls programs (default: 60)
+  --seed N             seed for their operations (default: random)
+  --out DIR            directory for state and logs (default: temporary, kept on failure)
 `;
 
 const { values } = readCommandLine("run programs", usage, {
@@ -55,7 +55,7 @@ for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => interruptio
 const interrupted = once(interruption.signal, "abort").then(() => {
   throw new Error("it was interrupted");
 });
-// It may come while no program runs.
+// The interrupt may arrive while no program is running.
 interrupted.catch(() => undefined);
 
 const out = values.out ?? (await mkdtemp(join(tmpdir(), "weir-programs-")));
@@ -98,5 +98,5 @@ try {
 if (interruption.signal.aborted) process.exitCode = 1;
 if (process.exitCode === 1) say(`  state and logs: ${out}`);
 else if (values.out === undefined) await rm(out, { recursive: true, force: true });
-// What was left running would go on by itself: it might start its mount again.
+// Exit now, because abandoned work could restart its mount.
 if (interruption.signal.aborted) process.exit();

@@ -1,17 +1,17 @@
-/** The mounts of a cluster on which programs are tried, and how one of them tries a program. */
+/** Mounts a cluster and runs test programs on the mounts. */
 import assert from "node:assert/strict";
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import type { ControlledProcess, LocalCluster } from "../support/local-cluster.ts";
 import type { Place, Program, Transport } from "./program.ts";
 
-/** What serves a cluster at a directory of the same name; to be started. */
+/** Returns an unstarted mount process, whose mount point is named after the transport. */
 export function mountBy(transport: Transport, cluster: LocalCluster): ControlledProcess {
   const args = ["--mount", join(cluster.directory, transport)];
   return cluster.process(transport, "fuse", args, { WEIR_FUSE_TRANSPORT: transport });
 }
 
-/** How programs are run, wherever. */
+/** Run settings that are the same in every directory. */
 export type Effort = Pick<Place, "seconds" | "seed" | "isShort">;
 
 export interface Outcome {
@@ -19,21 +19,21 @@ export interface Outcome {
   readonly seconds: number;
 }
 
-/** Runs programs on a mount, and in a directory on the disk beside it, whose outcome is remembered. */
+/** Runs programs on a mount and on local disk. Local results are cached. */
 export class Trial {
   readonly #directory: string;
   readonly #effort: Effort;
   readonly #onDisk = new Map<string, Promise<Outcome>>();
 
-  /** `directory`: that of the cluster. */
+  /** `directory` is the cluster's directory. */
   constructor(directory: string, effort: Effort) {
     this.#directory = directory;
     this.#effort = effort;
   }
 
   /**
-   * What came of a program on a mount, and what on the disk, if it was compared.
-   * @throws Error when it failed, or came to something else than on the disk
+   * Returns a program's result on a mount and, if compared, on local disk.
+   * @throws Error if the program fails or the results differ
    */
   async run(
     name: string,

@@ -1,33 +1,33 @@
-/** What a program is to who tries it, and where it works. */
+/** The interface of a test program and its working environment. */
 import { join } from "node:path";
 import { run } from "./run.ts";
 
 export type Transport = "kernel" | "native";
 
 export interface Place {
-  /** The program's own, and empty: on a mount, or on a disk of this machine. */
+  /** An empty working directory, on a mount or on local disk. */
   readonly directory: string;
-  /** Another one, always on a disk of this machine. */
+  /** A second directory, always on local disk. */
   readonly beside: string;
   readonly transport: Transport | "none";
-  /** Seconds for what can go on for any time. */
+  /** Duration for programs that run for a set time. */
   readonly seconds: number;
   readonly seed: number;
-  /** Little is to be done: the tests have no time for more. */
+  /** Whether to use the reduced workload of the test suite. */
   readonly isShort: boolean;
-  /** Kills what serves the directory, and has it served again. */
+  /** Kills and restarts the mount process that serves the directory. */
   readonly restart: () => Promise<void>;
 }
 
 export interface Program {
   readonly does: string;
-  /** Whether it says the same of every directory: then it is asked about one on a disk, too. */
+  /** Whether the output is deterministic and is compared with a run on local disk. */
   readonly isCompared: boolean;
-  /** Answers what it saw. @throws Error when something was not as it should be */
+  /** Returns the program's output. @throws Error if a check fails */
   run(place: Place): Promise<string>;
 }
 
-/** A script beside this file, which works in the directory of its place and prints what it sees. */
+/** Wraps a script that runs in the working directory and prints its observations. */
 export function script(name: string, does: string): Program {
   const program = name.endsWith(".py") ? ["python3"] : ["bash", "-eu", "-o", "pipefail"];
   const path = join(import.meta.dirname, "scripts", name);

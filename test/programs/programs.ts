@@ -4,13 +4,13 @@ import { randomCalls } from "./random-calls.ts";
 import { runNode } from "./run.ts";
 import { sqlite } from "./sqlite.ts";
 
-/** One process with many lanes, which knows by itself what is right. */
+/** Wraps a concurrent, single-process program that verifies its own results. */
 function inLanes(file: string, does: string): Program {
   return {
     does,
     isCompared: false,
     run: async ({ directory, seconds, seed }) => {
-      // As many calls are in flight at a time as there are lanes.
+      // One thread per lane, so that all lanes can have a call in flight.
       const environment = { UV_THREADPOOL_SIZE: "64" };
       return (await runNode(file, [directory, seconds, seed], environment)).trim();
     },

@@ -1,6 +1,6 @@
 /**
- * Processes make random calls: each in a tree of its own, which must stay like its twin on a local disk, also when what serves it
- * was killed; and others all in one tree, where no call may fail but for what others do.
+ * Runs processes that make random system calls. A private tree must match its twin on local disk,
+ * even after the mount is killed. In a shared tree, only errors caused by races are allowed.
  */
 import { join } from "node:path";
 import type { Program } from "./program.ts";
@@ -20,7 +20,7 @@ export const randomCalls: Program = {
         {},
         over.signal,
       );
-    // The first that fails ends the others.
+    // The first failure stops the other processes.
     const counts = await Promise.all([
       ...places.map((place, i) => call(place, join(beside, place), seed + i)),
       ...places.map((_, i) => call("shared", "-", seed + 100 + i)),

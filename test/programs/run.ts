@@ -1,14 +1,11 @@
-/**
- * Commands that work in a place. They are always others than this process: the tests are not to wait in a call of the system on a
- * mount that they serve.
- */
+/** Runs commands as child processes, so that a test never blocks on a mount that it serves. */
 import { execFile } from "node:child_process";
 import { join } from "node:path";
 import { promisify } from "node:util";
 
 const execute = promisify(execFile);
 
-/** Answers what a command printed; `signal` ends it. @throws Error with all that when it fails */
+/** Returns a command's output. `signal` aborts it. @throws Error with the output on failure */
 export async function run(
   command: readonly string[],
   cwd: string,
@@ -25,7 +22,7 @@ export async function run(
   }
 }
 
-/** A program of ours beside this file. */
+/** Runs a Node program from this directory. */
 export function runNode(
   program: string,
   words: readonly (string | number)[],

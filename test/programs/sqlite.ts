@@ -1,6 +1,6 @@
 /**
- * Processes write to one database, in turns and each for itself, until they are killed, and then until what serves their
- * directory is killed. What they had committed must be there each time, and the database whole.
+ * Several processes write to one SQLite database. First the writers are killed, then the mount.
+ * Each time, the database must be intact and contain every committed transaction.
  */
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
@@ -27,7 +27,7 @@ export const sqlite: Program = {
       const found = new Map(lines.map((line) => line.split(" ").map(Number) as [number, number]));
       for (const [who, count] of committed) {
         const has = found.get(who) ?? 0;
-        // Of the last one the answer may have been lost.
+        // The acknowledgement of the last commit may have been lost.
         assert.ok(has === count || has === count + 1, `${how}: ${who} has ${has}, wanted ${count}`);
       }
     }

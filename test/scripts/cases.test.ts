@@ -19,8 +19,8 @@ function rowsOf(document: string): (readonly [string, string, string, string])[]
   );
 }
 
-describe("known bugs of others", () => {
-  it("have a test each that is named after them", () => {
+describe("known bugs of other systems", () => {
+  it("each have a test named after them", () => {
     const tests = readdirSync(join(root, "test"), { recursive: true, encoding: "utf8" })
       .filter((file) => file.endsWith(".ts"))
       .map((file) => readFileSync(join(root, "test", file), "utf8"));

@@ -20,9 +20,9 @@ function run(program: string, args: readonly string[], env: NodeJS.ProcessEnv = 
   });
 }
 
-describe("our own programs", () => {
+describe("development scripts", () => {
   for (const [program, sentence] of Object.entries(programs)) {
-    it(`${program} shows its usage when asked, and refuses what it does not know with it`, () => {
+    it(`${program} prints its usage for --help and for an unknown option`, () => {
       const help = run(program, ["--help"]);
       assert.deepEqual([help.status, help.stderr], [0, ""]);
       assert.match(help.stdout, /^Usage: npm /);
@@ -32,7 +32,7 @@ describe("our own programs", () => {
     }).timeout(60_000);
   }
 
-  it("scripts/run-tests.ts refuses to leave out what is no need, before it runs anything", () => {
+  it("scripts/run-tests.ts rejects an unknown WEIR_TEST_WITHOUT value before running tests", () => {
     const ended = run("scripts/run-tests.ts", ["check"], { WEIR_TEST_WITHOUT: "fuze" });
     assert.deepEqual([ended.status, ended.stdout], [64, ""]);
     assert.match(

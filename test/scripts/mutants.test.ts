@@ -7,7 +7,7 @@ import { plantedBugs } from "../../jepsen-like/planted/bugs.ts";
 const root = join(import.meta.dirname, "../..");
 
 describe("planted bugs", () => {
-  it("fit the sources: code that changes takes its planted bugs along (npm run mutants)", () => {
+  it("still apply to the current sources (npm run mutants)", () => {
     assert.deepEqual(
       [
         ...allMutants.flatMap((mutant) => [...misplaced(root, mutant), ...unjudged(root, mutant)]),
@@ -17,7 +17,7 @@ describe("planted bugs", () => {
     );
   });
 
-  it("have names of their own", () => {
+  it("have unique names", () => {
     assert.equal(new Set(allMutants.map(({ name }) => name)).size, allMutants.length);
   });
 });

@@ -16,17 +16,17 @@ import { withTempDir } from "../support/temp-dir.ts";
 const setup = fileURLToPath(new URL("../../scripts/setup.sh", import.meta.url));
 
 interface Machine {
-  /** Programs of the machine besides the shell's own, with what they do. */
+  /** The available programs, as a map from name to script. */
   readonly programs: Readonly<Record<string, string>>;
   readonly packagesInstalled?: boolean;
   readonly args?: readonly string[];
 }
 
-/** Runs the set-up in a checkout of its own, on a machine that has only these programs. */
+/** Runs setup.sh in a separate checkout, with only the given programs available. */
 function runSetup(directory: string, machine: Machine) {
   const bin = join(directory, "bin");
   for (const each of [bin, join(directory, "scripts")]) mkdirSync(each, { recursive: true });
-  // The places where system programs lie are replaced, so that the machine of the test does not shine through.
+  // Replace the system paths, so that the real machine's programs are not found.
   const text = readFileSync(setup, "utf8").replace("PATH=$PATH:/usr/sbin:/sbin", "PATH=$PATH");
   writeFileSync(join(directory, "scripts", "setup.sh"), text);
   writeFileSync(join(directory, "package-lock.json"), "{}");
@@ -54,13 +54,13 @@ const node = { node: "echo 20.19.0" };
 const nats = { "nats-server": "exit 0" };
 
 describe("scripts/setup.sh", () => {
-  it("is quiet where all is there", () =>
+  it("prints nothing when everything is installed", () =>
     withTempDir(async (directory) => {
       const ended = runSetup(directory, { programs: { ...node, ...nats }, args: ["--no-fuse"] });
       assert.deepEqual([ended.status, ended.stdout, ended.stderr], [0, "", ""]);
     }));
 
-  it("refuses a missing or old Node with the version that is wanted", () =>
+  it("rejects a missing or old Node and names the required version", () =>
     withTempDir(async (directory) => {
       const missing = runSetup(directory, { programs: {} });
       assert.equal(missing.status, 1);
@@ -122,7 +122,7 @@ describe("scripts/setup.sh", () => {
       assert.match(ended.stderr, /no route to the registry\nCannot set up Weir: npm ci failed/);
     }));
 
-  it("names each missing package with its command where it may not install", () =>
+  it("prints the install command for each missing package when it cannot install", () =>
     withTempDir(async (directory) => {
       const programs = { ...node, "apt-get": "exit 1", id: "echo 1000", sudo: "exit 1" };
       const ended = runSetup(directory, { programs, args: ["--no-fuse", "--s3"] });
@@ -135,7 +135,7 @@ describe("scripts/setup.sh", () => {
       }
     }));
 
-  it("wants the programs that are tried on a mount only where they are asked for", () =>
+  it("requires the mount test programs only on request", () =>
     withTempDir(async (directory) => {
       const programs = { ...node, ...nats, id: "echo 1000" };
       const ended = runSetup(directory, { programs, args: ["--no-fuse", "--programs"] });
@@ -167,7 +167,7 @@ esac`;
       assert.match(calls, /install -y -qq --no-install-recommends nats-server/);
     }));
 
-  it("uses sudo only where it asks for no password", () =>
+  it("uses sudo only if it needs no password", () =>
     withTempDir(async (directory) => {
       const sudo =
         'echo "$*" >>sudo-calls; case "$*" in *install*) : >bin/nats-server; /usr/bin/chmod +x bin/nats-server ;; esac';

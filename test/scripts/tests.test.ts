@@ -19,13 +19,13 @@ describe("another suite [needs: fuse]", () => {
 });
 `;
 
-describe("the run of all tests", () => {
-  it("ends with a line of totals that names skipped tests only where there are some", () => {
+describe("the test runner", () => {
+  it("ends with totals that mention skipped tests only if there are any", () => {
     assert.equal(totalsLine({ passed: 3, failed: 0, skipped: 0 }), "3 passed, 0 failed");
     assert.equal(totalsLine({ passed: 3, failed: 1, skipped: 2 }), "3 passed, 1 failed, 2 skipped");
   });
 
-  it("counts what passed, failed and was left out by name", () =>
+  it("counts passed, failed and explicitly excluded tests", () =>
     withTempDir(async (directory) => {
       const file = join(directory, "sample.test.cjs");
       writeFileSync(file, sample);
@@ -43,7 +43,7 @@ describe("the run of all tests", () => {
       assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
     })).timeout(60_000);
 
-  it("counts a run that crashes, hangs or says nothing as failed", () =>
+  it("counts a run that crashes, hangs or reports nothing as failed", () =>
     withTempDir(async (directory) => {
       const write = (name: string, text: string) => {
         const file = join(directory, name);
@@ -73,7 +73,7 @@ describe("the run of all tests", () => {
       assert.match(printed, /longer than its budget/);
     })).timeout(60_000);
 
-  it("finds the needs in the titles, and refuses to leave out what is no need", () =>
+  it("finds requirement tags in titles and rejects unknown exclusions", () =>
     withTempDir(async (directory) => {
       mkdirSync(join(directory, "a"));
       const file = join(directory, "a", "b.test.ts");

@@ -9,10 +9,10 @@ import { runSwarm } from "./swarm/swarm.ts";
 import { addReport, describeTotals, emptyTotals, type Totals } from "./swarm/totals.ts";
 
 const usage = `Usage: npm run sim -- [--seed N] [--seeds K] [--steps M] [--jobs J]
-  --seed N    the first seed (default: one by chance)
-  --seeds K   how many, from N on (default: 1 with --seed, else 1000)
-  --steps M   events of each before everything heals (default: 2500)
-  --jobs J    processes (default: one for each core)
+  --seed N    the first seed (default: random)
+  --seeds K   number of seeds, starting at N (default: 1 with --seed, else 1000)
+  --steps M   events per seed before all faults are healed (default: 2500)
+  --jobs J    number of processes (default: one per core)
 `;
 
 function wholeNumber(name: string, text: string, min: number): number {

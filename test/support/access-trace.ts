@@ -1,4 +1,4 @@
-/** Uses of files as programs made them once, and how many of them a cache finds that goes by an order of eviction. */
+/** Replays recorded file access traces to compute the hit rate of an eviction policy. */
 import { readFileSync } from "node:fs";
 import { IndexedHeap } from "../../src/lib/collections/indexed-heap.ts";
 import { type EvictionOrder, evictionScoreOfUse } from "../../src/worker/tiers/eviction-order.ts";
@@ -8,7 +8,7 @@ export interface AccessTrace {
   readonly uses: readonly { readonly atMs: number; readonly file: number }[];
 }
 
-/** Of test/traces; the format is described there. */
+/** Reads a trace from test/traces, where the format is described. */
 export function readTrace(name: string): AccessTrace {
   const text = readFileSync(new URL(`../traces/${name}.txt`, import.meta.url), "utf8");
   const [, sizes = "", steps = ""] = text.split("\n\n");
@@ -24,7 +24,7 @@ export function readTrace(name: string): AccessTrace {
   return { sizesKiB: sizes.split(/\s+/).map(Number), uses };
 }
 
-/** The warmth of a file that is used: by an order, or by what is known of the future. */
+/** Computes a file's eviction score on each access. */
 type EvictionScore = (use: AccessTrace["uses"][number], place: number, before?: number) => number;
 
 export const byOrder =
@@ -32,7 +32,7 @@ export const byOrder =
   ({ atMs }, _, before) =>
     evictionScoreOfUse(order, atMs, before);
 
-/** The file goes that is not needed for the longest time: no order finds more of files of one size (Belady, 1966). */
+/** Evicts the file whose next use is furthest away: optimal for equal sizes (Belady, 1966). */
 export function byFuture({ uses }: AccessTrace): EvictionScore {
   const next: number[] = [];
   const seen = new Map<number, number>();
@@ -44,7 +44,7 @@ export function byFuture({ uses }: AccessTrace): EvictionScore {
   return (_, place) => -next[place]!;
 }
 
-/** The part of all uses that a cache finds which holds `part` of the bytes of all files. */
+/** Returns the hit rate of a cache that holds the fraction `part` of all bytes. */
 export function hitRate(
   { sizesKiB, uses }: AccessTrace,
   part: number,

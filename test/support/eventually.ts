@@ -1,10 +1,9 @@
-/** Waiting in tests: for a condition, never for luck. */
+/** Lets tests wait for a condition instead of a fixed time. */
 import { sleep } from "../../src/lib/clock.ts";
 
 /**
- * Polls until `probe` returns something other than `undefined` or `false`, and returns that. What takes long is asked for less
- * often, which leaves the processor to what is waited for.
- * @throws Error naming `what` after `timeoutMs`, with the last thing that `probe` threw as its cause
+ * Polls with backoff until `probe` returns neither `undefined` nor `false`, and returns its value.
+ * @throws Error naming `what` after `timeoutMs`, with the last error of `probe` as its cause
  */
 export async function eventually<T>(
   what: string,

@@ -1,18 +1,18 @@
-/** Histories of commands against a plain model of one part of the state. */
+/** Model-based testing of one part of the master's state. */
 import fc from "fast-check";
 
-/** What a test takes for the truth, beside the state machine that it drives. */
+/** A reference model that also drives the real state machine. */
 export interface PlainModel<Step> {
   readonly driver: { end(): Promise<void> };
-  /** Does the step to both, and compares the answers. */
+  /** Applies the step to the model and the state machine, and compares the results. */
   apply(step: Step): void;
-  /** Compares what both have come to. */
+  /** Compares the two states. */
   check(): void;
 }
 
 /**
- * Asserts that state and model stay together through any steps: after each of them, and for a master that crashes on its
- * way through the log. `WEIR_MODEL_RUNS` asks for more histories.
+ * Asserts that state and model agree after every step, and after a crash during log replay. Set
+ * `WEIR_MODEL_RUNS` to try more histories.
  */
 export async function followsModel<Step>(
   step: fc.Arbitrary<Step>,

@@ -1,4 +1,4 @@
-/** Ports on loopback that nobody listens on, for programs that cannot be told to choose one themselves. */
+/** Finds free loopback ports for programs that cannot choose their own. */
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 

@@ -1,4 +1,4 @@
-/** The checker of a master's state, for the end of tests with faults. */
+/** Runs fsck on a master's state at the end of a fault test. */
 import { systemClock } from "../../src/lib/clock.ts";
 import { hasCode, type WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
@@ -8,11 +8,11 @@ import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 
-/** Faults may well lose bytes, and leave copies for a while: that is no damage. */
+/** Faults can legitimately lose data and leave orphaned replicas for a while. */
 const byFaults: readonly Finding["check"][] = ["lost", "orphan"];
 const maxFindings = 1000;
 
-/** What does not fit together in the state of a master. */
+/** Returns the inconsistencies in a master's state. */
 export async function damageIn(master: RpcClient, tolerated = byFaults): Promise<Finding[]> {
   const { signal } = new AbortController();
   const request = { rowsPerSecond: 0, limit: maxFindings };
@@ -24,7 +24,7 @@ export async function damageIn(master: RpcClient, tolerated = byFaults): Promise
 }
 
 const answerMs = 2000;
-/** Benches make more, and are not to wait for a check. */
+/** Larger namespaces come from benchmarks and are not checked. */
 const maxInodes = 200_000;
 
 /** A master of a cluster that is about to end. */
@@ -36,8 +36,8 @@ export interface EndingMaster {
 }
 
 /**
- * Kills the masters of a cluster, whatever a test did to it, and returns the damage in its state: as the first master has it that
- * answers to the end, else as the first has left it whose disk can be read. Where there is none, a line on stderr says so.
+ * Kills the masters and returns the inconsistencies in their state. Uses the first master that
+ * completes an online check, or else the first readable disk. Warns on stderr if neither exists.
  */
 export async function damageAtTheEnd(masters: readonly EndingMaster[]): Promise<Finding[]> {
   const killAll = () => Promise.all(masters.map(({ process }) => process.kill()));
@@ -66,7 +66,10 @@ async function damageOfRunning(running: readonly EndingMaster[]): Promise<Findin
   }
 }
 
-/** A test may have wiped masters, or ruined the files of some on purpose. @throws WeirError `Corrupt` where none is left to read */
+/**
+ * Checks the first readable disk, since a test may have wiped or corrupted others.
+ * @throws WeirError `Corrupt` if none is readable
+ */
 async function damageOnDisk(masters: readonly EndingMaster[]): Promise<Finding[] | undefined> {
   let ruin: WeirError | undefined;
   for (const { dataDir } of masters) {
@@ -91,7 +94,7 @@ function unchecked(why: string): Finding[] {
   return [];
 }
 
-/** A test may have told a master to end, and not waited. */
+/** Ignores errors from a master that is still shutting down. */
 function unlessItEnds(thrown: unknown): undefined {
   if (hasCode(thrown, "Unavailable", "Cancelled")) return undefined;
   throw thrown;

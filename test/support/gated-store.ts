@@ -1,8 +1,7 @@
 /**
- * Loaded into a worker process before the product: what that does below a local directory waits at a gate of the test
- * (store-gate.ts), before a directory is opened and after a name was changed. Told to stop, the process does so between two
- * changes: a call that the product was permitted to make, and that the system makes when the process wakes up, is what no
- * worker can take back.
+ * Preloaded into a worker, so that its local UFS calls wait at a test's gate (store-gate.ts) before
+ * opening a directory and after changing a name. On request, the process pauses between two
+ * changes, because no worker can revoke a call that has already passed its permission check.
  */
 import { constants, readlinkSync } from "node:fs";
 import files from "node:fs/promises";
@@ -29,7 +28,7 @@ createInterface(socket).on("line", (line) => {
 });
 
 function stopBetweenChanges(): void {
-  // What follows on a change without another look at the permission has begun by then.
+  // By then, any follow-up change that needs no new permission check has started.
   setImmediate(() => {
     if (!isToStop || inFlight > 0) return;
     isToStop = false;
@@ -49,7 +48,7 @@ async function counted(change: () => Promise<unknown>): Promise<unknown> {
 // The test is over.
 socket.on("error", () => process.exit(1));
 
-/** The path below the root; undefined for what is elsewhere. */
+/** Returns the path relative to the root, or undefined if it is outside. */
 function pathOf(host: unknown): string | undefined {
   if (typeof host !== "string" && !Buffer.isBuffer(host)) return undefined;
   let path = host.toString("latin1");
@@ -67,7 +66,7 @@ async function meet(call: string, isDone: boolean, hosts: readonly unknown[]): P
   await opened;
 }
 
-/** `hosts`: how many of its first arguments are paths. */
+/** Gates an fs function whose first `hosts` arguments are paths. */
 function gate(name: "link" | "mkdir" | "rename" | "rmdir" | "unlink", hosts: 1 | 2): void {
   const call = files[name] as Call;
   const gated = async (...args: never[]) => {
@@ -88,7 +87,7 @@ gate("rename", 2);
 gate("rmdir", 1);
 gate("unlink", 1);
 
-/** open(2): how the product opens a directory before it changes something there. */
+/** The open(2) flag with which Weir opens a directory before changing it. */
 const O_PATH = 0o10000000;
 const open = files.open as Call;
 const gatedOpen = async (...args: never[]) => {

@@ -1,6 +1,6 @@
 /**
- * A process that appends to a journal until it is killed. It writes one line per acknowledged batch to standard output:
- * the last index and the term that are durable now.
+ * A process that appends to a journal until it is killed. It writes one line per acknowledged batch
+ * to standard output: the last index and the term that are durable now.
  */
 import { writeSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -9,7 +9,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { openJournal } from "../../src/journal/journal.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
 
-/** Payload of an entry, told by its index: some span sectors, some are all zero. */
+/** Derives an entry's payload from its index. Some span sectors and some are all zeros. */
 export function payloadAt(index: number): Uint8Array {
   return new Uint8Array((index * 37) % 1500).fill(index % 5 === 0 ? 0 : index % 251);
 }

@@ -1,4 +1,4 @@
-/** Journals on real files in a temporary directory, and what a crash may leave of them. */
+/** Journals in a temporary directory, with crash simulation. */
 import { copyFileSync, mkdirSync, readdirSync } from "node:fs";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -36,9 +36,9 @@ export class JournalDirectory {
   }
 
   /**
-   * Goes on with a copy of the files as they are now, as after a kill. What the threads below Node have in hand goes on
-   * meanwhile, as it may at a kill: one write gets into some of the files, a segment gets its name, old segments go.
-   * Those go oldest first, so the newest are copied first: what is gone by its turn leaves no hole behind it.
+   * Switches to a copy of the current files, as if after a kill. Background writes, renames and
+   * deletes may race with the copy, as they would with a kill. Segments are deleted oldest first,
+   * so copying the newest first avoids gaps.
    */
   async copy(): Promise<void> {
     const from = this.path;

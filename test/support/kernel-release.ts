@@ -1,7 +1,7 @@
-/** What the kernel of this machine can do. */
+/** Kernel feature detection. */
 import { release } from "node:os";
 
 const [major = 0, minor = 0] = release().split(".").map(Number);
 
-/** Linux 6.9 is the first that reads files of a mount by itself. Before, all are read in the usual way. */
+/** FUSE passthrough requires Linux 6.9. Older kernels use ordinary FUSE reads. */
 export const hasPassthrough = major > 6 || (major === 6 && minor >= 9);

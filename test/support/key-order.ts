@@ -1,12 +1,12 @@
 /**
- * Keys in order, for reading ranges of them. New ones are brought into their places by the next reader, and those that were
- * taken away are left out whenever they are as many as the others.
+ * Sorted keys for range scans. New keys are merged in by the next read. Deleted keys are purged
+ * once they are as numerous as live ones.
  */
 const fewAdded = 32;
 
 export class KeyOrder {
   readonly #isThere: (key: string) => boolean;
-  /** In order, each once; some are gone. */
+  /** Sorted and unique. May include deleted keys. */
   #sorted: string[] = [];
   #added: string[] = [];
   #gone = 0;
@@ -20,12 +20,12 @@ export class KeyOrder {
     this.#added.push(key);
   }
 
-  /** Tells that a key is not there any more. */
+  /** Records that a key was deleted. */
   delete(): void {
     this.#gone++;
   }
 
-  /** The keys in [from, to) that are there, in order. */
+  /** Returns the live keys in [from, to), in order. */
   range(from: string, to: string): string[] {
     this.#takeAdded();
     if (this.#gone > this.#sorted.length / 2) {
@@ -50,7 +50,7 @@ export class KeyOrder {
     }
   }
 
-  /** Of the first key that is not below `key`. */
+  /** Returns the index of the first key that is not less than `key`. */
   #placeOf(key: string): number {
     let [low, high] = [0, this.#sorted.length];
     while (low < high) {

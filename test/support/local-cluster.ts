@@ -1,8 +1,10 @@
 /**
- * A whole cluster of real processes on loopback, for tests, the fault harness and benches: nats-server, masters,
- * workers, and a mount where asked. Ports are free ones, state lies under one directory.
+ * A whole cluster of real processes on loopback, for tests, the fault harness and benches:
+ * nats-server, masters, workers, and a mount where asked. Ports are free ones, state lies under one
+ * directory.
  *
- * Invariant: every process is ended through the handle with which it was started; `close` leaves none, and no mount.
+ * Invariant: every process is ended through the handle with which it was started; `close` leaves
+ * none, and no mount.
  */
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
@@ -29,7 +31,7 @@ const loopback: Host = { address: "127.0.0.1", command: [] };
 /** Where a process runs, if not on loopback like all others. */
 export interface Host {
   readonly address: string;
-  /** What its command line begins with. */
+  /** The command prefix that runs a process on this host. */
   readonly command: readonly string[];
 }
 
@@ -37,17 +39,17 @@ export interface LocalClusterOptions {
   readonly directory: string;
   readonly masters?: 1 | 3 | 5;
   readonly workers?: number;
-  /** Values laid over the generated configuration of all processes, by section. */
+  /** Configuration overrides for all processes, by section. */
   readonly overrides?: { readonly [Section in "master" | "worker" | "client" | "fuse"]?: object };
-  /** Where its processes listen: two for each master, the first for requests, then that of nats-server. By default free ones. */
+  /** Two ports per master (RPC first), then one for nats-server. Default: free ports. */
   readonly ports?: readonly number[] | undefined;
-  /** Of the process of that name: `nats`, `master-1`, `worker-1` and so on. Undefined: loopback. */
+  /** Returns the host for `nats`, `master-1`, `worker-1` and so on, or undefined for loopback. */
   readonly hostOf?: (name: string) => Host | undefined;
-  /** Further variables of the process of that name. */
+  /** Returns extra environment variables for the named process. */
   readonly environmentOf?: (name: string, config: Config) => Readonly<Record<string, string>>;
-  /** Of the tiers of each worker. */
+  /** Tier quotas of each worker. */
   readonly quotaBytes?: { readonly MEM: number; readonly SSD: number } | undefined;
-  /** Further processes, which are started with the others: they wait for the masters by themselves. */
+  /** Extra processes to start with the cluster. They wait for the masters themselves. */
   readonly beside?: (cluster: LocalCluster) => readonly ControlledProcess[];
   /** Milliseconds to wait for a process to say READY. */
   readonly startTimeoutMs?: number;
@@ -79,7 +81,7 @@ export class LocalCluster {
       name: "nats",
       ...on(natsHost, [natsServer(), "-a", natsHost.address, "-p", String(natsPort)]),
       logPath: join(options.directory, "nats.log"),
-      // As `weir start` runs it.
+      // The same setting as in `weir start`.
       environment: { GOGC: "400" },
     });
     this.masters = config.masters.map(({ name }) =>
@@ -147,7 +149,7 @@ export class LocalCluster {
     return cluster;
   }
 
-  /** A further process of ours (`src/<part>/main.ts`) on this cluster's configuration; not started yet. */
+  /** Returns an unstarted process for `src/<part>/main.ts` with this cluster's configuration. */
   process(
     name: string,
     part: string,
@@ -167,7 +169,7 @@ export class LocalCluster {
     });
   }
 
-  /** Kills all workers at once, and starts new ones that have nothing of theirs. */
+  /** Kills all workers and starts new ones with empty storage. */
   async replaceWorkers(): Promise<void> {
     await Promise.all(this.workers.map((each) => each.kill()));
     for (const each of this.workers) {
@@ -177,7 +179,7 @@ export class LocalCluster {
     await Promise.all(this.workers.map((each) => each.ready()));
   }
 
-  /** Kills everything, and looks whether the state was whole before; the directory is the caller's. */
+  /** Kills all processes and checks the state with fsck. The caller removes the directory. */
   async close(): Promise<void> {
     const masters = this.config.masters.map(({ name, host, rpcPort: port }, place) => ({
       ...{ host, port, dataDir: join(this.directory, name), process: this.masters[place]! },
@@ -185,7 +187,7 @@ export class LocalCluster {
     assert.deepEqual(await damageAtTheEnd(masters).finally(() => this.kill()), []);
   }
 
-  /** The same without a look. */
+  /** Kills all processes without running fsck. */
   async kill(): Promise<void> {
     await Promise.all([...this.workers, ...this.masters, this.nats].map((each) => each.kill()));
   }
@@ -195,13 +197,13 @@ function hostsOf({ hostOf }: LocalClusterOptions): (name: string) => Host {
   return (name) => hostOf?.(name) ?? loopback;
 }
 
-/** The command line of a process there. */
+/** Returns the command line that runs `words` on the host. */
 function on(host: Host, words: readonly string[]): { command: string; args: readonly string[] } {
   const [command, ...args] = [...host.command, ...words];
   return { command: command!, args };
 }
 
-/** Built code where `WEIR_TEST_DIST` says that it is fresh (starts faster), else the sources. */
+/** Selects the built program, which starts faster, if `WEIR_TEST_DIST` is set, else the source. */
 export function programOf(part: string): readonly string[] {
   if (process.env["WEIR_TEST_DIST"] === "1") {
     return [join(repository, "dist/programs", part, "main.js")];
@@ -214,7 +216,7 @@ function natsServer(): string {
 }
 
 interface ProcessOptions {
-  /** Its child does the work, and is paused and killed with it. */
+  /** Whether a child process does the work. The child is paused and killed with its parent. */
   readonly isSupervisor?: boolean;
   readonly name: string;
   readonly command: string;
@@ -228,7 +230,7 @@ export class ControlledProcess {
   readonly name: string;
   readonly #options: ProcessOptions;
   #child: ChildProcess | undefined;
-  /** Where the log of the present process begins. */
+  /** Offset in the log file at the latest start. */
   #logFrom = 0;
 
   constructor(options: ProcessOptions) {
@@ -253,11 +255,11 @@ export class ControlledProcess {
     return child?.pid !== undefined && child.exitCode === null && child.signalCode === null;
   }
 
-  /** @throws Error when it runs already */
+  /** @throws Error if the process is already running */
   start(): void {
     if (this.running) throw new Error(`Cannot start ${this.name}: it runs already`);
     const { command, args, logPath, environment } = this.#options;
-    // What it said before it was killed stays.
+    // Append, to keep the output of earlier starts.
     const log = openSync(logPath, "a");
     this.#logFrom = fstatSync(log).size;
     this.#child = spawn(command, args, {
@@ -269,12 +271,12 @@ export class ControlledProcess {
     this.#child.on("error", () => undefined);
   }
 
-  /** What it has said since its last start. */
+  /** Returns the output since the latest start. */
   async log(): Promise<string> {
     return (await readFile(this.#options.logPath)).toString("utf8", this.#logFrom);
   }
 
-  /** Waits for the READY line; what came with it. */
+  /** Waits for the READY line and returns its fields. */
   async ready(timeoutMs = 30_000): Promise<Record<string, unknown>> {
     return await eventually(
       `${this.name} to be ready (see ${this.#options.logPath})`,
@@ -289,7 +291,7 @@ export class ControlledProcess {
     );
   }
 
-  /** Sends a signal and does not wait for what comes of it. */
+  /** Sends a signal without waiting for its effect. */
   signal(signal: NodeJS.Signals): void {
     this.#child?.kill(signal);
   }
@@ -345,7 +347,7 @@ function hasThreads({ pid }: ProcessIdentity): boolean {
   }
 }
 
-/** Runs `use` on a cluster in a fresh directory, and takes both away. */
+/** Runs `use` on a cluster in a temporary directory, then removes both. */
 export async function withCluster<T>(
   options: LocalClusterOptions,
   use: (cluster: LocalCluster) => Promise<T>,

@@ -26,7 +26,7 @@ export class ManualClock implements Clock {
     };
   }
 
-  /** Moves time on and calls what is due, in order. */
+  /** Advances the time and fires due timers in order. */
   advance(ms: number): void {
     this.#nowMs += ms;
     const due = this.#timers.filter(({ atMs }) => atMs <= this.#nowMs);
@@ -35,7 +35,7 @@ export class ManualClock implements Clock {
   }
 }
 
-/** Resolves after everything that is planned for this turn of the event loop has run. */
+/** Resolves after the current event loop iteration. */
 export function turn(): Promise<void> {
   return new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
 }

@@ -1,4 +1,4 @@
-/** The files of very many small block files, as a worker finds them that had them before. */
+/** Creates many small block files for a worker to find at startup. */
 import { linkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "../../src/lib/codec/crc32.ts";
@@ -8,16 +8,13 @@ import { BlockFile, encodeSidecar } from "../../src/worker/storage/block-file.ts
 import type { TierDirectory } from "../../src/worker/tiers/directory.ts";
 import type { Tier } from "../../src/worker/tiers/tiers.ts";
 
-/** Later than any that the masters know: they take none of them for an orphan. */
+/** Higher than any write id that the masters know, so none of the files counts as an orphan. */
 export const writeIdOfMany = 2 ** 50;
 export const firstInodeOfMany = 2 ** 40;
-/** One of so many is cache. */
+/** One in this many block files is cached rather than dirty. */
 const cachedOf = 10;
 
-/**
- * Makes the files of `count` block files in `directory`, of one short block each: a sidecar for each, and one data file that has as
- * many names.
- */
+/** Creates `count` one-block files, each as a sidecar and a hard link to a shared data file. */
 export function makeManyBlockFiles(
   directory: string,
   options: { readonly count: number; readonly data: Buffer; readonly blockSizeBytes: number },

@@ -1,6 +1,6 @@
 /**
- * A process that has only its output: it logs far more than a pipe holds, touches the file named first when it is through,
- * and ends as it is told second: `wait` for a signal, or `die` of a full disk.
+ * A process that logs far more than a pipe can buffer, then touches the file in its first argument.
+ * The second argument is `wait` (for a signal) or `die` (with a disk-full error).
  */
 import { writeFileSync } from "node:fs";
 import { setImmediate, setTimeout } from "node:timers/promises";

@@ -1,13 +1,13 @@
 /**
- * A journal's directory in memory that remembers each change made to it, so that a test can have the disk as it was at
- * any moment of a crash: everything before a change durable, that change in part or not at all.
+ * An in-memory journal directory that records every change. A test can rebuild the disk at any
+ * crash point, with earlier changes durable and the current one torn or missing.
  */
 import { posix } from "node:path";
 import type { JournalFiles, ReadableFiles } from "../../src/journal/files.ts";
 
 const sectorBytes = 512;
 
-/** What happened; `sync` makes the renames and removals before it durable, `mark` is a note of the test. */
+/** A recorded change. `sync` makes earlier renames and removals durable. Tests add `mark`. */
 export type Change<Mark> =
   | { readonly kind: "create"; readonly name: string; readonly bytes: Buffer }
   | {
@@ -23,7 +23,7 @@ export type Change<Mark> =
 
 export type Disk = Map<string, Buffer>;
 
-/** The part of `openFiles` that looks at a disk. */
+/** Returns the read-only part of `openFiles` for a simulated disk. */
 export function readDisk(disk: Disk): ReadableFiles {
   return {
     directory: "/disk",
@@ -46,7 +46,7 @@ export class RecordedFiles<Mark> {
 
   async open(): Promise<JournalFiles> {
     const change = async (made: Change<Mark>) => {
-      // As a disk does: what is asked for meanwhile waits.
+      // Yield, so that requests queue up as they do on a real disk.
       await new Promise((resolve) => setImmediate(resolve));
       this.history.push(made);
       applyChange(this.disk, made);
@@ -61,7 +61,7 @@ export class RecordedFiles<Mark> {
       openWriter: async (opened) => {
         let name = opened;
         const renamed = () => {
-          // The descriptor follows its file.
+          // An open descriptor follows its file across renames.
           for (const made of this.history.slice(since)) {
             if (made.kind === "rename" && made.from === name) name = made.to;
           }

@@ -1,17 +1,17 @@
-/** Servers of tests that start processes of their own, which nobody could end one by one. Takes root. */
+/** Runs test servers in namespaces, so that all their subprocesses can be killed. Needs root. */
 import { join } from "node:path";
 import { ControlledProcess } from "./local-cluster.ts";
 
 /**
- * What a command line begins with that runs as on a small machine of its own, called `localhost`. All processes there end with the
- * first one, and that one with the test.
+ * A command prefix for new namespaces with the host name `localhost`. All processes in them exit
+ * with the first one, which exits with the test.
  */
 export const sealed = [
   ...["setpriv", "--pdeathsig=KILL", "unshare", "--uts", "--pid", "--mount-proc", "--kill-child"],
   ...["/bin/sh", "-c", 'hostname localhost && "$@"; exit $?', "sh"],
 ] as const;
 
-/** Starts `command` so; what it says goes to `<directory>/<name>.log`. */
+/** Starts `command` in new namespaces, logging to `<directory>/<name>.log`. */
 export function startSealed(
   { directory, name }: { readonly directory: string; readonly name: string },
   command: readonly string[],

@@ -1,4 +1,4 @@
-/** Files with secrets of clusters. */
+/** Cluster secret files for tests. */
 import { randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 

@@ -1,4 +1,4 @@
-/** A process that applies entries to a metadata store until it is killed; one line for each index that is on disk. */
+/** A process that applies entries to a metastore until killed, printing each durable index. */
 import { writeSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -6,7 +6,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import type { StateWriter } from "../../src/master/metastore/types.ts";
 
-/** What entry `index` does to the state: some keys are written again and again, some deleted later. */
+/** Applies entry `index`. Some keys are overwritten repeatedly and some are deleted later. */
 export function applyNumbered(metastore: Pick<StateWriter, "put" | "delete">, index: number): void {
   metastore.put(`inode/${index}`, new Uint8Array(index % 300).fill(index));
   metastore.put(`hot/${index % 7}`, new Uint8Array(Buffer.from(String(index))));

@@ -1,6 +1,6 @@
 /**
- * Holds up what workers do in a store, at a moment that a test chooses: so a fault hits a step of a side effect for sure. Calls
- * come from worker processes: those on a local directory through gated-store.ts, those on a bucket through an S3Tap of each.
+ * Blocks workers' UFS calls at a chosen point, so that a fault reliably hits one write-back step.
+ * Local calls are intercepted by gated-store.ts, and S3 calls by one S3Tap per worker.
  */
 import { once } from "node:events";
 import { readFile, writeFile } from "node:fs/promises";
@@ -11,12 +11,12 @@ import { pathToFileURL } from "node:url";
 import { transform } from "esbuild";
 
 export interface StoreCall {
-  /** Place of the worker in its cluster. */
+  /** The worker's index in the cluster. */
   readonly worker: number;
-  /** Whether the store has done it. */
+  /** Whether the UFS has already executed the call. */
   readonly isDone: boolean;
   readonly call: string;
-  /** Below the root of the store; two for a move. */
+  /** Paths relative to the UFS root. A move has two. */
   readonly paths: readonly string[];
 }
 
@@ -34,25 +34,25 @@ export class StoreGate {
     await opened;
   }
 
-  /** Resolves with the next call that fits, which is held up from then on. All others go on. */
+  /** Blocks and returns the next matching call. Other calls proceed. */
   holdNext(fits: (call: StoreCall) => boolean): Promise<StoreCall> {
     return new Promise((met) => {
       this.#wanted = { fits, met };
     });
   }
 
-  /** Lets go of what is held, and holds nothing more. */
+  /** Releases blocked calls and stops blocking. */
   open(): void {
     this.#wanted = undefined;
     for (const go of this.#held.splice(0)) go();
   }
 }
 
-/** Where worker processes ask at a gate before they go on with a local directory. */
+/** The server that worker processes ask before continuing a local UFS call. */
 export class GateServer {
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
-  /** Of each worker, the one of its present process. */
+  /** The socket of each worker's current process. */
   readonly #workers = new Map<number, Socket>();
 
   private constructor(server: Server) {
@@ -64,7 +64,7 @@ export class GateServer {
     const own = new GateServer(server);
     server.on("connection", (socket) => {
       own.#sockets.add(socket);
-      // Its process was killed, or the test is over.
+      // The worker was killed, or the test is over.
       socket.on("error", () => undefined);
       socket.on("close", () => own.#sockets.delete(socket));
       const lines = createInterface(socket);
@@ -84,7 +84,7 @@ export class GateServer {
     return (this.#server.address() as AddressInfo).port;
   }
 
-  /** SIGSTOP for a worker, as soon as it makes no change in the store. */
+  /** Pauses a worker with SIGSTOP as soon as it has no UFS change in flight. */
   stop(worker: number): void {
     this.#workers.get(worker)?.write("stop\n");
   }
@@ -96,13 +96,16 @@ export class GateServer {
   }
 }
 
-/** What the worker process at a place needs to ask at the gate with all that it does below `root`; a file in `directory` is ours. */
+/**
+ * Returns the environment that gates a worker's calls under `root`. Writes the preload file to
+ * `directory`.
+ */
 export async function gatedEnvironment(
   directory: string,
   gate: GateServer,
   root: string,
 ): Promise<(worker: number) => Record<string, string>> {
-  // Plain JavaScript: a process that has to translate it takes a second longer to start.
+  // Compile to JavaScript here, so that the worker starts faster.
   const source = await readFile(new URL("gated-store.ts", import.meta.url), "utf8");
   const path = join(directory, "gated-store.mjs");
   await writeFile(path, (await transform(source, { loader: "ts" })).code);

@@ -1,12 +1,11 @@
-/** A store that can be told not to answer, to answer late, or to say that it is away, as a test needs it. */
+/** A UFS that a test can make hang, respond slowly or report that it is unavailable. */
 import { WeirError } from "../../src/lib/errors.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 
 export class StubbornStore {
   mood: "well" | "silent" | "away" = "well";
-  /** Calls that reached it, by their names. */
+  /** Names of the calls received. */
   readonly calls: string[] = [];
-  /** Those that are in flight in it. */
   inFlight = 0;
   readonly #inner: UnderFileSystem;
   readonly #held: (() => void)[] = [];
@@ -15,7 +14,7 @@ export class StubbornStore {
     this.#inner = inner;
   }
 
-  /** Lets go of what it kept without an answer. */
+  /** Releases the hanging calls. */
   recover(): void {
     this.mood = "well";
     for (const go of this.#held.splice(0)) go();

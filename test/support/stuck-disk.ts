@@ -8,7 +8,7 @@ export class StuckDisk extends DiskCalls {
     super(path, { callMs: 200, maxAtOnce: 3 });
   }
 
-  /** What begins from now on waits until the returned function is called. */
+  /** Blocks new disk operations until the returned function is called. */
   hang(): () => void {
     let answer: () => void = () => undefined;
     this.#answering = new Promise((resolve) => {

@@ -1,13 +1,13 @@
 /**
- * Calls on a tree, drawn at random. Each can be made in several directories and comes to the same in all that are alike, so a
- * directory on a local disk is the model of one on a mount.
+ * Generates random file system calls. A call gives the same result in identical trees, so a local
+ * directory serves as the model for one on a mount.
  */
 import { createHash } from "node:crypto";
 import * as fs from "node:fs";
 import { join } from "node:path";
 import type { Random } from "../../../src/lib/clock.ts";
 
-/** A directory in which the calls are made, and what is open there, by a number that is the same in all. */
+/** A directory and its open files, which are numbered identically in all trees. */
 export interface Tree {
   readonly root: string;
   /** Other processes make calls in it too. */
@@ -17,7 +17,7 @@ export interface Tree {
 
 export interface Call {
   readonly text: string;
-  /** What it comes to, to be compared as JSON. @throws Error with the `code` of the system's error */
+  /** Makes the call and returns a JSON-comparable result. @throws Error with the errno `code` */
   readonly make: (tree: Tree) => unknown;
 }
 
@@ -26,7 +26,7 @@ const flags = ["r", "r+", "w", "w+", "a", "a+", "wx"];
 const maxOpen = 8;
 const noise = Buffer.alloc(1 << 20);
 
-/** Draws calls, and remembers what they leave open. */
+/** Generates calls and tracks the files they leave open. */
 export class Calls {
   readonly #random: Random;
   readonly #open = new Map<number, string>();
@@ -50,7 +50,7 @@ export class Calls {
     return Array.from({ length: 1 + this.below(3) }, () => this.#of(names)).join("/");
   }
 
-  /** Mostly few bytes, now and then many. */
+  /** Returns a size that is usually small and occasionally large. */
   size(): number {
     return this.below(this.#of([20, 5000, 70_000, 400_000]));
   }
@@ -205,9 +205,9 @@ const onFiles: readonly Kind[] = [
 ];
 
 function copy(from: string, to: string, { isShared }: Tree): void {
-  // What comes of a directory depends on its size, which is each file system's own.
+  // The result for a directory depends on its size, which varies by file system.
   if (fs.statSync(from).isDirectory()) return;
-  // Node's own copy asks for the rest for ever when somebody cuts the file meanwhile, on any file system.
+  // On any file system, Node's copyFile loops forever if the source is truncated concurrently.
   if (isShared) fs.writeFileSync(to, fs.readFileSync(from));
   else fs.copyFileSync(from, to);
 }
@@ -221,7 +221,7 @@ function digest(bytes: Buffer): readonly unknown[] {
   return [bytes.length, createHash("md5").update(bytes).digest("hex")];
 }
 
-/** What all file systems agree on: not how they count the names and bytes of a directory. */
+/** Returns the portable attributes, which exclude a directory's link count and size. */
 function shown(stats: fs.Stats): readonly unknown[] {
   const { size, nlink, mode } = stats;
   return stats.isDirectory() ? ["directory", mode] : [mode, size, nlink];

@@ -1,12 +1,13 @@
 /**
- * One process that makes random calls: `PLACE TWIN SEED SECONDS`. With a twin, a directory on a local disk, each call is made
- * in both and must come to the same. Without one (`-`) others work in the same place, and only some errors may come of it.
+ * Makes random calls. Arguments: `PLACE TWIN SEED SECONDS`. Each call must give the same result in
+ * the local directory TWIN. If TWIN is `-`, PLACE is shared with other processes, and only errors
+ * caused by races are allowed.
  */
 import { closeSync, mkdirSync } from "node:fs";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { Calls, type Tree } from "./calls.ts";
 
-/** That others took a name away, or put something else there. */
+/** Errors caused by another process removing or replacing a name. */
 const errorsOfOthers = new Set(
   "ENOENT EEXIST ENOTDIR EISDIR ENOTEMPTY EINVAL ELOOP EPERM EBADF".split(" "),
 );

@@ -1,4 +1,4 @@
-# A program of many files is built by make, side by side, and once more when one of them has changed.
+# Builds a multi-file program with parallel make, then rebuilds it after changing one file.
 if [ "$SHORT" ]; then count=3; else count=60; fi
 mkdir include
 for i in $(seq $count); do

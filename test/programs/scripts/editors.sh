@@ -1,4 +1,4 @@
-# Files are changed as editors do it: a new one in the place of the old one, with the old one kept aside until all is well.
+# Saves files as editors do: replaces the file and keeps a backup until the save succeeds.
 cp "$REPOSITORY/docs/reference/cli.md" text
 chmod 640 text
 sed -i 's/the/THE/g' text
@@ -18,7 +18,7 @@ save() {
 }
 if [ "$SHORT" ]; then count=2; else count=50; fi
 for i in $(seq $count); do
-  # A reader that has the old text open goes on with it.
+  # A reader that has the old file open still sees the old text.
   exec 3<text
   printf 'line %s\n' "$i" | cat - text >"$BESIDE/changed"
   save

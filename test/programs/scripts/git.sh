@@ -14,7 +14,7 @@ fi
 git clone -q --template= --no-local "$origin" repository 2>&1
 cd repository
 git ls-files | wc -l
-# Nothing has to be read again of what was just checked out.
+# Git must not need to reread freshly checked-out files.
 git diff-files
 first=$(git ls-files | head -n 1)
 git checkout -q -b side

@@ -1,4 +1,4 @@
-"""A file is mapped into memory, and written and read at random places there and through descriptors, as numpy does it."""
+"""Reads and writes a file at random offsets through mmap and descriptors, as numpy does."""
 import hashlib
 import mmap
 import os
@@ -48,7 +48,7 @@ with open("array", "rb") as file:
         assert array[0:7] == wanted[0:7]
         own.close()
 
-# The descriptor goes before the map.
+# Close the descriptor before the mapping.
 file = open("closed", "w+b")
 file.truncate(100_000)
 array = mmap.mmap(file.fileno(), 100_000)
@@ -58,7 +58,7 @@ array.close()
 with open("closed", "rb") as file:
     assert file.read()[99_990:99_995] == b"still"
 
-# By libfuse 2 nobody knows that what a map brings is not to be appended.
+# libfuse 2 cannot distinguish writes of mapped pages from appends.
 if os.environ["TRANSPORT"] != "native":
     with open("closed", "a+b") as file:
         with mmap.mmap(file.fileno(), 0) as array:

@@ -1,4 +1,4 @@
-"""A database that many write to: `make`, `write WHO` (says what it has committed, for ever), or `check` (says what is there)."""
+"""A shared database: `make`, `write WHO` (loops, printing commits) or `check` (prints contents)."""
 import os
 import sqlite3
 import sys
@@ -13,7 +13,7 @@ if sys.argv[1] == "make":
 elif sys.argv[1] == "write":
     who = int(sys.argv[2])
     (count,) = database.execute("select count(*) from written where who = ?", (who,)).fetchone()
-    # What the writers share in memory comes to the file now and then, as the kernel does by itself: after a kill it is of before.
+    # Flush the shared memory occasionally, as the kernel would, so that a kill leaves it stale.
     shared = os.open("database-shm", os.O_RDWR)
     while True:
         if count % 2 == 0:

@@ -1,4 +1,5 @@
-# Trees are packed, unpacked and copied. libfuse 2 drops some times, and knows two names of a file apart: see docs/guides/fuse.md.
+# Packs, unpacks and copies trees. libfuse 2 drops some timestamps and treats hard links as separate
+# files (docs/guides/fuse.md).
 if [ "$TRANSPORT" = native ]; then links=; else links=%n; fi
 listing() { (cd "$1" && find . ! -type d -printf "%p %M %s $links %l %T@\n" | sort); }
 mkdir tree
@@ -10,7 +11,7 @@ chmod 640 tree/large
 find tree ! -type d -exec touch -h -d '2001-02-03 04:05:06.789' {} +
 ln tree/large tree/hard
 mkdir tree/empty
-# Until the kernel asks again: to tar a file has changed whose number of names has.
+# Wait for cached attributes to expire: tar treats a new link count as a changed file.
 if [ "$TRANSPORT" = native ]; then sleep 1.1; fi
 
 tar --format=posix -C tree -cf - . | tee tree.tar | tar -C . -tf - | wc -l

@@ -1,4 +1,4 @@
-/** Block files in the heap behind the interface of the block client, with workers that can be made to fail. */
+/** An in-memory block client that can simulate worker failures. */
 import type {
   BlockClient,
   BlockRead,
@@ -11,12 +11,12 @@ import type { WorkerId } from "../../../src/lib/ids.ts";
 
 export class MemoryBlocks implements BlockClient {
   readonly blockSizeBytes: number;
-  /** Block file name → what was flushed to it. */
+  /** Flushed bytes by block file name. */
   readonly blockFiles = new Map<string, Buffer>();
   readonly down = new Set<WorkerId>();
-  /** Workers that fall out of every chain that others begin. */
+  /** Workers that drop out of any write chain in which they are not first. */
   readonly unreliable = new Set<WorkerId>();
-  /** Calls to a block file until one fails, with its worker; 0 never. */
+  /** Number of block file calls until one fails along with its worker. 0 disables this. */
   failAfter = 0;
   failWith: WeirError = new WeirError("Unavailable", "Cannot write: the worker died");
 

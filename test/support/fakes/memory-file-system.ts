@@ -1,6 +1,6 @@
 /**
- * A file system in the heap, with the interface of the client: for tests of what stands on it. One process, no
- * permissions, no limits, no access control lists but those that are just a mode.
+ * An in-memory implementation of the client's file system interface. It is single-process, with no
+ * permission checks, limits or extended ACLs.
  */
 import { closeSync, openSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -32,7 +32,7 @@ import { namespaceOf } from "../../../src/rpc/posix/xattr.ts";
 interface Node {
   status: FileStatus;
   bytes: Buffer;
-  /** Of a directory: sorted only when listed. */
+  /** A directory's entries, sorted only when listed. */
   readonly names: Map<string, InodeId>;
   readonly xattrs: Map<string, Uint8Array>;
 }
@@ -41,13 +41,13 @@ export class MemoryFileSystem implements FileSystem {
   readonly #nodes = new Map<InodeId, Node>();
   #nextInode = 2;
   readonly #locks = new Map<InodeId, readonly FileLock[]>();
-  /** Where files lie for who can read them there: with an L in the place of the first byte, so that it shows who does. */
+  /** Directory for short-circuit reads. Its files have "L" as the first byte, to reveal them. */
   localDirectory: string | undefined;
   preparedReads = 0;
   readonly readBytes = { local: 0, remote: 0 };
-  /** How often it was asked to unlock anything. */
+  /** Number of unlock calls. */
   unlocks = 0;
-  /** Reads in flight, and the most there ever were at once. */
+  /** Current and peak number of reads in flight. */
   reads = { now: 0, max: 0 };
 
   constructor() {

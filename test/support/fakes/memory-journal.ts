@@ -1,6 +1,7 @@
 /**
- * A journal in memory for simulations: durable after a simulated sync, everything else is lost by `crash`. Appends that
- * arrive while a sync is in flight go out together with the next one, as on disk.
+ * A journal in memory for simulations: durable after a simulated sync, everything else is lost by
+ * `crash`. Appends that arrive while a sync is in flight go out together with the next one, as on
+ * disk.
  */
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -52,7 +53,7 @@ export class MemoryJournal implements Journal {
     return this.#state;
   }
 
-  /** Loses what is not synced and returns what a restart finds; calls in flight on this one never settle. */
+  /** Returns the journal after a crash, without unsynced data. Pending calls never settle. */
   crash(): MemoryJournal {
     this.#crashed = true;
     this.#pending = [];
@@ -64,7 +65,7 @@ export class MemoryJournal implements Journal {
     this.#failure = error;
   }
 
-  /** Lets no sync come to its end until the returned one is called. */
+  /** Blocks all syncs until `end` is called. */
   stall(): { end(): void } {
     let end: () => void = () => undefined;
     this.#stalled = new Promise<void>((resolve) => {

@@ -1,7 +1,4 @@
-/**
- * The replicated state in plain maps, for tests of what stands on it. It flushes when asked to, and `crash` gives the
- * store as a restart would find it.
- */
+/** An in-memory metastore. It flushes only on request, and `crash` simulates a restart. */
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { decode, encode, type Schema } from "../../../src/lib/codec/schema.ts";
@@ -19,7 +16,7 @@ import { KeyOrder } from "../key-order.ts";
 
 interface Loaded {
   readonly range: ScanRange;
-  /** Rows in it that were deleted since. */
+  /** Rows of this range that were deleted after it was loaded. */
   deleted: number;
 }
 
@@ -29,18 +26,18 @@ interface Flushed {
   readonly term: number;
 }
 
-/** Rows of a chunk: few, so that small states have several. */
+/** Rows per chunk. Small, so that even small states span several chunks. */
 const chunkLength = 10;
 
 export class MemoryMetastore implements Metastore {
   /** Set by a test to have proposals refused. */
   full = false;
-  /** All is in the heap. */
+  /** In-memory reads never block. */
   readonly blockingReadCount = 0;
   #values: Map<string, Uint8Array>;
-  /** Of the keys of `#values`. */
+  /** The sorted keys of `#values`. */
   #order: KeyOrder;
-  /** Over `#values`. */
+  /** The hash of `#values`. */
   #sum: StateHash;
   #flushed: Flushed;
   #appliedIndex: number;
@@ -58,7 +55,7 @@ export class MemoryMetastore implements Metastore {
     this.#appliedTerm = flushed.term;
   }
 
-  /** What a restart finds: the state of the last flush. */
+  /** Returns the state as of the last flush, as a restart would. */
   crash(): MemoryMetastore {
     return new MemoryMetastore(this.#flushed);
   }
@@ -152,7 +149,7 @@ export class MemoryMetastore implements Metastore {
     if (isWhole) return rows;
     const part = this.#loaded.find((each) => isSame(each.range, range));
     assert(part !== undefined, "scan of a range that was not loaded");
-    // What comes after the rows that were loaded is not known to a store on disk.
+    // An on-disk metastore would not know the rows beyond the loaded ones.
     const isEnough = part.deleted === 0 || rows.length + part.deleted < (range.limit ?? 0);
     assert(isEnough, "scan of a part that was loaded before rows of it were deleted");
     return rows;
@@ -207,7 +204,7 @@ export class MemoryMetastore implements Metastore {
 
   async snapshot(): Promise<MetastoreSnapshot> {
     const flushing = this.flush();
-    // Of the index that is flushed: nothing is applied before.
+    // These rows match the flushed index, because nothing is applied in between.
     const rows = this.#rows({ from: "", to: "\xff" });
     const hash = this.hash();
     const { index, term } = await flushing;
@@ -278,7 +275,7 @@ function sumOf(values: ReadonlyMap<string, Uint8Array>): StateHash {
   return sum;
 }
 
-/** Of all keys of a range, in order, those that it asks for. */
+/** Selects the keys that a scan requests from the sorted keys of its range. */
 function partOf(keys: string[], { from, since, limit }: ScanRange): string[] {
   if (since === undefined && limit === undefined) return keys;
   const begin = keys.findIndex((key) => key >= from);

@@ -1,6 +1,7 @@
 /**
- * A process that mounts a file system in its heap at argv[2], with local files in argv[3] if that is given, for tests that kill it. Prints READY. Names that begin with
- * `stuck` are looked up for ever; at SIGUSR2 it exits with status 3, at SIGHUP it throws.
+ * A killable process that mounts an in-memory file system at argv[2] and prints READY. argv[3] is
+ * an optional directory for local files. Lookups of names starting with `stuck` hang. SIGUSR2 makes
+ * it exit with status 3, and SIGHUP makes it throw.
  */
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";

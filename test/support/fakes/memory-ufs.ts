@@ -1,6 +1,6 @@
 /**
- * A store in the heap that does what local directories do, a step at a time: `beforeStep` is awaited before each change that
- * others see, `inFlight` when it cannot be called back any more, and `afterStep` before its caller hears of it.
+ * An in-memory UFS that behaves like a local directory. Each visible change awaits three hooks:
+ * `beforeStep` first, `inFlight` once it cannot be cancelled, and `afterStep` before returning.
  */
 import { WeirError } from "../../../src/lib/errors.ts";
 import { temporaryPrefix } from "../../../src/lib/reserved-names.ts";
@@ -40,14 +40,14 @@ const nothing = Buffer.alloc(0);
 export class MemoryUfs implements UnderFileSystem {
   readonly uri = "memory://store";
   readonly readOnly = false;
-  /** By path; directories too. */
+  /** Files and directories by path. */
   readonly nodes = new Map<string, MemoryNode>();
   beforeStep: () => Promise<void> = () => Promise.resolve();
   inFlight: () => Promise<void> = () => Promise.resolve();
   afterStep: () => Promise<void> = () => Promise.resolve();
-  /** Number of files that it was asked to remove with others. */
+  /** Number of files passed to batch deletes. */
   removedTogether = 0;
-  /** A name that it never takes. */
+  /** A name that this UFS always rejects. */
   refused: string | undefined;
   #prints = 0;
 
@@ -215,7 +215,7 @@ export class MemoryUfs implements UnderFileSystem {
       const node = this.nodes.get(path);
       if (node === undefined) throw this.#error("NotFound", "change attributes of", path);
       const stat = { ...node.stat, ...withoutAbsent(attributes) };
-      // As of local files: the same object, told from others by its time as well.
+      // As with local files, a fingerprint is an object identity plus a timestamp.
       const [object] = stat.fingerprint.split("@");
       const { sec, nsec } = stat.mtime;
       const fingerprint =
@@ -272,7 +272,7 @@ export class MemoryUfs implements UnderFileSystem {
     return fingerprint;
   }
 
-  /** Refuses a path that cannot be, and makes the directories above it. */
+  /** Rejects an invalid path and creates its parent directories. */
   #makeParents(path: string): void {
     if (this.refused !== undefined && path.split("/").includes(this.refused)) {
       throw this.#error("NameTooLong", "make", path);
@@ -311,12 +311,12 @@ export class MemoryUfs implements UnderFileSystem {
   }
 }
 
-/** Whether a path is of what stores show to nobody. */
+/** Returns whether the path is an internal one that a UFS hides. */
 export function isHidden(path: string): boolean {
   return path.split("/").some((name) => name.startsWith(temporaryPrefix));
 }
 
-/** Where the object lies that a write of the path replaced. */
+/** Returns the location of the object that a write to `path` replaced. */
 function replacedPath(path: string): string {
   const { parent, name } = splitPath(path);
   return parent === "" ? replacedName(name) : `${parent}/${replacedName(name)}`;

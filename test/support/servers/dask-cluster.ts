@@ -1,4 +1,4 @@
-/** A real scheduler of Dask with one worker, on loopback. Takes root. */
+/** A real Dask scheduler with one worker, on loopback. Requires root. */
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -6,10 +6,10 @@ import { freePorts } from "../free-ports.ts";
 import type { ControlledProcess } from "../local-cluster.ts";
 import { startSealed } from "../sealed-process.ts";
 
-/** The one that has Debian's packages; another may come first in PATH. */
+/** The Python that has Debian's packages. Another may come first in PATH. */
 export const python = "/usr/bin/python3";
 
-/** Both in one process, for importing Dask is most of what they cost. */
+/** Scheduler and worker share a process, because importing Dask dominates their cost. */
 const program = `
 import asyncio, sys
 from distributed import Scheduler, Worker
@@ -26,7 +26,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 export interface DaskCluster {
   readonly address: string;
-  /** Has scheduler, worker and their jobs in it. */
+  /** Contains the scheduler, the worker and their jobs. */
   readonly process: ControlledProcess;
   stop(): Promise<void>;
 }

@@ -1,4 +1,4 @@
-/** What Kubernetes takes for a Job, and what a kubelet makes of its pod. Only what is played here is known: all else is refused. */
+/** Validates Job manifests and runs pods like a kubelet. Unsupported fields are rejected. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync } from "node:fs";
@@ -66,14 +66,17 @@ export const jobManifest = z.strictObject({
 export type JobManifest = z.infer<typeof jobManifest>;
 type Template = JobManifest["spec"]["template"];
 
-/** Runs its command in namespaces of its own, with its volume, as its user and without capabilities. Its image is this machine. */
+/**
+ * Runs a pod's command in new namespaces, with its volume and user and no capabilities. The host's
+ * file system serves as the image.
+ */
 export class Pod {
   readonly metadata: Template["metadata"];
   readonly spec: Template["spec"];
   status: { readonly phase: string; readonly [field: string]: unknown };
   #child: ChildProcess | undefined;
 
-  /** `claims`: the directory of each. */
+  /** `claims` maps each PersistentVolumeClaim to a directory. */
   constructor({ metadata, spec }: Template, claims: Readonly<Record<string, string>>) {
     this.metadata = metadata;
     this.spec = spec;
@@ -84,7 +87,7 @@ export class Pod {
     if (claims[claimName] !== undefined) this.#start(claims[claimName]);
   }
 
-  /** Ends its processes, and tells nobody: as when its node dies. */
+  /** Kills the pod's processes without a status update, as in a node failure. */
   async kill(): Promise<void> {
     if (this.#child?.kill("SIGKILL") === true) await once(this.#child, "exit");
   }

@@ -1,7 +1,7 @@
 /**
- * The API of Kubernetes for the Jobs and pods of one namespace, on loopback: TLS, a token, rights by verb, validation, dry runs,
- * selectors, and pods that outlive their Job unless its deletion says otherwise. Pods really run (kubernetes-pod.ts), which takes root.
- * Not played: images, limits, deadlines.
+ * Simulates the Kubernetes API for the Jobs and pods of one namespace: TLS, a token, per-verb
+ * permissions, validation, dry runs, selectors and deletion propagation. Pods really run
+ * (kubernetes-pod.ts), which requires root. Images, limits and deadlines are not simulated.
  */
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
@@ -30,12 +30,12 @@ const verbs: Readonly<Record<string, string>> = {
 };
 
 export class KubernetesServer {
-  /** As a pod has it of its service account. */
+  /** The service account directory, as mounted in a pod. */
   readonly accountDir: string;
-  /** Both by the name of the Job. */
+  /** Jobs and pods are both keyed by Job name. */
   readonly jobs = new Map<string, JobManifest>();
   readonly pods = new Map<string, Pod>();
-  /** While set, requests are turned away, or are carried out without an answer. */
+  /** `away` rejects requests. `mute` executes them without responding. */
   trouble: "away" | "mute" | undefined;
   turnedAwayCount = 0;
   readonly #claims: Readonly<Record<string, string>>;

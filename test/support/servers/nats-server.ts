@@ -1,4 +1,4 @@
-/** Starts a real nats-server for a test, on a port that the system chooses, and ends it by its handle. */
+/** Runs a real nats-server on a free port for a test. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
@@ -9,15 +9,15 @@ import { sleep } from "../../../src/lib/clock.ts";
 export interface TestNatsServer {
   readonly url: string;
   readonly port: number;
-  /** Ends it with SIGKILL; `start` brings it back at the same port. */
+  /** Kills the server with SIGKILL. `start` restarts it on the same port. */
   kill(): Promise<void>;
   start(): Promise<void>;
-  /** Sends a signal and does not wait for what comes of it. */
+  /** Sends a signal without waiting for its effect. */
   signal(signal: NodeJS.Signals): void;
   /** SIGSTOP and SIGCONT. */
   pause(): void;
   resume(): void;
-  /** Ends it and removes its files. */
+  /** Stops the server and removes its files. */
   stop(): Promise<void>;
 }
 

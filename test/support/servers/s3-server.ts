@@ -1,6 +1,6 @@
 /**
- * A real S3 server for tests, started by the first that asks and ended with the process. `WEIR_TEST_S3` (an endpoint)
- * names one that runs already, with the keys of scripts/s3-server.sh.
+ * A real S3 server, started on first use and stopped when the process exits. Set `WEIR_TEST_S3` to
+ * the endpoint of a running server that uses the keys of scripts/s3-server.sh.
  */
 import { execFile, execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -18,7 +18,10 @@ export interface S3Server {
 const script = join(import.meta.dirname, "../../../scripts/s3-server.sh");
 let started: Promise<S3Server> | undefined;
 
-/** Rejects with what is missing and how to get it. A first start may install packages: allow some minutes. */
+/**
+ * Returns the server, or rejects with installation advice. The first start may take minutes,
+ * because it can install packages.
+ */
 export function s3Server(below = tmpdir()): Promise<S3Server> {
   started ??= start(below);
   return started;
@@ -44,7 +47,7 @@ async function start(below: string): Promise<S3Server> {
   };
 }
 
-/** A process that is ended by a signal does nothing at its exit, but its pipes are closed. */
+/** Stops the server when our pipe closes, since a killed process runs no exit handlers. */
 function endWhenKilled(directory: string): void {
   const text = 'cat; [ ! -d "$1" ] || "$0" stop "$1"; rm -rf "$1"';
   const heir = spawn("sh", ["-c", text, script, directory], {

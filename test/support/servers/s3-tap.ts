@@ -1,6 +1,6 @@
 /**
- * A proxy before an S3 server that knows requests as such: it records them, and holds each up before the server sees it and
- * before its sender hears of the answer. Signatures stay good, since the server is told the host that was asked for.
+ * An HTTP proxy for S3 that records requests and can hold each request and response. It forwards
+ * the Host header unchanged, so signatures stay valid.
  */
 import { once } from "node:events";
 import {
@@ -20,37 +20,37 @@ export interface TappedRequest {
   /** `/bucket/key`, decoded. */
   readonly path: string;
   readonly query: string;
-  /** Of a copy: `bucket/key`, decoded. */
+  /** The source of a copy request: `bucket/key`, decoded. */
   readonly copiedFrom: string | undefined;
   readonly headers: IncomingHttpHeaders;
 }
 
-/** What the sender hears instead of the server. */
+/** An injected response that replaces the server's. */
 export interface TappedAnswer {
   readonly status: number;
   readonly headers?: Readonly<Record<string, string>>;
-  /** The code of an S3 error, and more of its elements. */
+  /** The S3 error code. Further XML elements may accompany it. */
   readonly code: string;
   readonly more?: string;
 }
 
-/** Of a store that is asked for too much. */
+/** S3's throttling response. */
 export const slowDown: TappedAnswer = { status: 503, code: "SlowDown" };
 
 export class S3Tap {
   readonly #server: Server;
   readonly #scheme: "http" | "https";
   readonly requests: TappedRequest[] = [];
-  /** Before the server sees it; false: it never does, and the connection breaks. Nor does it with an answer. */
+  /** Runs before forwarding. Return false to drop the connection, or a response to inject. */
   beforeCall: (request: TappedRequest) => Promise<boolean | TappedAnswer> = () =>
     Promise.resolve(true);
-  /** When the server has answered, before the sender hears of it: never, if this rejects. */
+  /** Runs before the response is relayed. If it rejects, the response is dropped. */
   afterCall: (request: TappedRequest) => Promise<void> = () => Promise.resolve();
   /** Observes each request that reaches the server, whatever the two hooks above are set to. */
   onForward:
     | ((request: TappedRequest, body: IncomingMessage, onward: ClientRequest) => void)
     | undefined;
-  /** As a server that gives one etag to all objects. */
+  /** If set, every object appears to have this etag. */
   etag: string | undefined;
 
   private constructor(server: Server, scheme: "http" | "https") {
@@ -83,7 +83,8 @@ export class S3Tap {
         }
         if (passes !== true) {
           const { status, code, more = "" } = passes;
-          // A sender that still speaks would take the end of the connection for the answer.
+          // Drain the request, or a client that is still sending would see only a closed
+          // connection.
           from.resume();
           if (!from.complete) await once(from, "end");
           to.writeHead(status, { "content-type": "application/xml", ...passes.headers });
@@ -109,7 +110,7 @@ export class S3Tap {
       };
       pass().catch(fail);
     });
-    // Who waits to be told to go on would wait for the server's word, which is not passed.
+    // Handle `Expect: 100-continue` here, because the server's interim response is not relayed.
     server.on("checkContinue", (from: IncomingMessage, to) => {
       to.writeContinue();
       server.emit("request", from, to);
@@ -124,7 +125,7 @@ export class S3Tap {
     return `${this.#scheme}://${address}:${port}`;
   }
 
-  /** Requests that change something, as `METHOD path`, a copy as `COPY path`; forgets them. */
+  /** Returns and clears the mutating requests, as `METHOD path` or `COPY path`. */
   takeChanges(): string[] {
     const taken = this.requests.splice(0).filter(isChange);
     return taken.map(({ method, path, copiedFrom }) =>
@@ -139,7 +140,7 @@ export class S3Tap {
   }
 }
 
-/** Passes an answer with another etag. */
+/** Relays a response with its etag replaced. */
 async function answerAlike(
   answer: IncomingMessage,
   to: ServerResponse,

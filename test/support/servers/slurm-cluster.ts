@@ -1,4 +1,4 @@
-/** A real Slurm of one node on loopback, with its state and its key in a directory of its own. Takes root. */
+/** A real single-node Slurm on loopback, with a private state directory. Requires root. */
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { existsSync } from "node:fs";
@@ -21,7 +21,7 @@ export class SlurmCluster {
     this.configFile = join(directory, "slurm.conf");
   }
 
-  /** Resolves when its node takes jobs. */
+  /** Resolves when the node accepts jobs. */
   static async start(): Promise<SlurmCluster> {
     const cluster = new SlurmCluster(await mkdtemp(join(tmpdir(), "weir-slurm-")));
     try {
@@ -33,7 +33,7 @@ export class SlurmCluster {
     }
   }
 
-  /** What one of Slurm's commands prints. */
+  /** Runs a Slurm command and returns its output. */
   async ask(program: string, ...args: string[]): Promise<string> {
     const env = { ...process.env, SLURM_CONF: this.configFile };
     return (await promisify(execFile)(program, args, { env })).stdout.trim();
@@ -48,7 +48,7 @@ export class SlurmCluster {
     const directory = this.#directory;
     await writeFile(this.configFile, configOf(directory, await freePorts(2)));
     await writeFile(join(directory, "munge.key-file"), randomBytes(32), { mode: 0o600 });
-    // The user of jobs submits them.
+    // The job user submits the jobs and must be able to read the configuration.
     for (const path of [directory, this.configFile]) await chmod(path, 0o755);
     const files = ["socket", "key-file", "pid-file", "seed-file"];
     this.#run("munged", "-F", "-f", ...files.map((each) => `--${each}=${directory}/munge.${each}`));
@@ -65,7 +65,7 @@ export class SlurmCluster {
   }
 }
 
-/** Without cgroups, which are the machine's. The daemons listen where the name of their host leads, which is `localhost`. */
+/** Avoids cgroups, which belong to the host. The daemons bind to their host name, `localhost`. */
 function configOf(directory: string, [controllerPort, nodePort]: readonly number[]): string {
   return `
 ClusterName=weir

@@ -8,7 +8,7 @@ import type { AddressInfo } from "node:net";
 export interface StaticServer {
   /** Ends with "/". */
   readonly url: string;
-  /** Called with each request; true: it was answered there. */
+  /** Called for each request. Returns true if it has sent the response itself. */
   before: (from: IncomingMessage, to: ServerResponse) => boolean;
   close(): Promise<void>;
 }

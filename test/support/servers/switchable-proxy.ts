@@ -1,4 +1,4 @@
-/** A TCP proxy that can be told to swallow what comes: a peer that takes connections and never answers. */
+/** A TCP proxy that can simulate a peer that accepts connections but never responds. */
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 
@@ -25,12 +25,12 @@ export class SwitchableProxy {
     return (this.#server.address() as AddressInfo).port;
   }
 
-  /** From now on nothing gets an answer, on connections that are open neither. */
+  /** Starts discarding traffic, including on open connections. */
   swallow(): void {
     this.#swallows = true;
   }
 
-  /** Those that were left without an answer are cut. */
+  /** Resumes forwarding and closes the connections that were left hanging. */
   pass(): void {
     this.#swallows = false;
     for (const socket of this.#sockets) socket.destroy();

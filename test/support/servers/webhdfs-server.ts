@@ -1,7 +1,7 @@
 /**
- * HDFS as its REST interface shows it ("WebHDFS REST API" in the documentation of Hadoop): a namenode, and a datanode that it sends
- * readers and writers to, over a local directory that has the files. Ids of files are never used again, names have no ":", a listing
- * comes in batches, and only the superuser changes owners, as in the original.
+ * Simulates Hadoop's "WebHDFS REST API" over a local directory, with a namenode that redirects I/O
+ * to a datanode. As in HDFS, file ids are never reused, names cannot contain ":", listings are
+ * batched, and only the superuser can change owners.
  */
 import { once } from "node:events";
 import { createReadStream, createWriteStream, type Stats } from "node:fs";
@@ -34,14 +34,14 @@ export class WebHdfsServer {
   readonly #root: string;
   readonly #namenode: Server;
   readonly #datanode: Server;
-  /** What is known of a file beside its bytes, by its place on the disk. */
+  /** File metadata, keyed by location on disk. */
   readonly #known = new Map<string, { id: number; owner: string; group: string }>();
   #lastId = 16_384;
   /** `METHOD OP` of each request to the namenode. */
   readonly asked: string[] = [];
-  /** The only token that is taken, beside user names. */
+  /** The only accepted token. User names are accepted too. */
   token: string | undefined;
-  /** Called with each request; true: it was answered there. */
+  /** Called for each request. Returns true if it has sent the response itself. */
   before: (from: IncomingMessage, to: ServerResponse) => boolean = () => false;
 
   private constructor(root: string) {
@@ -54,7 +54,7 @@ export class WebHdfsServer {
     this.#datanode = serve((from, to, url) => this.#carry(from, to, url));
   }
 
-  /** What the namenode does with a request that was held up. */
+  /** Handles a namenode request. Tests call this to release a held request. */
   handle(from: IncomingMessage, to: ServerResponse): void {
     WebHdfsServer.#run((...of) => this.#lead(...of), from, to);
   }
@@ -188,7 +188,7 @@ export class WebHdfsServer {
     to.writeHead(200, { "content-length": 0 }).end();
   }
 
-  /** What a datanode does: it alone has the bytes. */
+  /** Handles a datanode request, which transfers file data. */
   async #carry(from: IncomingMessage, to: ServerResponse, url: URL): Promise<void> {
     const place = this.#placeOf(pathOf(url));
     if (from.method === "PUT") {

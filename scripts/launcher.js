@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * What each program in dist/programs begins with. It runs the code beside itself, `main.cjs` for `main.js`, from what V8 made of
- * that code when it was built: a command answers in half the time so. Another release of Node compiles it anew.
+ * Entry point of each program in dist/programs: `main.js` runs `main.cjs` using a V8 code cache
+ * created at build time, for faster startup. A different Node release ignores the cache.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -12,11 +12,11 @@ import { Script } from "node:vm";
 const filename = fileURLToPath(import.meta.url).replace(/js$/, "cjs");
 const compiledFile = filename.replace(/cjs$/, "v8");
 const script = new Script(
-  // The bundler writes ASCII alone.
+  // The bundler emits only ASCII.
   `(function (require, module, __filename, __dirname) {${readFileSync(filename, "latin1")}\n})`,
   { filename, cachedData: compiledCode() },
 );
-// At its exit the functions are known that a start needs; the build alone asks for this.
+// Set only by the build. By exit, V8 has compiled the functions that startup needs.
 if (process.env.WEIR_KEEP_COMPILED === "1") {
   process.on("exit", () => writeFileSync(compiledFile, script.createCachedData()));
 }

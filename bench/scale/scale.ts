@@ -93,7 +93,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
       return await new Scale(cluster, connection, options).measureFilled(directories);
     }
     connection = cluster.connect();
-    // Directories need write-back, and recursive operations wait if its backlog is large.
+    // A worker must write back the directories, or recursive operations would wait on the backlog.
     nats = await startNatsServer();
     worker = workerOf(cluster, nats.url);
     worker.start();

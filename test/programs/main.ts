@@ -1,4 +1,4 @@
-/** Runs real programs on Weir mounts. Exits with 1 if any behaves differently on local disk. */
+/** Runs real programs on Weir mounts. Exits with 1 if any fails or differs from local disk. */
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";

@@ -32,7 +32,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-/** As the formatter writes them. */
+/** Matches imports as the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
 
 /** File → the files that it imports. Paths are relative to src/. */

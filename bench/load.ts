@@ -22,7 +22,7 @@ const defaultFiles = 100_000;
 const objectBytes = 10 * 1024;
 const filesPerDirectory = 1000;
 /** The script's concurrency. Higher values are no faster. */
-const replicasAtOnce = 32;
+const concurrentCopies = 32;
 const Bucket = "weir-bench-load";
 
 export async function run({ files = defaultFiles }: BenchOptions): Promise<Figure[]> {
@@ -63,7 +63,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const setup = `${files.toLocaleString("en-US")} objects of ${objectBytes / 1024} KiB, 1 worker, tier on tmpfs, names included`;
     return [
       compare(figure("load", "small-objects", files / loadSeconds, "1/s", setup), {
-        name: `a script with the SDK, ${replicasAtOnce} at once`,
+        name: `a script with the SDK, ${concurrentCopies} at once`,
         value: files / copySeconds,
       }),
     ];
@@ -92,5 +92,5 @@ async function atOnce<T>(items: readonly T[], work: (item: T) => Promise<void>):
   const workOff = async (): Promise<void> => {
     for (const item of left) await work(item);
   };
-  await Promise.all(Array.from({ length: replicasAtOnce }, workOff));
+  await Promise.all(Array.from({ length: concurrentCopies }, workOff));
 }

@@ -130,8 +130,8 @@ export class BytesGenerator {
     const path = this.#pathIn(directory);
     const size = this.#sizes.get(path);
     if (size === undefined) return this.#write(path);
-    const hasFreeSlot = size < maxBlocks * blockSizeBytes;
-    const turn = this.#below(hasFreeSlot ? 10 : 6);
+    const hasSpace = size < maxBlocks * blockSizeBytes;
+    const turn = this.#below(hasSpace ? 10 : 6);
     if (turn < 2) return this.#write(path);
     if (turn < 3) return { kind: "remove", path };
     if (turn < 4)

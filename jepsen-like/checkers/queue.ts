@@ -44,7 +44,7 @@ export function checkQueue(history: readonly Op[]): Violation<Op>[] {
       operations: [],
     })),
     ...[...used].flatMap(([element, operations]) => {
-      const why = validationErrorOf(
+      const why = violationOf(
         operations,
         looks.length > 0 ? (found.get(element!) ?? []) : undefined,
       );
@@ -54,7 +54,7 @@ export function checkQueue(history: readonly Op[]): Violation<Op>[] {
 }
 
 /** `places` holds the element's final locations, or is undefined without a final read. */
-function validationErrorOf(
+function violationOf(
   operations: readonly Op[],
   places: readonly string[] | undefined,
 ): string | undefined {

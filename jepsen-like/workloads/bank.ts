@@ -53,10 +53,9 @@ export const bankSpecification: Specification<string, BankInput, BankOutput> = {
       return output.kind === "coins" && output.coins.join() === held.join() ? state : undefined;
     }
     const { coin, from, to } = input;
-    const fitsBelowWatermark = state[coin] === from;
-    if (output !== undefined && output.kind !== (fitsBelowWatermark ? "done" : "refused"))
-      return undefined;
-    return fitsBelowWatermark ? state.slice(0, coin) + to + state.slice(coin + 1) : state;
+    const isPresent = state[coin] === from;
+    if (output !== undefined && output.kind !== (isPresent ? "done" : "refused")) return undefined;
+    return isPresent ? state.slice(0, coin) + to + state.slice(coin + 1) : state;
   },
   keyOf: (state) => state,
 };

@@ -82,8 +82,8 @@ export function cheapestCut(
   const stride = Math.ceil(places.length / max);
   for (let at = 0; at < places.length; at += stride) {
     const stored = cutAt(recovery, restMs, places[at]!);
-    const fitsBelowWatermark = (id: LineageId) => stored.has(id) || isStored(id);
-    const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, fitsBelowWatermark), slots);
+    const isPresent = (id: LineageId) => stored.has(id) || isStored(id);
+    const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, isPresent), slots);
     let bytes = 0;
     for (const each of stored.values()) bytes += each.bytes;
     if (stored.size > 0) cuts.push({ stored: [...stored.keys()], bytes, timeMs });

@@ -23,18 +23,18 @@ export function placesOf(program: string, { directory, searchPath }: ProgramSear
 
 /** @throws WeirError `JobFailed` if the program is missing or not executable */
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
-  let fitsBelowWatermark = false;
+  let isPresent = false;
   for (const path of placesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
     const found = await stat(onHost).catch(() => undefined);
     if (found?.isFile() !== true) continue;
-    fitsBelowWatermark = true;
+    isPresent = true;
     if ((found.mode & 0o111) === 0) continue;
     if (onHost !== path) return { path, realPath: path, isInput: true };
     return { path, realPath: await realpath(path) };
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
-  const reason = fitsBelowWatermark
+  const reason = isPresent
     ? "it may not be executed"
     : `there is no such program on this worker${where}`;
   throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`);

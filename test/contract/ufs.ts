@@ -48,9 +48,9 @@ async function listAll(ufs: UnderFileSystem, path: string, limit: number): Promi
 
 /** Removes a directory from the bottom up, as write-back does. */
 export async function removeTree(ufs: UnderFileSystem, path: string): Promise<void> {
-  const fitsBelowWatermark = (await ufs.stat(path))?.kind === "directory";
+  const isPresent = (await ufs.stat(path))?.kind === "directory";
   const files: FileToRemove[] = [];
-  for (const { name, kind } of fitsBelowWatermark ? await listAll(ufs, path, 1000) : []) {
+  for (const { name, kind } of isPresent ? await listAll(ufs, path, 1000) : []) {
     if (kind === "directory") await removeTree(ufs, `${path}/${name}`);
     else files.push({ path: `${path}/${name}` });
   }

@@ -38,7 +38,7 @@ function isByDefinition(history: readonly Op[]): boolean {
   const possible = history.filter(({ result }) => result.kind !== "failed");
   const endOf = ({ result, returnedNs }: Op) =>
     result.kind === "unknown" ? Number.POSITIVE_INFINITY : Number(returnedNs);
-  const isStillRunning = (left: readonly Op[], state: number): boolean =>
+  const continues = (left: readonly Op[], state: number): boolean =>
     left.every(({ result }) => result.kind === "unknown") ||
     left.some((operation) => {
       if (left.some((each) => endOf(each) < Number(operation.calledNs))) return false;
@@ -46,13 +46,13 @@ function isByDefinition(history: readonly Op[]): boolean {
       const after = register.step(state, input, result.kind === "ok" ? result.output : undefined);
       return (
         after !== undefined &&
-        isStillRunning(
+        continues(
           left.filter((each) => each !== operation),
           after,
         )
       );
     });
-  return isStillRunning(possible, register.initial);
+  return continues(possible, register.initial);
 }
 
 describe("the black-box linearizability checker", () => {

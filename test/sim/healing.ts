@@ -65,12 +65,12 @@ async function demandProgressOfCore(simulation: RaftSimulation): Promise<void> {
     return configuration !== undefined && membersOf(configuration).includes(id);
   };
   // The learner of an abandoned change may be retired while an isolated node still lists it.
-  const fitsBelowWatermark = ({ id, machine, isRetired }: SimulatedNode) =>
+  const isPresent = ({ id, machine, isRetired }: SimulatedNode) =>
     machine.index >= goal || isRetired || !isMember(id);
   await simulation.until(
     `the healed nodes ${core.map(({ id }) => id).join(" ")} commit, apply and answer`,
     () =>
-      (isPartial ? core.some(fitsBelowWatermark) : core.every(fitsBelowWatermark)) &&
+      (isPartial ? core.some(isPresent) : core.every(isPresent)) &&
       clients.writes > writes &&
       clients.reads > reads,
   );

@@ -107,8 +107,8 @@ describe("the host of a simulated master", function () {
         files.isFull = false;
         files.slowness = 1;
         const goal = simulation.invariants.lastCommitted;
-        const fitsBelowWatermark = () => stalled!.machine.index >= goal;
-        await simulation.until("it catches up", fitsBelowWatermark, 10_000);
+        const isPresent = () => stalled!.machine.index >= goal;
+        await simulation.until("it catches up", isPresent, 10_000);
       }
     }
   });

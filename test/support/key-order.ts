@@ -11,9 +11,9 @@ export class KeyOrder {
   #added: string[] = [];
   #gone = 0;
 
-  constructor(keys: Iterable<string>, fitsBelowWatermark: (key: string) => boolean) {
+  constructor(keys: Iterable<string>, isPresent: (key: string) => boolean) {
     this.#added = [...keys];
-    this.#isThere = fitsBelowWatermark;
+    this.#isThere = isPresent;
   }
 
   add(key: string): void {

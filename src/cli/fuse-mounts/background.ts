@@ -54,12 +54,12 @@ export async function mountInBackground(options: {
   child.unref();
   try {
     for (const endMs = performance.now() + readyTimeoutMs; ; ) {
-      const hasExpired =
+      const hasEnded =
         child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
       const logText = textFrom(log, offset);
       const ready = readinessIn(logText, child.pid);
       if (ready !== undefined) return ready;
-      if (hasExpired) throw failureOf(logText, child, path);
+      if (hasEnded) throw failureOf(logText, child, path);
       if (performance.now() > endMs) {
         throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
       }

@@ -119,7 +119,7 @@ export async function mountKernel(
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
   const server = new KernelServer({
     ...{ device, service, activity, clock, logger, state, areLocksShared },
-    isUnlikelyReused: passing !== undefined,
+    usesPassthrough: passing !== undefined,
     onReady: (error, agreed) => onReady(error, agreed),
     onGone: () => onGone(),
   });
@@ -129,7 +129,7 @@ export async function mountKernel(
         onReady = (error, result) => (error === undefined ? resolve(result) : reject(error));
         device.listen(server);
       });
-      const { isUnlikelyReused: passthrough, allowsDirect } = agreed!;
+      const { usesPassthrough: passthrough, allowsDirect } = agreed!;
       logger.info({ passthrough }, "negotiated the FUSE protocol");
       saved.set({ device: deviceNumber, areLocksShared, allowsDirect });
     } catch (error) {

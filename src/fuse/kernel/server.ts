@@ -51,11 +51,11 @@ export interface KernelServerOptions {
   readonly logger: Logger;
   readonly areLocksShared: boolean;
   /** Whether to request passthrough. */
-  readonly isUnlikelyReused: boolean;
+  readonly usesPassthrough: boolean;
   /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
   readonly onReady: (
     error?: WeirError,
-    agreed?: { readonly isUnlikelyReused: boolean; readonly allowsDirect: boolean },
+    agreed?: { readonly usesPassthrough: boolean; readonly allowsDirect: boolean },
   ) => void;
   readonly onGone: () => void;
 }
@@ -218,8 +218,8 @@ export class KernelServer implements DeviceListener {
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
-    const { service, onReady, areLocksShared, isUnlikelyReused } = this.#options;
-    const agreed = negotiate(offered, { maxBytes, areLocksShared, isUnlikelyReused });
+    const { service, onReady, areLocksShared, usesPassthrough } = this.#options;
+    const agreed = negotiate(offered, { maxBytes, areLocksShared, usesPassthrough });
     if (agreed === undefined) {
       const { major, minor } = offered;
       const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`;
@@ -231,7 +231,7 @@ export class KernelServer implements DeviceListener {
     if (allowsDirect) service.allowDirectFiles();
     this.#send(unique, { reply: initReply(protocol.major, agreed) });
     onReady(undefined, {
-      isUnlikelyReused: (agreed.flags2 & initFlag2.passthrough) !== 0,
+      usesPassthrough: (agreed.flags2 & initFlag2.passthrough) !== 0,
       allowsDirect,
     });
   }

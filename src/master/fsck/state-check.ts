@@ -229,8 +229,8 @@ export class StateCheck {
       yield undefined;
       if (id === undefined) continue;
       const parent = this.#tree.parentOf(id);
-      const fitsBelowWatermark = parent !== undefined && this.#tree.has(parent);
-      const is = fitsBelowWatermark
+      const isPresent = parent !== undefined && this.#tree.has(parent);
+      const is = isPresent
         ? "is unreachable from any root"
         : `has parent ${parent ?? "none"}, which is not a directory`;
       const subject = `directory ${id}`;

@@ -236,8 +236,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
     const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
-    for (let isRetry = false; ; isRetry = true) {
-      if (isRetry) await sleepOn(clock, lostAgainMs, signal);
+    for (let isOf = false; ; isOf = true) {
+      if (isOf) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
       if (length === 0 || !leader.layouts.isLost(layout)) {

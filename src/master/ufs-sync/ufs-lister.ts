@@ -92,8 +92,8 @@ export class UfsLister {
       { urgent: true },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
-    const fitsBelowWatermark = this.#locationOf(directory)?.path === path;
-    const isSteady = fitsBelowWatermark && moveOf(mount.id, path) === undefined;
+    const isPresent = this.#locationOf(directory)?.path === path;
+    const isSteady = isPresent && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
       const { entries, last } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);

@@ -45,8 +45,8 @@ export class ReportSlots {
   }
 
   /** Renews the worker's slot if its full report continues, and releases it otherwise. */
-  heard(worker: WorkerId, { isStillRunning }: { readonly isStillRunning: boolean }): void {
-    if (!isStillRunning) this.#held.delete(worker);
+  heard(worker: WorkerId, { continues }: { readonly continues: boolean }): void {
+    if (!continues) this.#held.delete(worker);
     else if (this.#held.has(worker)) this.#held.set(worker, this.#clock.monotonicMs());
     this.#waiting.delete(worker);
   }

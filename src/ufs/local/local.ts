@@ -30,7 +30,7 @@ import { readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { entryOf, fingerprintOf, toStat } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
-import { fitsBelowWatermark, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
+import { isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
   cannot,
   cannotRename,
@@ -231,7 +231,7 @@ export class LocalFileSystem implements UnderFileSystem {
     const changes = this.#directories.changes(operation);
     const { aside } = options;
     const done = async () => ({
-      aside: aside !== undefined && (await fitsBelowWatermark(changes, aside.path)),
+      aside: aside !== undefined && (await isPresent(changes, aside.path)),
     });
     const present = await this.stat(from);
     if (present === undefined) {

@@ -61,7 +61,7 @@ export async function removeFile(
     });
   });
   return {
-    aside: aside !== undefined && (await fitsBelowWatermark(changes, aside.path)),
+    aside: aside !== undefined && (await isPresent(changes, aside.path)),
     ...changed,
   };
 }
@@ -125,7 +125,7 @@ export async function retainRenameTarget(
   });
 }
 
-export async function fitsBelowWatermark(changes: LocalChanges, path: string): Promise<boolean> {
+export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
   try {
     return await changes.changing(

@@ -430,10 +430,7 @@ export class Bucket {
 }
 
 /** Returns whether two objects have the same content and metadata, so that no copy is needed. */
-export function hasReplica(
-  present: HeadObjectCommandOutput,
-  source: HeadObjectCommandOutput,
-): boolean {
+export function isCopy(present: HeadObjectCommandOutput, source: HeadObjectCommandOutput): boolean {
   const isSame = isUsableEtag(source.ETag) && present.ETag === source.ETag;
   return (
     isSame &&

@@ -25,8 +25,8 @@ export async function listBelow(
 ): Promise<UfsPage | undefined> {
   const { limit, signal } = options;
   if (limit === 0) {
-    const fitsBelowWatermark = await bucket.hasBelow(key, operation, signal);
-    return fitsBelowWatermark ? { entries: [], last: false } : undefined;
+    const isPresent = await bucket.hasBelow(key, operation, signal);
+    return isPresent ? { entries: [], last: false } : undefined;
   }
   const after = options.after ?? "";
   const found = await partsBelow(bucket, below(key), { after, limit, signal }, operation);
@@ -88,12 +88,8 @@ async function partsBelow(
     const hidden = possiblyHidden(shown, after);
     if (after === "" && !directories.has("")) hidden.push("");
     for (const part of hidden) {
-      const fitsBelowWatermark = await bucket.hasPrefix(
-        `${prefix}${textOf(part)}/`,
-        operation,
-        signal,
-      );
-      if (fitsBelowWatermark) directories.add(part);
+      const isPresent = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
+      if (isPresent) directories.add(part);
     }
   }
   return { objects, directories, last };

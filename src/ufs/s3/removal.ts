@@ -54,11 +54,11 @@ export async function removeObject(
       : bucket.delete(each, operation, each === key ? print : undefined);
   // If the object matched by a previous fingerprint, delete it before the note that records that
   // fingerprint. Otherwise a retry would mistake it for an object written outside Weir.
-  const hasReplica = print !== fingerprint;
-  if (hasReplica) await remove(key);
+  const isCopy = print !== fingerprint;
+  if (isCopy) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
   const others = [replacedKey(key), noteKey(bucket.root, key), keeps ? undefined : aside];
-  await Promise.all((hasReplica ? others : [key, ...others]).map(async (each) => remove(each)));
+  await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 

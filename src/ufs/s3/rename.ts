@@ -17,7 +17,7 @@ import {
   type ListedObject,
   objectFingerprint,
 } from "./responses.ts";
-import { type Bucket, hasReplica, pageLimit } from "./bucket.ts";
+import { type Bucket, isCopy, pageLimit } from "./bucket.ts";
 import {
   dropNotesBelow,
   previousFingerprints,
@@ -68,7 +68,7 @@ export async function renameObject(
     let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
-      !hasReplica(present, head) ||
+      !isCopy(present, head) ||
       !(await bucket.properties.areEqual(
         { key: source, head },
         { key: target, head: present },
@@ -201,9 +201,9 @@ class DirectoryRename {
     ]);
     if (head === undefined) return;
     // Compare properties too: an earlier attempt may have copied the object but not its tags.
-    const fitsBelowWatermark =
+    const isPresent =
       present !== undefined &&
-      hasReplica(present, head) &&
+      isCopy(present, head) &&
       (takes ||
         (await bucket.properties.areEqual(
           { key, head },
@@ -216,7 +216,7 @@ class DirectoryRename {
       : [];
     const note = (now: string | undefined) =>
       noteFormer(bucket, target, { former: [...noted, print], now }, control, operation);
-    if (fitsBelowWatermark) {
+    if (isPresent) {
       // An earlier attempt may have copied the object without recording its previous fingerprints.
       await note(print);
       if (!takes) return;

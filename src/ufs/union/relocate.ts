@@ -43,10 +43,10 @@ export async function relocate(
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
   if (isOther) throw new WeirError("Stale", `${operation}: the file has been replaced`);
-  const fitsBelowWatermark =
+  const isPresent =
     found?.layer === target &&
-    (stat === undefined || (await hasReplica(path, [source, stat], [target, found.stat])));
-  if (fitsBelowWatermark) {
+    (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
+  if (isPresent) {
     // An earlier attempt already made the copy.
     if (!keep && stat !== undefined) await remove(source, path, stat, control);
     return unionFingerprint(target, found.stat.fingerprint);
@@ -66,7 +66,7 @@ export async function relocate(
   }
   if (keep) {
     const copy = await layers.statIn(target, path);
-    const isCopied = copy !== undefined && (await hasReplica(path, [source, stat], [target, copy]));
+    const isCopied = copy !== undefined && (await isCopy(path, [source, stat], [target, copy]));
     if (isCopied) return unionFingerprint(source, stat.fingerprint);
   }
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
@@ -103,7 +103,7 @@ async function remove(
 }
 
 /** Returns whether the target layer's file is a copy of the source layer's file. */
-async function hasReplica(
+async function isCopy(
   path: string,
   [source, stat]: readonly [UnionLayer, UfsStat],
   [target, copy]: readonly [UnionLayer, UfsStat],

@@ -340,7 +340,7 @@ export class UnionFileSystem implements UnderFileSystem {
   /**
    * Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer.
    */
-  async hasReplica(
+  async isCopy(
     path: string,
     { known, now }: { known: string; now: string },
     control: OperationControl,

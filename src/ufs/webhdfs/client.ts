@@ -207,7 +207,9 @@ async function requireSuccess(response: HttpResponse, operation: string): Promis
   const code = codeOfException[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
   const detail = message?.split("\n")[0] ?? `the server returned ${String(status)}`;
   const hint =
-    status === 401 || exception === "InvalidToken" ? '; check the mount options "user" and "delegation"' : "";
+    status === 401 || exception === "InvalidToken"
+      ? '; check the mount options "user" and "delegation"'
+      : "";
   throw new WeirError(code, `${operation}: ${detail}${hint}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });

@@ -239,9 +239,8 @@ export class BlockLoader {
       logger.debug({ err: known }, "load failed");
       if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
       // If only the sidecar write failed, the block stays usable until the next restart.
-      const fitsBelowWatermark = blockFile?.blocks.has(request.blockIndex) === true;
-      if (blockFile !== undefined && !fitsBelowWatermark)
-        blockStore.shrink(blockFile, request.blockLength);
+      const isPresent = blockFile?.blocks.has(request.blockIndex) === true;
+      if (blockFile !== undefined && !isPresent) blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
     } finally {
       load.finish(undefined);

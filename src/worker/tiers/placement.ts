@@ -59,12 +59,12 @@ export class Placement {
     const isAllowed = (tier: Tier) =>
       tier.directoryFor(blockFile) !== undefined &&
       (blockFile.syncedRevision === 0 || isAllowedMedium(blockFile, tier.medium));
-    const hasFreeSlot = (tier: Tier) =>
+    const hasSpace = (tier: Tier) =>
       isAllowed(tier) &&
       space.make(tier, all, kept) &&
       (tier.directoryFor(blockFile)?.freeBytes ?? 0) >= all;
     for (const tier of inOrder) {
-      while (hasFreeSlot(tier)) {
+      while (hasSpace(tier)) {
         try {
           await this.exclusively(blockFile, () =>
             moves.move(blockFile, tier, { bytes, salvage: false }),

@@ -57,7 +57,7 @@ export class BaseChecks {
     const ufs = this.#ufs;
     if (await isSameUfsVersion(ufs, path, { known, now })) return true;
     return (
-      ufs instanceof UnionFileSystem && (await ufs.hasReplica(path, { known, now }, this.#attempt))
+      ufs instanceof UnionFileSystem && (await ufs.isCopy(path, { known, now }, this.#attempt))
     );
   }
 
@@ -73,7 +73,7 @@ export class BaseChecks {
   }
 
   /** Whether `target` equals `source`, as after an interrupted rename in an object store. */
-  async hasReplica(target: Seen, source: Seen): Promise<boolean> {
+  async isCopy(target: Seen, source: Seen): Promise<boolean> {
     if (await this.#isVersion(target, source.fingerprint)) return true;
     if (source.kind === "symlink") return source.target === target.target;
     return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
@@ -86,7 +86,7 @@ export class BaseChecks {
   /** Whether moving `source` onto `target` would replace anything but copies of its own files. */
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
-    if (source.kind !== "directory") return !(await this.hasReplica(target, source));
+    if (source.kind !== "directory") return !(await this.isCopy(target, source));
     const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
       const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });

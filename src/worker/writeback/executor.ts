@@ -279,7 +279,7 @@ export class WritebackExecutor {
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
       const expected = await this.#replaceable(to, targetBase, (seen) =>
-        checks.hasReplica(seen, source),
+        checks.isCopy(seen, source),
       );
       if (expected === false) return occupied(to);
       const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });

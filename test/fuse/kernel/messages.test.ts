@@ -143,7 +143,7 @@ describe("FUSE protocol messages", () => {
     const flags = { flags: 0x73fffffb, flags2: 0x5fd };
     const hex = `68000000 1a000000 0200000000000000 ${"00".repeat(24)} 07000000 2d000000 00000200 fbffff73 fd050000 ${"00".repeat(44)}`;
     assert.deepEqual(decodeBody(bytes(hex)), { ...offered, ...flags });
-    const wanted = { maxBytes: 2 ** 20, areLocksShared: true, isUnlikelyReused: true };
+    const wanted = { maxBytes: 2 ** 20, areLocksShared: true, usesPassthrough: true };
     const agreed = negotiate({ ...offered, ...flags }, wanted)!;
     const reply = initReply(7, agreed);
     seal(reply, 2);

@@ -66,7 +66,7 @@ class ServedFiles {
       service: new Service(parts),
       ...{ clock: systemClock, logger: silentLogger, areLocksShared: true },
       activity: new Activity(systemClock),
-      isUnlikelyReused: false,
+      usesPassthrough: false,
       ...{ onReady: () => undefined, onGone: () => undefined },
     });
   }

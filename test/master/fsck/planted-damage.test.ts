@@ -55,7 +55,7 @@ const sharedList: Acl = [
   { tag: "other", permissions: 5 },
 ];
 
-function recoverIfLost(): Whole {
+function makeWhole(): Whole {
   const machine = Machine.make();
   const first = machine.worker("first");
   const second = machine.worker("second");
@@ -748,7 +748,7 @@ const damages: readonly Damage[] = [
 
 describe("The checker", () => {
   it("scans a valid state completely and finds nothing [slow]", () => {
-    const whole = recoverIfLost();
+    const whole = makeWhole();
     assert.deepEqual(check(whole), []);
     const seen = new Set([...whole.rows.keys()].map((key) => key.slice(0, key.indexOf("/") + 1)));
     for (const word of [
@@ -766,7 +766,7 @@ describe("The checker", () => {
 
   for (const damage of damages) {
     it(`finds ${damage.what} [slow]`, () => {
-      const whole = recoverIfLost();
+      const whole = makeWhole();
       damage.plant(whole);
       const found = check(whole);
       const wanted = damage.inode?.(whole);
@@ -778,7 +778,7 @@ describe("The checker", () => {
   }
 
   it("detects any missing row that is referenced", () => {
-    const whole = recoverIfLost();
+    const whole = makeWhole();
     /** Nothing references responses, clocks or members. Garbage rows often refer to live data. */
     const alone = /^(answers|result)\/|^meta\/(clock|ttlClock|configuration)$/;
     for (const key of whole.rows.keys()) {
@@ -790,7 +790,7 @@ describe("The checker", () => {
   });
 
   it("checks garbage in batches when it exceeds the memory limit", () => {
-    const whole = recoverIfLost();
+    const whole = makeWhole();
     const garbage = [...whole.rows.keys()].filter((key) => keys.parseGarbageKey(key)).length;
     assert.ok(garbage >= 2);
     assert.deepEqual(check(whole, 1), []);

@@ -208,8 +208,8 @@ class Model {
       assert.deepEqual([output.size, output.lineageId === known.id], [known.size, known.isDerived]);
     }
     for (const slot of [0, 1]) {
-      const fitsBelowWatermark = this.driver.machine.child(rootInodeId, String(slot)) !== undefined;
-      assert.equal(fitsBelowWatermark, this.taken.has(slot), `output ${String(slot)}`);
+      const isPresent = this.driver.machine.child(rootInodeId, String(slot)) !== undefined;
+      assert.equal(isPresent, this.taken.has(slot), `output ${String(slot)}`);
     }
   }
 }

@@ -322,9 +322,8 @@ class World {
     for (const each of paths) {
       const known = machine.exists(each) ? machine.at(each) : undefined;
       const stored = this.store.get(each);
-      const hasReplica =
-        known !== undefined && !isPrimaryLink(machine.state, known, this.#place(each));
-      if (stored !== undefined && known?.persistence === "persisted" && !hasReplica) {
+      const isCopy = known !== undefined && !isPrimaryLink(machine.state, known, this.#place(each));
+      if (stored !== undefined && known?.persistence === "persisted" && !isCopy) {
         assert.equal(known.source?.fingerprint, stored, `${each} is shown as it was`);
       } else if (stored !== undefined) {
         assert(known !== undefined, `${each} is not shown`);

@@ -38,7 +38,7 @@ const pageBytes = 4096;
 
 /**
  * Returns the INIT response, or undefined if the kernel's protocol is too old. `areLocksShared`
- * enables cluster-wide locks, and `isUnlikelyReused` enables passthrough.
+ * enables cluster-wide locks, and `usesPassthrough` enables passthrough.
  */
 export function negotiate(
   offered: {
@@ -51,11 +51,11 @@ export function negotiate(
   {
     maxBytes,
     areLocksShared,
-    isUnlikelyReused,
+    usesPassthrough,
   }: {
     readonly maxBytes: number;
     readonly areLocksShared: boolean;
-    readonly isUnlikelyReused: boolean;
+    readonly usesPassthrough: boolean;
   },
 ): InitResponse | undefined {
   const { major, minor } = offered;
@@ -64,12 +64,11 @@ export function negotiate(
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
     flags: offered.flags & (areLocksShared ? wanted | locks : wanted),
-    flags2:
-      offered.flags2 & (initFlag2.directMmap | (isUnlikelyReused ? initFlag2.passthrough : 0)),
+    flags2: offered.flags2 & (initFlag2.directMmap | (usesPassthrough ? initFlag2.passthrough : 0)),
     maxBackground,
     congestion,
     maxWrite: maxBytes,
     maxPages: maxBytes / pageBytes,
-    stackDepth: isUnlikelyReused ? 1 : 0,
+    stackDepth: usesPassthrough ? 1 : 0,
   };
 }

@@ -131,10 +131,10 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
   }
   putOp(context, { ...op, action: { ...action, salvage: true } });
   const known = conflictOf(context.state, targetNameOf(op));
-  const hasReplica = known?.kind === "copy" || known?.kind === "partialCopy";
-  if (!hasReplica) divertName(context, op, { ...command, path: action.path });
+  const isCopy = known?.kind === "copy" || known?.kind === "partialCopy";
+  if (!isCopy) divertName(context, op, { ...command, path: action.path });
   const link = primaryLinkOf(context.state, file.id);
-  const path = hasReplica ? known.path : action.path;
+  const path = isCopy ? known.path : action.path;
   if (link !== undefined) recordConflict(context, link, { kind: "partialCopy", mountId, path });
 }
 

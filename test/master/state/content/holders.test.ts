@@ -213,8 +213,8 @@ class World {
   /** Copies the data to the worker from another replica. */
   copy(of: number): void {
     const worker = this.workers[of]!;
-    const fitsBelowWatermark = [...this.holders].some((holder) => this.#isLive(holder));
-    if (!this.#isLive(worker) || !fitsBelowWatermark) return;
+    const isPresent = [...this.holders].some((holder) => this.#isLive(holder));
+    if (!this.#isLive(worker) || !isPresent) return;
     this.holders.add(worker);
     this.copied.add(worker);
   }

@@ -71,8 +71,8 @@ export class History {
     const { machine } = this;
     machine.clusterTimeMs += random.below(3000);
     machine.isChecked = isChecked && machine.index % entriesPerCheck === 0;
-    const isRetry = this.#sent.length > 0 && random.below(6) === 0;
-    const requests = isRetry
+    const isOf = this.#sent.length > 0 && random.below(6) === 0;
+    const requests = isOf
       ? [this.#sent[random.below(this.#sent.length)]!]
       : Array.from({ length: 1 + random.below(3) }, () => this.#request(random));
     const before = isChecked ? edgesOf(machine) : undefined;

@@ -138,7 +138,8 @@ describe("the mount table", () => {
       it(`${overlaps ? "refuses" : "takes"} ${second} beside ${first}`, () => {
         mount("one", first);
         const other = mountCommand("two", second);
-        if (overlaps) assert.match(machine.refused("Busy", other), /mounted at "\/one": .*make both read-only/);
+        if (overlaps)
+          assert.match(machine.refused("Busy", other), /mounted at "\/one": .*make both read-only/);
         else machine.done(other);
       });
     }

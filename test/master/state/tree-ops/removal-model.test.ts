@@ -43,9 +43,9 @@ class Model {
     const parent = this.#directory;
     if (step.kind === "unlink") {
       const unlink = { kind: "unlink", parent, name: step.name, held: false } as const;
-      const fitsBelowWatermark = this.#named.delete(step.name);
-      assert.equal(driver.answer(unlink, this.#session), fitsBelowWatermark ? "done" : "NotFound");
-      if (fitsBelowWatermark) this.#queue("removal");
+      const isPresent = this.#named.delete(step.name);
+      assert.equal(driver.answer(unlink, this.#session), isPresent ? "done" : "NotFound");
+      if (isPresent) this.#queue("removal");
     } else if (step.kind === "mkdir") {
       const mkdir = createCommand(parent, `dir${this.#ever.length}`, { fileKind: "directory" });
       assert.equal(driver.answer(mkdir, this.#session), "done");

@@ -10,7 +10,7 @@
  * A change with an unknown outcome adds possible versions until its client rereads the file
  * ("settle").
  */
-import { type Content, overwritten, resized, sizeOf } from "./content.ts";
+import { type Content, overwritten, type Piece, resized, sizeOf } from "./content.ts";
 import { difference } from "./difference.ts";
 import { Line } from "./line.ts";
 import {
@@ -38,6 +38,8 @@ interface Name {
 
 type Change = Exclude<BytesInput, { kind: "read" | "settle" }>;
 
+/** With tiers as small as this workload's, a client commits a long write in parts of this size. */
+const commitBytes = 2 ** 20;
 const nameAgeNs = 1_000_000_000n;
 
 /** Returns wrong reads and stuck operations, at most one violation per path. */
@@ -125,17 +127,30 @@ function isPartialFile(reading: BytesReading, history: readonly BytesOperation[]
   );
 }
 
+/** Returns the prefixes of a piece that can become visible, ending with the whole piece. */
+function stepsOf(piece: Piece): Piece[] {
+  return Array.from({ length: Math.max(1, Math.ceil(piece.length / commitBytes)) }, (_, i) => ({
+    ...piece,
+    length: Math.min(piece.length, (i + 1) * commitBytes),
+  }));
+}
+
 function contentsAfter(
   content: Content,
   input: Exclude<Change, { kind: "rename" | "remove" }>,
 ): Content[] {
   switch (input.kind) {
     case "write":
-      return [[], ...input.content.map((_piece, i) => input.content.slice(0, i + 1))];
+      return [
+        [],
+        ...input.content.flatMap((piece, i) =>
+          stepsOf(piece).map((step) => [...input.content.slice(0, i), step]),
+        ),
+      ];
     case "append":
-      return [overwritten(content, sizeOf(content), input.piece)];
+      return stepsOf(input.piece).map((step) => overwritten(content, sizeOf(content), step));
     case "overwrite":
-      return [overwritten(content, input.at, input.piece)];
+      return stepsOf(input.piece).map((step) => overwritten(content, input.at, step));
     case "truncate":
       return [resized(content, input.size)];
   }

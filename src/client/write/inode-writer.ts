@@ -82,6 +82,8 @@ export class InodeWriter {
   /** Bytes of the writes that wait for the lease. */
   #leasingBytes = 0;
   #failure: WeirError | undefined;
+  /** A write was split over several commits, so a failure may leave a part of it applied. */
+  #hasSplitWrite = false;
   #abortingDraft: Promise<void> | undefined;
   /** Wall time of the last write. Once `stat` has reported it, the commit preserves it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
@@ -184,6 +186,8 @@ export class InodeWriter {
     const writing = (this.#throttled = (this.#throttled ?? Promise.resolve()).then(run, run));
     try {
       await writing;
+    } catch (error) {
+      throw this.#hasSplitWrite && error instanceof WeirError ? withOutcomeUnknown(error) : error;
     } finally {
       if (this.#throttled === writing) this.#throttled = undefined;
     }
@@ -204,6 +208,7 @@ export class InodeWriter {
       if (!this.#fits(part.length)) await this.#committingAhead;
       if (!this.#fits(part.length)) await this.#commitPending();
       const isWhole = part.length === data.length;
+      this.#hasSplitWrite ||= !isWhole;
       await this.#append(
         offset === undefined ? undefined : offset + done,
         part,
@@ -439,7 +444,8 @@ export class InodeWriter {
     });
   }
 
-  #fail(error: WeirError): void {
+  #fail(cause: WeirError): void {
+    const error = this.#hasSplitWrite ? withOutcomeUnknown(cause) : cause;
     this.#failure = error;
     this.#pending.clear();
     this.#committing = undefined;

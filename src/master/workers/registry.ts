@@ -127,7 +127,7 @@ export class WorkerRegistry {
       state.nextSequence = undefined;
       return true;
     }
-    this.#slots.heard(beat.worker, { isStillRunning: beat.slot === "held" });
+    this.#slots.heard(beat.worker, { continues: beat.slot === "held" });
     const isNew = state.incarnation !== beat.incarnation;
     const repeats = beat.sequence + 1 === state.nextSequence;
     const follows = beat.sequence === state.nextSequence;

@@ -251,6 +251,18 @@ describe("the writer of a file", () => {
     writer.abandon();
   });
 
+  it("reports an unknown outcome when only the first part of a long write was committed", async () => {
+    const budget = Object.defineProperty(new WriteBudget(), "commitBytes", { value: 1000 });
+    const onCommitted = () => (file.session = 2 as SessionId);
+    writer = new InodeWriter({ ...file.targets, budget, onCommitted }, file.status);
+    const written = writer.write(0, Buffer.alloc(1500));
+    await assert.rejects(
+      written.then(() => writer.flush({ release: true, sync: false })),
+      { outcome: "unknown" },
+    );
+    assert.equal(file.status.size, 1000);
+  });
+
   it("reports the versions it created, but not another client's version seen by a truncate", async () => {
     await writer.write(0, Buffer.from("hello"));
     await writer.flush({ release: true, sync: false });

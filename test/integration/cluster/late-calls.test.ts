@@ -114,7 +114,7 @@ describe("A master that receives delayed or oversized requests", function () {
         const raw = method(called, anything(wire), anything(undefined));
         await assert.rejects(connection.call(raw, undefined, options), (thrown: Error) => {
           assert.equal((thrown as Error & { code?: string }).code, "ProtocolError", called);
-          assert.match(thrown.message, /wanted the bytes of a name/);
+          assert.match(thrown.message, /expected the bytes of a name/);
           return true;
         });
       }

@@ -90,7 +90,7 @@ describe("jobs as local processes", () => {
       assert(thrown instanceof WeirError);
       assert.match(
         thrown.message,
-        /Cannot run "\/bin\/sh": .* may run \/usr\/bin\/s\*t, \/bin\/true/,
+        /Cannot run "\/bin\/sh": .* may run only \/usr\/bin\/s\*t, \/bin\/true/,
       );
       return thrown.code === "NotPermitted";
     });

@@ -94,7 +94,7 @@ describe("an HDFS directory as UFS", () => {
     const refused = await open({ delegation: "bad-token" });
     await assert.rejects(refused.stat("f"), (thrown) => {
       assert.ok(hasCode(thrown, "PermissionDenied"));
-      assert.match(thrown.message, /option.* delegation/);
+      assert.match(thrown.message, /option.* "delegation"/);
       assert.doesNotMatch(thrown.message, /bad-token/);
       return true;
     });

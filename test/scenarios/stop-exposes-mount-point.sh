@@ -8,6 +8,7 @@ kill -STOP $masters
 weir stop >stop.log 2>&1 & stop=$!
 is_unmounted() { ! grep -q " $work/mnt " /proc/mounts; }
 within 30 is_unmounted && within 5 test ! -e mnt; removed=$?
-mkdir -p mnt/stray
+# Until the FUSE process has exited, the stop removes an empty mnt again, which can fail a mkdir -p.
+within 30 mkdir -p mnt/stray
 kill -CONT $masters; wait $stop
 expect "0 1" "$removed $(grep -c 'not in Weir' stop.log)"

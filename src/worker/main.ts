@@ -49,8 +49,7 @@ async function main(): Promise<void> {
   const { port, uuid } = worker;
   const id = await worker.registered.catch(() => undefined);
   if (id === undefined) return;
-  await worker.checkRoot();
-  reportReady({ port, worker: id, uuid });
+  if (await worker.checkRoot()) reportReady({ port, worker: id, uuid });
 }
 
 process.on("uncaughtException", dieAsWorker);

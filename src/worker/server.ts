@@ -9,7 +9,7 @@ import { serveBlocks } from "../blocks/server.ts";
 import { systemClock, type Clock, sleepOn } from "../lib/clock.ts";
 import { readClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
-import { toWeirError, WeirError } from "../lib/errors.ts";
+import { toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { currentBootId } from "../lib/os/boot-id.ts";
@@ -55,8 +55,11 @@ export interface RunningWorker {
   readonly registered: Promise<WorkerId>;
   /** Resolves on a fatal error. The caller must then stop the worker. */
   readonly failure: Promise<WeirError>;
-  /** Logs an error if the root UFS fails a write test. The worker still serves its data. */
-  checkRoot(): Promise<void>;
+  /**
+   * Tests that the root UFS is writable, and logs an error if it is not. If its local directory is
+   * missing, resolves `failure` and returns false, unless the worker has dirty data to serve.
+   */
+  checkRoot(): Promise<boolean>;
   /** Whether a disk is hung and blocking I/O threads. */
   hangs(): boolean;
   /**
@@ -291,11 +294,22 @@ export async function startWorker(
     uuid,
     registered,
     failure,
-    checkRoot: () =>
-      mounts.checkRoot().catch((err: unknown) => {
-        if (stopping.signal.aborted) return;
+    checkRoot: async () => {
+      try {
+        await mounts.checkRoot();
+      } catch (err) {
+        if (stopping.signal.aborted) return false;
+        if (hasCode(err, "ConfigInvalid")) {
+          await blockStore.scanned;
+          if (blockStore.isScanned && blockStore.dirtyBytes === 0) {
+            fail(err);
+            return false;
+          }
+        }
         logger.error({ err }, "the root UFS failed a write test: create it and make it writable");
-      }),
+      }
+      return true;
+    },
     hangs: () => tiers.some(({ directories }) => directories.some((each) => each.hangs)),
     prepareStop: async (signal) => {
       const parts = { blockStore, writers, masters, logger };

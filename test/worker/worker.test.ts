@@ -7,13 +7,14 @@ import { type BlockConnection, connectBlocks } from "../../src/blocks/connection
 import type { BlockClient, BlockFileId } from "../../src/blocks/types.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import type {
-  InodeId,
-  LineageId,
-  MountId,
-  WritebackOpId,
-  WorkerId,
-  WriteId,
+import {
+  type InodeId,
+  type LineageId,
+  type MountId,
+  type WritebackOpId,
+  type WorkerId,
+  type WriteId,
+  rootMountId,
 } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/namespace.ts";
@@ -519,6 +520,18 @@ describe("worker", () => {
     await start();
     await until(() => master.beats.at(-1)!.sequence > 0, "it reports");
     assert.equal(master.holds.size, 0);
+  });
+
+  it("refuses a missing root directory, unless it has dirty data to serve", async () => {
+    const uri = `file://${root.path}/missing`;
+    master.mounts = [{ id: rootMountId, uri, readOnly: false, options: {} }];
+    const empty = await start();
+    assert.equal(await empty.checkRoot(), false);
+    assert.match((await empty.failure).message, /create or mount the root UFS directory/);
+    await put(blockFileOf(5), randomBytes(100));
+    await empty.stop();
+    assert.equal(await (await start()).checkRoot(), true);
+    await assert.rejects(stat(join(root.path, "missing")));
   });
 
   it("refuses a block size that is not the cluster's", async () => {

@@ -3,7 +3,7 @@
  * reused, so an open UFS stays valid until its mount is updated.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
 import type { MountTarget, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
 import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/guarded.ts";
@@ -82,11 +82,19 @@ export class UfsMounts {
 
   /**
    * Tests that the root mount is writable. Other mounts are tested when they are added.
-   * @throws WeirError from the UFS or the masters
+   * @throws WeirError `ConfigInvalid` if its local directory is missing; UFS and RPC errors
    */
   async checkRoot(): Promise<void> {
     const root = (await this.#options.targets()).find(({ id }) => id === rootMountId);
-    if (root !== undefined) await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
+    if (root === undefined) return;
+    try {
+      await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
+    } catch (cause) {
+      if (!root.uri.startsWith("file:") || !hasCode(cause, "NotFound", "NotDirectory")) throw cause;
+      // Do not create the directory: it may be on a shared file system that is not mounted.
+      const hint = "create or mount the root UFS directory (master.rootUri) on this host";
+      throw new WeirError("ConfigInvalid", `${cause.message}; ${hint}`, { cause });
+    }
   }
 
   /** Lists the mounts whose UFS is unreachable. */

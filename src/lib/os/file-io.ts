@@ -33,3 +33,11 @@ export async function writeAll(
     at += (await file.write(bytes, at, bytes.length - at, position + at)).bytesWritten;
   }
 }
+
+/** Awaits a system call. Returns undefined if it fails with one of the errno `codes`. */
+export function ignoring<T>(call: Promise<T>, ...codes: string[]): Promise<T | undefined> {
+  return call.catch((error: unknown) => {
+    if (codes.includes((error as NodeJS.ErrnoException).code ?? "")) return undefined;
+    throw error;
+  });
+}

@@ -15,9 +15,8 @@ import { dropReplaced } from "./replaced.ts";
 import { statMatchesFingerprint } from "./stat.ts";
 import { splitPath } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
+import { ignoring } from "../../lib/os/file-io.ts";
 
-/** Maximum number of hidden names collected in one directory scan. */
-const namesAtOnce = 1000;
 /** Errors of rename(2) and link(2) which mean that the file cannot be retained. */
 const cannotRetainCodes = new Set([
   "EACCES",
@@ -187,49 +186,24 @@ export async function removeEmpty(
 ): Promise<void> {
   await ignoreMissingPath(async () => {
     const { parent, name } = splitPath(path);
-    const { names, hidden } = await namesIn(changes, path, 1);
-    if (names.length > 0) return;
-    await changes.changing(path, async (anchor) => {
+    const isEmptied = await changes.changing(path, async (anchor) => {
+      const hidden: string[] = [];
+      for await (const entry of await opendir(anchor.self, { encoding: "latin1" })) {
+        if (!entry.name.startsWith(temporaryPrefix)) return false;
+        hidden.push(entry.name);
+      }
       for (const each of hidden) {
         requirePermit(control, changes.operation);
-        await unlink(anchor.child(each));
+        await ignoring(unlink(anchor.child(each)), "ENOENT");
       }
+      return true;
     });
-    await removeDirectory(changes, { parent, name }, control).catch((thrown: unknown) => {
-      if (!hasCode(thrown, "NotEmpty")) throw thrown;
+    if (!isEmptied) return;
+    await changes.changing(parent, async (anchor) => {
+      requirePermit(control, changes.operation);
+      await ignoring(rmdir(anchor.child(name)), "ENOTEMPTY");
+      await changes.sync(anchor);
     });
-  });
-}
-
-async function removeDirectory(
-  changes: LocalChanges,
-  { parent, name }: { parent: string; name: string },
-  control: OperationControl,
-): Promise<void> {
-  await changes.changing(parent, async (anchor) => {
-    requirePermit(control, changes.operation);
-    await rmdir(anchor.child(name));
-    await changes.sync(anchor);
-  });
-}
-
-/** Returns up to `limit` visible names of a directory, and the hidden names seen meanwhile. */
-async function namesIn(
-  changes: LocalChanges,
-  path: string,
-  limit: number,
-): Promise<{ names: string[]; hidden: string[] }> {
-  return changes.changing(path, async (anchor) => {
-    const names: string[] = [];
-    const hidden: string[] = [];
-    const directory = await opendir(anchor.self.toString("latin1"), {
-      encoding: "latin1",
-    });
-    for await (const { name } of directory) {
-      (name.startsWith(temporaryPrefix) ? hidden : names).push(name);
-      if (names.length >= limit || hidden.length >= namesAtOnce) break;
-    }
-    return { names, hidden };
   });
 }
 

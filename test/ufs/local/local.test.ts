@@ -17,7 +17,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
-import { exchangePath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
+import { exchangePath, unlinkedPath, temporaryPrefix } from "../../../src/lib/reserved-names.ts";
 import type { InodeId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
@@ -40,6 +40,18 @@ describe("a local directory as UFS", () => {
     describeUfsContract({
       open: async () => openAt(await freshDirectory()),
     });
+  });
+
+  it("deletes a directory with over 1,000 hidden files only if it has no others", async () => {
+    const directory = await freshDirectory();
+    const ufs = await openAt(directory);
+    await put(ufs, "d/visible", "x");
+    for (let i = 0; i < 2100; i++) await writeFile(join(directory, "d", temporaryPrefix + i), "");
+    await ufs.delete("d", { of: "emptyDirectory" });
+    assert.equal((await readdir(join(directory, "d"))).length, 2101);
+    await ufs.delete("d/visible", { of: "file" });
+    await ufs.delete("d", { of: "emptyDirectory" });
+    assert.deepEqual(await readdir(directory), []);
   });
 
   it("never leads out of its root through a symbolic link in the middle of a path", async () => {

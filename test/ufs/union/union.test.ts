@@ -511,7 +511,7 @@ describe("a union UFS", () => {
         await put(ufs, "f", "new");
         await ufs.relocate("f", { from: "hot", to: "cold" });
         assert.equal(await text(ufs, "f"), "new");
-        assert.deepEqual(await namesIn(cold, ""), await namesIn(cold, ""));
+        assert.deepEqual(await namesIn(hot, ""), [], "the file and its whiteout are gone");
         assert.equal(await text(cold, "f"), "new");
       });
 

@@ -1,16 +1,12 @@
 /** Deletes many UFS files at once, with a separate result for each file. */
 import pMap from "p-map";
-import { type ErrorCode, toWeirError } from "../lib/errors.ts";
+import { toWeirError, hasCode } from "../lib/errors.ts";
 import { requestConcurrency } from "./retries.ts";
 import { cannot } from "./paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl, UnderFileSystem } from "./types.ts";
 
 /** Errors that concern the connection or the caller, and therefore fail the whole batch. */
-const batchErrorCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
-  "Unavailable",
-  "DeadlineExceeded",
-  "Cancelled",
-]);
+const batchErrorCodes = ["Unavailable", "DeadlineExceeded", "Cancelled"] as const;
 
 /** Deletes the files individually, for a UFS that has no batch delete. */
 export async function deleteEach(
@@ -45,7 +41,6 @@ export async function deleteResultOf(
 export function requireNoBatchError(
   results: readonly FileDeleteResult[],
 ): readonly FileDeleteResult[] {
-  for (const { error } of results)
-    if (error !== undefined && batchErrorCodes.has(error.code)) throw error;
+  for (const { error } of results) if (hasCode(error, ...batchErrorCodes)) throw error;
   return results;
 }

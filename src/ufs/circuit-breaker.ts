@@ -7,18 +7,13 @@
  */
 import { backoffMs } from "../lib/backoff.ts";
 import type { Clock } from "../lib/clock.ts";
-import { type ErrorCode, WeirError } from "../lib/errors.ts";
+import { WeirError } from "../lib/errors.ts";
+import { isUnreachable } from "./errors.ts";
 
 /** Number of consecutive failures that mark a UFS as unhealthy. */
 const failureThreshold = 3;
 const firstProbeMs = 2000;
 const longestProbeMs = 15_000;
-
-/** Errors that indicate an unreachable UFS. */
-const unreachableCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
-  "Unavailable",
-  "DeadlineExceeded",
-]);
 
 export interface Unhealthy {
   /** Time since the UFS became unhealthy. */
@@ -54,7 +49,7 @@ export class CircuitBreaker {
     if (now === undefined) return;
     throw new WeirError(
       "Unavailable",
-      `${operation}: the UFS has not responded for ${String(Math.round(now.forMs / 1000))} s (${now.reason}); Weir keeps probing it and resumes as soon as it responds`,
+      `${operation}: the UFS has not responded for ${Math.round(now.forMs / 1000)} s (${now.reason}); Weir keeps probing it and resumes as soon as it responds`,
     );
   }
 
@@ -73,7 +68,7 @@ export class CircuitBreaker {
   }
 
   recordFailure(error: WeirError): void {
-    if (!unreachableCodes.has(error.code)) {
+    if (!isUnreachable(error)) {
       this.recordResponse();
       return;
     }
@@ -97,8 +92,7 @@ export class CircuitBreaker {
       this.#probe().then(
         () => this.recordResponse(),
         (error: unknown) => {
-          if (error instanceof WeirError && !unreachableCodes.has(error.code))
-            this.recordResponse();
+          if (error instanceof WeirError && !isUnreachable(error)) this.recordResponse();
           else this.#planProbe();
         },
       );

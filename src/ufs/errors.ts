@@ -2,7 +2,7 @@
  * Converts UFS failures to WeirErrors by error code and HTTP status, never by message text. The
  * resulting errors contain no credentials.
  */
-import { type ErrorCode, toWeirError, WeirError } from "../lib/errors.ts";
+import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import type { OperationControl } from "./types.ts";
 
 const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
@@ -39,28 +39,28 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   ServiceUnavailable: "Unavailable",
 };
 
-const codeOfSystemError: Readonly<Record<string, ErrorCode>> = {
-  ECONNREFUSED: "Unavailable",
-  ECONNRESET: "Unavailable",
-  ENOTFOUND: "Unavailable",
-  EAI_AGAIN: "Unavailable",
-  EHOSTUNREACH: "Unavailable",
-  ENETUNREACH: "Unavailable",
-  ETIMEDOUT: "Unavailable",
-  EPIPE: "Unavailable",
-  ERR_STREAM_PREMATURE_CLOSE: "Unavailable",
-  UND_ERR_SOCKET: "Unavailable",
-  UND_ERR_DESTROYED: "Unavailable",
-  UND_ERR_CONNECT_TIMEOUT: "Unavailable",
-  UND_ERR_HEADERS_TIMEOUT: "Unavailable",
-  UND_ERR_BODY_TIMEOUT: "Unavailable",
-  UND_ERR_RES_CONTENT_LENGTH_MISMATCH: "Unavailable",
-};
+const connectionErrorCodes: ReadonlySet<unknown> = new Set([
+  "ECONNREFUSED",
+  "ECONNRESET",
+  "ENOTFOUND",
+  "EAI_AGAIN",
+  "EHOSTUNREACH",
+  "ENETUNREACH",
+  "ETIMEDOUT",
+  "EPIPE",
+  "ERR_STREAM_PREMATURE_CLOSE",
+  "UND_ERR_SOCKET",
+  "UND_ERR_DESTROYED",
+  "UND_ERR_CONNECT_TIMEOUT",
+  "UND_ERR_HEADERS_TIMEOUT",
+  "UND_ERR_BODY_TIMEOUT",
+  "UND_ERR_RES_CONTENT_LENGTH_MISMATCH",
+]);
 
 /** Explanations of TLS certificate errors, by code. */
 const certificateErrorCodes: Readonly<Record<string, string>> = {
   SELF_SIGNED_CERT_IN_CHAIN: "its certificate authority is unknown",
-  DEPTH_ZERO_SELF_SIGNED_CERT: "it is signed by itself",
+  DEPTH_ZERO_SELF_SIGNED_CERT: "it is self-signed",
   UNABLE_TO_VERIFY_LEAF_SIGNATURE: "its certificate authority is unknown",
   UNABLE_TO_GET_ISSUER_CERT: "its certificate authority is unknown",
   UNABLE_TO_GET_ISSUER_CERT_LOCALLY: "its certificate authority is unknown",
@@ -68,17 +68,17 @@ const certificateErrorCodes: Readonly<Record<string, string>> = {
   CERT_NOT_YET_VALID: "it is not valid yet",
   ERR_TLS_CERT_ALTNAME_INVALID: "it is for another host",
 };
-const fixableByCaFile = /authority|itself/;
+const fixableByCaFile = /authority|self-signed/;
 
 /** Converts a TLS certificate failure. Returns undefined for any other failure. */
 export function certificateError(thrown: unknown, operation: string): WeirError | undefined {
   const code = (thrown as { readonly code?: unknown } | null)?.code;
-  const validationError = typeof code === "string" ? certificateErrorCodes[code] : undefined;
-  if (validationError === undefined) return undefined;
-  const hint = fixableByCaFile.test(validationError)
+  const problem = typeof code === "string" ? certificateErrorCodes[code] : undefined;
+  if (problem === undefined) return undefined;
+  const hint = fixableByCaFile.test(problem)
     ? "; set the option caFile to a file with the CA certificate"
     : "";
-  const reason = `the server's certificate was rejected: ${validationError}${hint}`;
+  const reason = `the server's certificate was rejected: ${problem}${hint}`;
   return new WeirError("Unavailable", `${operation}: ${reason}`, { cause: thrown });
 }
 
@@ -99,7 +99,7 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   const status = $metadata?.httpStatusCode;
   const meaning =
     (typeof name === "string" ? codeOfS3Name[name] : undefined) ??
-    (typeof code === "string" ? codeOfSystemError[code] : undefined) ??
+    (connectionErrorCodes.has(code) ? "Unavailable" : undefined) ??
     (status === undefined ? undefined : codeOfStatus(status));
   if (meaning === undefined) return toWeirError(thrown, operation);
   if (name === "CredentialsProviderError") {
@@ -163,7 +163,7 @@ export function connectionError(
   const certificate = certificateError(thrown, operation);
   if (certificate !== undefined) return certificate;
   const { code, message } = (thrown ?? {}) as ServiceFailure;
-  const meaning = typeof code === "string" ? codeOfSystemError[code] : undefined;
+  const meaning = connectionErrorCodes.has(code) ? "Unavailable" : undefined;
   if (meaning === undefined) return toWeirError(thrown, operation);
   const detail = typeof message === "string" && message !== "" ? message : String(code);
   return new WeirError(meaning, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
@@ -173,29 +173,48 @@ export function connectionError(
 export function statusError(status: number, operation: string, detail?: string): WeirError {
   const code = codeOfStatus(status) ?? "ProtocolError";
   const more = detail === undefined ? "" : `: ${detail}`;
-  return new WeirError(code, `${operation}: the server returned ${String(status)}${more}`, {
+  return new WeirError(code, `${operation}: the server returned ${status}${more}`, {
     outcome: status >= 500 ? "unknown" : "notApplied",
   });
 }
 
+const statusCodes: Readonly<Record<number, ErrorCode>> = {
+  401: "PermissionDenied",
+  403: "PermissionDenied",
+  404: "NotFound",
+  409: "Busy",
+  410: "NotFound",
+  412: "Stale",
+  429: "Busy",
+  501: "NotSupported",
+  507: "NoSpace",
+};
+
 export function codeOfStatus(status: number): ErrorCode | undefined {
-  switch (status) {
-    case 401:
-    case 403:
-      return "PermissionDenied";
-    case 404:
-    case 410:
-      return "NotFound";
-    case 409:
-    case 429:
-      return "Busy";
-    case 412:
-      return "Stale";
-    case 501:
-      return "NotSupported";
-    case 507:
-      return "NoSpace";
-    default:
-      return status >= 500 ? "Unavailable" : undefined;
-  }
+  return statusCodes[status] ?? (status >= 500 ? "Unavailable" : undefined);
+}
+
+/** Returns a factory of errors for invalid settings of the mount `uri`. */
+export function mountRefusal(uri: string): (reason: string) => WeirError {
+  return (reason) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
+}
+
+/** Checks that a download left no bytes undelivered. @throws WeirError `Unavailable` */
+export function requireComplete(missingBytes: number, operation: string): void {
+  if (missingBytes <= 0) return;
+  throw new WeirError(
+    "Unavailable",
+    `${operation}: the response ended ${missingBytes} bytes early`,
+  );
+}
+
+export function isUnreachable(thrown: unknown): boolean {
+  return hasCode(thrown, "Unavailable", "DeadlineExceeded");
+}
+
+/** Returns a rejection handler that turns WeirErrors with these codes into undefined. */
+export function ignoreCodes(...codes: ErrorCode[]): (thrown: unknown) => undefined {
+  return (thrown) => {
+    if (!hasCode(thrown, ...codes)) throw thrown;
+  };
 }

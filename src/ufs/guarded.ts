@@ -51,6 +51,8 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 /** A call that is cancelled after waiting this long counts as a UFS failure. */
 const slowCancelMs = 5000;
 
+type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
+
 export class GuardedUfs implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
@@ -178,7 +180,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
-    return this.#changeTree(cannot(this, "delete", path), options, (ufs, signal) =>
+    return this.#longChange(cannot(this, "delete", path), options, (ufs, signal) =>
       ufs.delete(path, { ...options, signal }),
     );
   }
@@ -188,14 +190,14 @@ export class GuardedUfs implements UnderFileSystem {
     control: OperationControl,
   ): Promise<readonly FileDeleteResult[]> {
     const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
-    return this.#changeTree(operation, control, (ufs, signal) =>
+    return this.#longChange(operation, control, (ufs, signal) =>
       ufs.deleteFiles(files, { ...control, signal }),
     );
   }
 
   rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }> {
     const operation = cannotRename(this, from, to);
-    return this.#changeTree(operation, options, (ufs, signal) =>
+    return this.#longChange(operation, options, (ufs, signal) =>
       ufs.rename(from, to, { ...options, signal }),
     );
   }
@@ -222,7 +224,7 @@ export class GuardedUfs implements UnderFileSystem {
       ufs.setAttributes(path, attributes, { ...control, signal });
     // S3 changes attributes by copying the whole object, which can outlast any fixed timeout.
     return this.uri.startsWith("s3:")
-      ? this.#changeTree(operation, control, run)
+      ? this.#longChange(operation, control, run)
       : this.#change(operation, control, run);
   }
 
@@ -259,7 +261,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   #timeoutError(operation: string, limitMs: number): WeirError {
-    const detail = `the UFS did not respond within ${String(limitMs / 1000)} s`;
+    const detail = `the UFS did not respond within ${limitMs / 1000} s`;
     return new WeirError("DeadlineExceeded", `${operation}: ${detail}`, { outcome: "unknown" });
   }
 
@@ -286,11 +288,7 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  async #change<T>(
-    operation: string,
-    control: OperationControl,
-    run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
-  ): Promise<T> {
+  async #change<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
     const changing = async (signal: AbortSignal) => {
       const change = run(await this.#opened(), signal);
       reportIfStillRunning(control, change, signal);
@@ -300,11 +298,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   /** Runs a long change without a timeout, and aborts it if a health probe fails. */
-  async #changeTree<T>(
-    operation: string,
-    control: OperationControl,
-    run: (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>,
-  ): Promise<T> {
+  async #longChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
     const controller = new AbortController();
     const signal = joined(control.signal, controller.signal);
@@ -450,7 +444,7 @@ export class GuardedUfs implements UnderFileSystem {
       const onAbort = () => end(() => reject(cancellation(signal!, operation)));
       const cancel = this.#clock.after(this.#limits.callMs, () => {
         end(() => {
-          const detail = `${String(this.#limits.inFlight)} other requests are waiting for the UFS`;
+          const detail = `${this.#limits.inFlight} other requests are waiting for the UFS`;
           reject(new WeirError("Busy", `${operation}: ${detail}`));
         });
       });

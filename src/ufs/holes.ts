@@ -34,7 +34,7 @@ export async function requireHolesWithinLimit(
   if (bytes <= maxBytes) return;
   throw new WeirError(
     "TooLarge",
-    `${operation}: ${String(bytes)} of its ${String(size)} bytes are holes, which this UFS would store as zeros, expected at most ` +
-      `${String(maxBytes)} (the mount's option ${holesOption})`,
+    `${operation}: ${bytes} of its ${size} bytes are holes, which this UFS would store as zeros, expected at most ` +
+      `${maxBytes} (the mount's option ${holesOption})`,
   );
 }

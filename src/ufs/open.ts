@@ -1,6 +1,5 @@
 /** Opens a UFS by its URI. */
 import { timeoutSignal } from "../lib/clock.ts";
-import { WeirError } from "../lib/errors.ts";
 import { holesOption } from "./holes.ts";
 import { openHttp } from "./http/http.ts";
 import { LocalFileSystem } from "./local/local.ts";
@@ -9,6 +8,7 @@ import { openS3 } from "./s3/s3.ts";
 import type { UnderFileSystem, Warn } from "./types.ts";
 import { parseUfsUri, type UfsAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
+import { mountRefusal } from "./errors.ts";
 
 /** Valid mount options for each scheme. Any other option is rejected. */
 const knownOptions = {
@@ -34,46 +34,37 @@ const knownOptions = {
 /** Metadata sync interval, valid for every scheme. -1 disables periodic sync. */
 const syncIntervalOption = "syncIntervalMs";
 
+interface OpenOptions {
+  readonly uri: string;
+  readonly readOnly: boolean;
+  readonly options: Readonly<Record<string, string>>;
+  readonly warn?: Warn;
+}
+
 /**
  * Opens a UFS without contacting a remote server.
  * @throws WeirError `InvalidArgument` for a bad URI or option; `NotFound`, `NotDirectory` or
  *   `PermissionDenied` for an unusable local directory
  */
-export async function openUfs(target: {
-  readonly uri: string;
-  readonly readOnly: boolean;
-  readonly options: Readonly<Record<string, string>>;
-  readonly warn?: Warn;
-}): Promise<UnderFileSystem> {
+export async function openUfs(target: OpenOptions): Promise<UnderFileSystem> {
+  const refuse = mountRefusal(target.uri);
   const address = parseUfsUri(target.uri);
   const known: readonly string[] = [...knownOptions[address.scheme], syncIntervalOption];
   const interval = target.options[syncIntervalOption];
   if (interval !== undefined && !/^(-1|\d{1,12})$/.test(interval)) {
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot use ${target.uri}: "${syncIntervalOption}" is "${interval}", expected -1, or milliseconds from 0`,
-    );
+    throw refuse(`"${syncIntervalOption}" is "${interval}", expected -1, or milliseconds from 0`);
   }
   for (const option of Object.keys(target.options)) {
     if (known.includes(option)) continue;
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot use ${target.uri}: "${option}" is not an option of ${address.scheme} mounts, expected ${known.join(", ")}`,
+    throw refuse(
+      `"${option}" is not an option of ${address.scheme} mounts, expected ${known.join(", ")}`,
     );
   }
   const ufs = await openAt(address, target);
   return target.readOnly && !ufs.readOnly ? readOnlyView(ufs) : ufs;
 }
 
-function openAt(
-  address: UfsAddress,
-  target: {
-    readonly uri: string;
-    readonly readOnly: boolean;
-    readonly options: Readonly<Record<string, string>>;
-    readonly warn?: Warn;
-  },
-): Promise<UnderFileSystem> {
+function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSystem> {
   const { uri, options } = target;
   switch (address.scheme) {
     case "file":

@@ -15,14 +15,14 @@ import {
   temporaryPrefix,
   unlinkedDirectory,
 } from "../lib/reserved-names.ts";
+import { isUtf8 } from "node:buffer";
 
 /** Name prefix of the retained previous versions of overwritten files. */
 export const replacedPrefix = `${temporaryPrefix}old-`;
 
 /** Returns the hidden name of a file's previous version. Hashing keeps it within NAME_MAX. */
 export function replacedName(name: string): string {
-  const digest = createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
-  return `${replacedPrefix}${digest}`;
+  return replacedPrefix + hashOf(name);
 }
 
 /**
@@ -75,7 +75,7 @@ export function splitPath(path: string): { parent: string; name: string } {
 
 /** Formats a path for messages: decoded as UTF-8 and quoted. */
 export function quoteUfsPath(path: string): string {
-  return JSON.stringify(Buffer.from(path, "latin1").toString("utf8"));
+  return JSON.stringify(textOf(path));
 }
 
 /** Returns the prefix of an error message about a UFS path. */
@@ -101,11 +101,45 @@ export function requireTargetOutsideSource(from: string, to: string, operation: 
 }
 
 /** Checks that a write's source supplied the declared number of bytes. */
-export function assertLength(given: number, wanted: number, operation: string): void {
-  if (given !== wanted) {
-    throw new WeirError(
-      "InvalidArgument",
-      `${operation}: the source gave ${given > wanted ? "more than " : ""}${Math.min(given, wanted)} bytes, expected ${wanted}`,
-    );
-  }
+export function assertLength(given: number, expected: number, operation: string): void {
+  if (given === expected) return;
+  const actual = given > expected ? `more than ${expected}` : given;
+  const reason = `the source supplied ${actual} bytes, expected ${expected}`;
+  throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
+}
+
+/** Appends a name to a directory's path or key. */
+export function joinPath(directory: string, name: string): string {
+  return directory === "" ? name : `${directory}/${name}`;
+}
+
+/** Hashes a latin1 name to 32 hexadecimal digits. */
+export function hashOf(name: string): string {
+  return createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
+}
+
+/** Encodes text as UTF-8 in a latin1 string. `textOf` is the inverse. */
+export function latin1Of(text: string): string {
+  return Buffer.from(text, "utf8").toString("latin1");
+}
+
+export function textOf(latin1: string): string {
+  return Buffer.from(latin1, "latin1").toString("utf8");
+}
+
+/** Like `textOf`, but returns undefined for invalid UTF-8. */
+export function validTextOf(latin1: string): string | undefined {
+  return isUtf8(Buffer.from(latin1, "latin1")) ? textOf(latin1) : undefined;
+}
+
+/** Replaces the bytes that match the global `pattern` with `%XX`. */
+export function percentEncoded(latin1: string, pattern: RegExp): string {
+  const hexOf = (byte: string) => Buffer.from(byte, "latin1").toString("hex").toUpperCase();
+  return latin1.replace(pattern, (byte) => `%${hexOf(byte)}`);
+}
+
+export function percentDecoded(text: string): string {
+  return text.replace(/%([0-9a-f]{2})/gi, (_, hex: string) =>
+    Buffer.from(hex, "hex").toString("latin1"),
+  );
 }

@@ -39,6 +39,18 @@ export interface UfsStat {
   readonly hasHardLinks?: true;
 }
 
+/** The status of a directory for which the UFS stores no attributes. */
+export const defaultDirectory: UfsStat = {
+  kind: "directory",
+  size: 0,
+  mode: 0o755,
+  uid: 0,
+  gid: 0,
+  mtime: { sec: 0, nsec: 0 },
+  fingerprint: "directory",
+  target: undefined,
+};
+
 export interface UfsListEntry extends UfsStat {
   readonly name: string;
   /** Mode, owner and mtime are placeholders: only `stat` returns the real ones. */
@@ -201,7 +213,7 @@ export interface UnderFileSystem {
   /** Deletes the previous version that a write retained, if it has the fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /** Deletes a file or an empty directory. A missing path counts as success. */
-  delete(path: string, what: Removal & OperationControl): Promise<Omit<FileDeleteResult, "error">>;
+  delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult>;
   /**
    * Deletes files with distinct paths, in batches where the UFS supports that. Returns one result
    * per file, in order. One file's failure does not affect the others.
@@ -215,11 +227,7 @@ export interface UnderFileSystem {
    * Renames a file or directory tree, replacing a file at the target. Succeeds if the source is
    * missing and the target exists. Returns whether the replaced file was retained.
    */
-  rename(
-    from: string,
-    to: string,
-    how: Move & OperationControl,
-  ): Promise<{ readonly aside: boolean }>;
+  rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }>;
   mkdir(path: string, attributes?: UfsAttributes, control?: OperationControl): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */

@@ -51,7 +51,7 @@ export class WorkerBlockService implements BlockService {
     if (end > request.blockLength || request.blockLength > this.#blockStore.blockSizeBytes) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}" up to ${end}: it is said to have ${request.blockLength} bytes, of at most ${this.#blockStore.blockSizeBytes}`,
+        `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}" up to ${end}: the requested block length is ${request.blockLength} and the block size is ${this.#blockStore.blockSizeBytes}`,
       );
     }
     let at = request.offset;

@@ -38,20 +38,18 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   /** Connection id → the tier directories that the client has proved it can access. */
   const proved = new Map<number, Set<TierDirectory>>();
 
-  const forget = (connection: { id: number; onClose(callback: () => void): void }): void => {
-    connection.onClose(() => {
-      proved.delete(connection.id);
-      leases.releaseAll(connection.id);
-    });
-  };
-
   server.handle(workerApi.tiers, async () => ({
     directories: directories.map(({ path }) => path),
   }));
 
   server.handle(workerApi.proveLocal, async ({ nonces }, { connection }) => {
     const local = directories.map((directory, index) => isEqual(nonces[index], directory.nonce));
-    if (!proved.has(connection.id)) forget(connection);
+    if (!proved.has(connection.id)) {
+      connection.onClose(() => {
+        proved.delete(connection.id);
+        leases.releaseAll(connection.id);
+      });
+    }
     proved.set(connection.id, new Set(directories.filter((_, index) => local[index])));
     return { local };
   });
@@ -151,7 +149,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   }));
 }
 
-function isEqual(given: string | undefined, wanted: string): boolean {
-  const [a, b] = [Buffer.from(given ?? ""), Buffer.from(wanted)];
+function isEqual(given: string | undefined, expected: string): boolean {
+  const [a, b] = [Buffer.from(given ?? ""), Buffer.from(expected)];
   return a.length === b.length && timingSafeEqual(a, b);
 }

@@ -56,7 +56,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const directories = shared(connection.id);
     if (directories === undefined || directories.size === 0) return { begun: undefined };
     const isShared = (directory: TierDirectory) =>
-      directories.has(directory) && directory.machineRun === machineRun;
+      directories.has(directory) && directory.bootId === machineRun;
     const lent = await writers.lend(blockFile, isShared);
     if (lent !== undefined && context.aborted) await lent.close({ keep: false });
     if (lent === undefined || context.aborted) return { begun: undefined };
@@ -91,7 +91,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     rememberChunkChecksums(content, chunkChecksumsOf(content));
     if (bufferChecksumOf(content) !== crc) {
       const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
-      throw new WeirError("Corrupt", `${operation}: its bytes do not match their crc`);
+      throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
     }
     const sink = await writers.open(blockFile, { resumeAt: 0 });
     try {
@@ -116,11 +116,8 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
 
 function infoOf({ length, crcs }: { length: number; crcs: Uint8Array }): BlockInfo {
   if (crcs.length !== 4 * Math.ceil(length / unitBytes)) {
-    const actual = `${crcs.length / 4} for ${length} bytes`;
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot flush a block file: expected all crcs, got ${actual}`,
-    );
+    const reason = `${crcs.length / 4} checksums do not match a length of ${length} bytes`;
+    throw new WeirError("InvalidArgument", `Cannot flush a block file: ${reason}`);
   }
   // Copying aligns the buffer for the Uint32Array.
   return { length, crcs: new Uint32Array(Uint8Array.from(crcs).buffer) };

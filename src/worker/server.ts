@@ -29,7 +29,7 @@ import { bindToCluster } from "./cluster-binding.ts";
 import { BlockFileWriters } from "./storage/sink.ts";
 import { serveControl } from "./control-server.ts";
 import { emptyFailingDisks } from "./integrity/failing-disks.ts";
-import { watchFreeSpace } from "./tiers/free-space.ts";
+import { watchFreeSpace, openTiers } from "./tiers/tiers.ts";
 import { WorkerHeartbeat } from "./heartbeat/heartbeat.ts";
 import { workerUuid } from "./identity.ts";
 import { holeBytesOf } from "./read/layout-pages.ts";
@@ -42,7 +42,6 @@ import { ScratchSweeper } from "./jobs/scratch-sweeper.ts";
 import { scrub } from "./integrity/scrubber.ts";
 import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
 import { TaskExecutor } from "./tasks/executor.ts";
-import { openTiers } from "./tiers/tiers.ts";
 import { Pins } from "./tiers/pins.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
@@ -177,9 +176,9 @@ export async function startWorker(
     read: (request, ended) => service.read(request, ended),
     client,
     worker: () => id,
-    ask: async (wanted, signal) => {
+    ask: async (range, signal) => {
       const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
-      const request = { ...wanted, opened: true, consistency: "linearizable" } as const;
+      const request = { ...range, opened: true, consistency: "linearizable" } as const;
       return (await masters.call(masterApi.layout, request, options)).layout;
     },
   };

@@ -53,8 +53,8 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "trusts unsynced data after a reboot",
     file: "src/worker/storage/recovered-block-file.ts",
-    find: "run === undefined || run === machineRun",
-    replace: "run !== machineRun + 0.5",
+    find: "run === undefined || run === bootId",
+    replace: "run !== bootId + 0.5",
     suites: ["test/worker/storage/power-cut.test.ts"],
   },
   {

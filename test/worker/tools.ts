@@ -84,16 +84,16 @@ export const evictionOptions = {
   clock: systemClock,
 };
 
-/** Opens a block store. Pass a different `machineRun` to simulate a reboot. */
+/** Opens a block store. Pass a different `bootId` to simulate a reboot. */
 export async function openStore(
   tiers: readonly TierConfig[],
-  machineRun = 1,
+  bootId = 1,
   blockBytes = blockSizeBytes,
   clock: Clock = systemClock,
   limits?: DiskLimits,
 ): Promise<{ blockStore: BlockStore; writers: BlockFileWriters }> {
   const blockStore = await BlockStore.open({
-    tiers: await openTiers(tiers, machineRun, limits),
+    tiers: await openTiers(tiers, bootId, limits),
     blockSizeBytes: blockBytes,
     ...evictionOptions,
     clock,

@@ -138,7 +138,7 @@ export async function readBody(
     for await (const chunk of body as AsyncIterable<Buffer>) {
       chunks.push(chunk);
       if ((size += chunk.length) > limitBytes) {
-        const limit = `${String(limitBytes / 1024 ** 2)} MiB`;
+        const limit = `${limitBytes / 1024 ** 2} MiB`;
         throw new WeirError("TooLarge", `${operation}: the response is longer than ${limit}`);
       }
     }

@@ -11,19 +11,26 @@ import type { IncomingHttpHeaders } from "node:http";
 import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
 import { loadCaCertificates } from "./ca-certificates.ts";
-import { connectionError, refuseIfAborted, statusError } from "../errors.ts";
+import {
+  connectionError,
+  refuseIfAborted,
+  statusError,
+  mountRefusal,
+  requireComplete,
+} from "../errors.ts";
 import { discard, type HttpResponse, HttpClient, readBody, redirectOf } from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../retries.ts";
-import { cannot, internalComponentsOf } from "../paths.ts";
+import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
 import { readOnlyView } from "../read-only.ts";
-import type {
-  ListOptions,
-  ReadOptions,
-  UfsListEntry,
-  UfsPage,
-  UfsStat,
-  UnderFileSystem,
+import {
+  type ListOptions,
+  type ReadOptions,
+  type UfsListEntry,
+  type UfsPage,
+  type UfsStat,
+  type UnderFileSystem,
+  defaultDirectory,
 } from "../types.ts";
 
 /** Size limit for a listing page or index file, which is held in memory. */
@@ -32,16 +39,7 @@ const maxListingBytes = 64 * 1024 ** 2;
 const listingMs = 60_000;
 const bodyAttempts = 4;
 
-const directory: UfsStat = {
-  kind: "directory",
-  size: 0,
-  mode: 0o555,
-  uid: 0,
-  gid: 0,
-  mtime: { sec: 0, nsec: 0 },
-  fingerprint: "directory",
-  target: undefined,
-};
+const directory: UfsStat = { ...defaultDirectory, mode: 0o555 };
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openHttp(
@@ -50,8 +48,7 @@ export async function openHttp(
   options: Readonly<Record<string, string>>,
 ): Promise<UnderFileSystem> {
   const { user, password, token, index, caFile } = options;
-  const refuse = (reason: string) =>
-    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
+  const refuse = mountRefusal(uri);
   if ((user === undefined) !== (password === undefined)) {
     throw refuse("one of user and password is missing, expected both or none");
   }
@@ -67,9 +64,7 @@ export async function openHttp(
   return readOnlyView(files, "HTTP mounts are read-only");
 }
 
-type Readable = Pick<UnderFileSystem, "uri" | "list" | "stat" | "read" | "close">;
-
-class HttpFiles implements Readable {
+class HttpFiles {
   readonly uri: string;
   /** Ends with "/". */
   readonly #root: URL;
@@ -101,7 +96,7 @@ class HttpFiles implements Readable {
       page,
       async (name): Promise<UfsListEntry | undefined> => {
         refuseIfAborted(signal, operation);
-        const below = path === "" ? name : `${path}/${name}`;
+        const below = joinPath(path, name);
         const stat = names.get(name) === true ? directory : await this.#head(below, operation);
         onProgress?.();
         return stat && { name, ...stat };
@@ -132,7 +127,7 @@ class HttpFiles implements Readable {
       try {
         const headers = {
           "accept-encoding": "identity",
-          range: `bytes=${String(offset)}-${String(offset + length - 1)}`,
+          range: `bytes=${offset}-${offset + length - 1}`,
         };
         const response = await this.#client.follow(
           { method: "GET", url, headers, signal },
@@ -154,12 +149,7 @@ class HttpFiles implements Readable {
           length -= piece.length;
           yield piece;
         }
-        if (length > 0) {
-          throw new WeirError(
-            "Unavailable",
-            `${operation}: the response ended ${length} bytes early`,
-          );
-        }
+        requireComplete(length, operation);
       } catch (thrown) {
         const error = connectionError(thrown, operation, signal);
         failures = received > 0 ? 1 : failures + 1;
@@ -266,7 +256,7 @@ function fingerprintOf(
 ) {
   if (etag !== undefined && /^"?[^"]+"?$/.test(etag)) return etag.replaceAll('"', "");
   const ms = Date.parse(modified);
-  return `${Number.isNaN(ms) ? "" : String(ms / 1000)}.${String(size)}`;
+  return `${Number.isNaN(ms) ? "" : String(ms / 1000)}.${size}`;
 }
 
 /** Returns the total file size that a response reports. */
@@ -311,9 +301,9 @@ async function* cut(
   if (length === 0) body.destroy();
   else {
     for await (const piece of body as AsyncIterable<Buffer>) {
-      const wanted = piece.subarray(Math.max(0, skip - position), Math.max(0, end - position));
+      const inRange = piece.subarray(Math.max(0, skip - position), Math.max(0, end - position));
       position += piece.length;
-      if (wanted.length > 0) yield wanted;
+      if (inRange.length > 0) yield inRange;
       if (position >= end) return;
     }
   }

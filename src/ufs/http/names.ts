@@ -4,6 +4,7 @@
  * character per byte.
  */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { joinPath, percentDecoded, percentEncoded } from "../paths.ts";
 
 /** Maps each entry name to whether it is a directory. */
 export type Names = ReadonlyMap<string, boolean>;
@@ -31,7 +32,7 @@ export function namesInPage(page: Buffer, url: URL): Names | undefined {
     const { origin, pathname, search } = new URL(escaped, url);
     if (origin !== url.origin || search !== "" || !pathname.startsWith(url.pathname)) continue;
     const rest = pathname.slice(url.pathname.length);
-    const name = bytesOf(rest.replace(/\/$/, ""));
+    const name = percentDecoded(rest.replace(/\/$/, ""));
     if (isName(name)) names.set(name, rest.endsWith("/"));
   }
   return names;
@@ -49,7 +50,7 @@ export function directoriesOf(index: Buffer): ReadonlyMap<string, Names> {
       const isDirectory = place < names.length - 1 || path.endsWith("/");
       const known = directories.get(directory)!;
       known.set(name, isDirectory || known.get(name) === true);
-      directory = directory === "" ? name : `${directory}/${name}`;
+      directory = joinPath(directory, name);
       if (isDirectory && !directories.has(directory)) directories.set(directory, new Map());
     }
   }
@@ -78,17 +79,7 @@ function unescaped(html: string): string {
   );
 }
 
-/** Decodes percent escapes to latin1. */
-function bytesOf(escaped: string): string {
-  return escaped.replace(/%([0-9a-f]{2})/gi, (_, hex: string) =>
-    String.fromCharCode(Number.parseInt(hex, 16)),
-  );
-}
-
 /** Percent-encodes a name for use in a URL path. */
 export function escapedName(name: string): string {
-  return name.replace(
-    /[^A-Za-z0-9._~-]/g,
-    (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`,
-  );
+  return percentEncoded(name, /[^A-Za-z0-9._~-]/g);
 }

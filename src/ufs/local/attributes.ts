@@ -15,6 +15,7 @@ import {
 } from "node:fs/promises";
 import { secondsOf, timestampOf } from "./stat.ts";
 import type { UfsAttributes } from "../types.ts";
+import { ignoring } from "../../lib/os/file-io.ts";
 
 const [setUserId, setGroupId] = [0o4000, 0o2000];
 
@@ -64,11 +65,8 @@ export async function applyToLink(
     await lutimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
 }
 
-function ownerDiffers(owner: { uid: number; gid: number }, wanted: UfsAttributes): boolean {
-  return (
-    (wanted.uid !== undefined && wanted.uid !== owner.uid) ||
-    (wanted.gid !== undefined && wanted.gid !== owner.gid)
-  );
+function ownerDiffers(owner: { uid: number; gid: number }, { uid, gid }: UfsAttributes): boolean {
+  return (uid ?? owner.uid) !== owner.uid || (gid ?? owner.gid) !== owner.gid;
 }
 
 /** Drops setuid and setgid if chown failed. Otherwise anyone could run code as the worker. */
@@ -81,7 +79,5 @@ function safeMode(
 
 /** Ignores EPERM: only root can change owners, and the data matters more than its owner. */
 async function ignoreEperm(change: Promise<void>): Promise<void> {
-  await change.catch((thrown: unknown) => {
-    if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
-  });
+  await ignoring(change, "EPERM");
 }

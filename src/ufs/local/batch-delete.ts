@@ -3,7 +3,6 @@ import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireNoBatchError } from "../batch-delete.ts";
 import {
-  ensureUnlinkedDirectory,
   type LocalChanges,
   lstatIfAny,
   type PutAway,
@@ -11,9 +10,11 @@ import {
   unlinkOrRetain,
   tryIfPermitted,
   ignoreMissingPath,
+  createUnlinkedDirectory,
 } from "./removal.ts";
 import { splitPath } from "../paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl } from "../types.ts";
+import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Deletes the files. `validate` checks a path and returns the prefix for its error messages. */
 export async function removeFiles(
@@ -23,13 +24,14 @@ export async function removeFiles(
   validate: (path: string) => string,
 ): Promise<readonly FileDeleteResult[]> {
   const retained = files.find(({ aside }) => aside !== undefined)?.aside;
-  const shelf = retained && splitPath(retained.path).parent;
+  const unlinkedDir = retained && splitPath(retained.path).parent;
   const results =
-    shelf !== undefined && (await ensureUnlinkedDirectory(changes, shelf))
-      ? await changes.changing(shelf, (anchor) =>
-          removeAll(changes, { files, validate, shelf: anchor }, control),
+    unlinkedDir !== undefined &&
+    (await tryIfPermitted(() => createUnlinkedDirectory(changes, unlinkedDir)))
+      ? await changes.changing(unlinkedDir, (anchor) =>
+          removeAll(changes, { files, validate, unlinkedDir: anchor }, control),
         )
-      : await removeAll(changes, { files, validate, shelf: undefined }, control);
+      : await removeAll(changes, { files, validate, unlinkedDir: undefined }, control);
   return requireNoBatchError(results);
 }
 
@@ -37,12 +39,12 @@ interface Batch {
   readonly files: readonly FileToRemove[];
   readonly validate: (path: string) => string;
   /** The hidden directory that retains unlinked files, if available. */
-  readonly shelf: Anchor | undefined;
+  readonly unlinkedDir: Anchor | undefined;
 }
 
 async function removeAll(
   changes: LocalChanges,
-  { files, validate, shelf }: Batch,
+  { files, validate, unlinkedDir }: Batch,
   control: OperationControl,
 ): Promise<readonly FileDeleteResult[]> {
   const errors = new Map<FileToRemove, WeirError | "changed">();
@@ -56,11 +58,11 @@ async function removeAll(
   for (const [directory, group] of directories) {
     const removal = changes.changing(directory, async (anchor) => {
       for (const file of group) {
-        const error = await removeOne(anchor, file, { validate, shelf, control });
+        const error = await removeOne(anchor, file, { validate, unlinkedDir, control });
         if (error !== undefined) errors.set(file, error);
       }
-      if (shelf !== undefined) await changes.sync(shelf);
-      await changes.sync(anchor);
+      if (unlinkedDir !== undefined) await syncPath(unlinkedDir.self);
+      await syncPath(anchor.self);
     });
     await ignoreMissingPath(() => removal).catch((thrown: unknown) => {
       for (const file of group) errors.set(file, toWeirError(thrown, changes.operation));
@@ -69,7 +71,7 @@ async function removeAll(
   const results: FileDeleteResult[] = [];
   for (const file of files) {
     const error = errors.get(file);
-    const retained = file.aside && shelf?.child(splitPath(file.aside.path).name);
+    const retained = file.aside && unlinkedDir?.child(splitPath(file.aside.path).name);
     // An earlier attempt whose response was lost may have retained the file.
     const aside = retained !== undefined && (await lstatIfAny(retained)) !== undefined;
     if (error === "changed") results.push({ aside, isChanged: true });
@@ -82,10 +84,10 @@ async function removeAll(
 async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
-  { validate, shelf, control }: Omit<Batch, "files"> & { readonly control: OperationControl },
+  { validate, unlinkedDir, control }: Omit<Batch, "files"> & { readonly control: OperationControl },
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
-  const retained = aside && shelf?.child(splitPath(aside.path).name);
+  const retained = aside && unlinkedDir?.child(splitPath(aside.path).name);
   const keep = retained && ((put: PutAway) => tryIfPermitted(() => put(retained)));
   let operation = `Cannot delete "${path}"`;
   try {

@@ -3,19 +3,18 @@ import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { writeAll } from "../../lib/os/file-io.ts";
+import { writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
-import { syncDirectory } from "./directories.ts";
 import { keepReplaced } from "./replaced.ts";
 import { entryOf, fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
-import type { Conditional, Expected, ReadOptions, UfsAttributes, WriteOptions } from "../types.ts";
+import type { Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
 
 const readChunkBytes = 1024 ** 2;
 /** The usual file system block size. A smaller hole saves no space. */
@@ -117,14 +116,14 @@ export async function replaceFile(
     refuseIfAborted(options.signal, operation);
     const properties = options.properties ?? (await readProperties(anchor.child(name)));
     if (properties !== undefined) await applyProperties(handle, properties);
-    await applyToHandle(handle, { mode: 0o644, ...defined(options.attributes) });
+    await applyToHandle(handle, { ...options.attributes, mode: options.attributes?.mode ?? 0o644 });
     await handle.sync();
     const written = await handle.stat({ bigint: true });
     requirePermit(options, operation);
     await keepReplaced(anchor, name, options.keeps);
     await publish(hidden, { anchor, name }, options, operation);
     placed = true;
-    await syncDirectory(anchor);
+    await syncPath(anchor.self);
     // Moving the file into place changed its ctime, so stat it again. If another program has
     // already modified it, return the earlier fingerprint, so that the change is detected.
     const now = await handle.stat({ bigint: true });
@@ -174,10 +173,4 @@ function isHole(chunk: Uint8Array): boolean {
   if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
   // Check that every byte equals its predecessor.
   return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;
-}
-
-function defined(attributes: UfsAttributes | undefined): UfsAttributes {
-  return Object.fromEntries(
-    Object.entries(attributes ?? {}).filter(([, value]) => value !== undefined),
-  );
 }

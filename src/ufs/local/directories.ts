@@ -85,7 +85,7 @@ export class LocalDirectories {
       requirePermit(control, operation);
       try {
         await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
-        await syncDirectory(anchor);
+        await syncPath(anchor.self);
       } catch (thrown) {
         const exists = (thrown as NodeJS.ErrnoException).code === "EEXIST";
         if (!exists || !(await lstat(host)).isDirectory()) throw thrown;
@@ -95,15 +95,6 @@ export class LocalDirectories {
 
   /** Returns the directory operations that the delete functions need. */
   changes(operation: string): LocalChanges {
-    return {
-      changing: (path, use) => this.changing(path, operation, use),
-      sync: syncDirectory,
-      operation,
-    };
+    return { changing: (path, use) => this.changing(path, operation, use), operation };
   }
-}
-
-/** Makes changes to a directory's entries durable. */
-export async function syncDirectory(anchor: Anchor): Promise<void> {
-  await syncPath(anchor.self);
 }

@@ -16,6 +16,7 @@ import { isExchangePath, temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { isReplaced } from "./replaced.ts";
+import type { ListOptions } from "../types.ts";
 
 /** Maximum number of names that one directory scan keeps in memory (about 10 MB). */
 const defaultWindowLength = 200_000;
@@ -47,13 +48,9 @@ interface Window extends Names {
   readonly after: string;
 }
 
-export interface Search {
+export interface Search extends ListOptions {
   /** Exclusive lower bound; "" starts at the first name. */
   readonly after: string;
-  readonly limit: number;
-  readonly signal?: AbortSignal | undefined;
-  /** Called periodically during a scan. */
-  readonly onProgress?: (() => void) | undefined;
   readonly operation: string;
 }
 
@@ -82,7 +79,7 @@ export class LocalListing {
       ...{ path, state, after },
       ...(await scan(anchor, search, this.#windowLength)),
     };
-    const from = upperBound(found.names, after);
+    const from = bisect(found.names.length, (at) => found.names[at]! <= after);
     const names = found.names.slice(from, from + limit);
     const last = found.last && from + names.length === found.names.length;
     if (isSettled && !last) this.#keep(found);
@@ -188,9 +185,4 @@ async function removeAbandoned(path: Buffer): Promise<void> {
   } catch {
     // Another listing deleted the file, or permission is missing. It stays hidden either way.
   }
-}
-
-/** Returns the index of the first name greater than `after`, by binary search. */
-function upperBound(names: readonly string[], after: string): number {
-  return bisect(names.length, (at) => names[at]! <= after);
 }

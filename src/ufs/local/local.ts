@@ -24,7 +24,7 @@ import {
   replaceFile,
   temporaryName,
 } from "./content.ts";
-import { LocalDirectories, syncDirectory } from "./directories.ts";
+import { LocalDirectories } from "./directories.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
@@ -59,6 +59,7 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
+import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Number of concurrent stat calls per listing. */
 const listingConcurrency = 32;
@@ -198,13 +199,9 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "delete", path);
     if (!isUnlinkedPath(path)) this.#target(path, operation);
     const changes = this.#directories.changes(operation);
-    switch (options.of) {
-      case "file":
-        return removeFile(changes, path, options);
-      case "emptyDirectory":
-        await removeEmpty(changes, path, options);
-        return { aside: false };
-    }
+    if (options.of === "file") return removeFile(changes, path, options);
+    await removeEmpty(changes, path, options);
+    return { aside: false };
   }
 
   deleteFiles(
@@ -252,19 +249,15 @@ export class LocalFileSystem implements UnderFileSystem {
           requirePermit(options, operation);
           if (aside !== undefined) {
             await check();
-            await retainRenameTarget(
-              changes,
-              { anchor: targetAnchor, name: target.name },
-              aside.path,
-            );
+            await retainRenameTarget(changes, targetAnchor.child(target.name), aside.path);
           }
           // Move the retained previous version first: a retry after the rename would miss it.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
           requirePermit(options, operation);
           await rename(sourceAnchor.child(source.name), targetAnchor.child(target.name));
-          await syncDirectory(targetAnchor);
-          if (source.parent !== target.parent) await syncDirectory(sourceAnchor);
+          await syncPath(targetAnchor.self);
+          if (source.parent !== target.parent) await syncPath(sourceAnchor.self);
         }),
       );
     // Moving a directory updates its ".." entry, so the directory itself must be writable.
@@ -303,7 +296,7 @@ export class LocalFileSystem implements UnderFileSystem {
         await unlink(hidden).catch(() => undefined);
         throw thrown;
       }
-      await syncDirectory(anchor);
+      await syncPath(anchor.self);
     });
   }
 
@@ -315,15 +308,14 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "change attributes of", path);
     return this.#directories.at(path, operation, async (host) => {
       const itself = await openNoFollow(host);
+      const statNow = () => itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true });
       try {
-        const stat = await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true }));
+        const stat = await statNow();
         requireExpected(control.expected, fingerprintOf(stat), operation);
         requirePermit(control, operation);
         if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
         else await applyToPath(itself?.path ?? host, stat, attributes);
-        return fingerprintOf(
-          await (itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true })),
-        );
+        return fingerprintOf(await statNow());
       } finally {
         await itself?.handle.close();
       }

@@ -7,15 +7,15 @@
  * 2. `removeEmpty` never deletes a user's files.
  */
 import { link, lstat, mkdir, opendir, rename, rmdir, unlink } from "node:fs/promises";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
-import { requirePermit } from "../errors.ts";
+import { requirePermit, ignoreCodes } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
 import { statMatchesFingerprint } from "./stat.ts";
 import { splitPath } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
-import { ignoring } from "../../lib/os/file-io.ts";
+import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 
 /** Errors of rename(2) and link(2) which mean that the file cannot be retained. */
 const cannotRetainCodes = new Set([
@@ -32,7 +32,6 @@ const cannotRetainCodes = new Set([
 export interface LocalChanges {
   /** Runs `use` on the open, writable directory. */
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
-  readonly sync: (anchor: Anchor) => Promise<void>;
   readonly operation: string;
 }
 
@@ -42,31 +41,24 @@ type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 export async function removeFile(
   changes: LocalChanges,
   path: string,
-  what: FileRemoval,
+  options: FileRemoval,
 ): Promise<FileDeleteResult> {
   const { parent, name } = splitPath(path);
-  const { aside, fingerprint } = what;
+  const { aside, fingerprint } = options;
   const keep = aside && ((put: PutAway) => putAside(changes, aside.path, put));
   let changed: Pick<FileDeleteResult, "isChanged"> = {};
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
-      const isRemoved = await unlinkOrRetain(
-        { anchor, name, fingerprint, keep },
-        what,
-        changes.operation,
-      );
-      if (isRemoved) await changes.sync(anchor);
+      const file = { anchor, name, fingerprint, keep };
+      if (await unlinkOrRetain(file, options, changes.operation)) await syncPath(anchor.self);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
-  return {
-    aside: aside !== undefined && (await isPresent(changes, aside.path)),
-    ...changed,
-  };
+  return { aside: aside !== undefined && (await isPresent(changes, aside.path)), ...changed };
 }
 
 /** Moves a file to a host path. */
-export type PutAway = (kept: Buffer) => Promise<void>;
+export type PutAway = (target: Buffer) => Promise<void>;
 
 interface Named {
   readonly anchor: Anchor;
@@ -98,7 +90,7 @@ export async function unlinkOrRetain(
     requirePermit(control, operation);
     if (isRemoved) await step();
   };
-  const put = (kept: Buffer) => take(() => rename(host, kept));
+  const put = (target: Buffer) => take(() => rename(host, target));
   const isAside = keep !== undefined && stat.isFile() && (await keep(put));
   if (!isAside) await take(() => unlink(host));
   return isRemoved;
@@ -110,31 +102,19 @@ export async function unlinkOrRetain(
  */
 export async function retainRenameTarget(
   changes: LocalChanges,
-  from: { readonly anchor: Anchor; readonly name: string },
-  quarantinePath: string,
+  host: Buffer,
+  retainedPath: string,
 ): Promise<void> {
-  const host = from.anchor.child(from.name);
   const stat = await lstatIfAny(host);
   if (stat?.isFile() !== true) return;
-  await putAside(changes, quarantinePath, async (kept) => {
-    await link(host, kept).catch((thrown: unknown) => {
-      // EEXIST means that an earlier attempt created the link.
-      if ((thrown as NodeJS.ErrnoException).code !== "EEXIST") throw thrown;
-    });
-  });
+  // EEXIST means that an earlier attempt created the link.
+  await putAside(changes, retainedPath, (target) => ignoring(link(host, target), "EEXIST"));
 }
 
 export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
-  try {
-    return await changes.changing(
-      parent,
-      async (anchor) => (await lstatIfAny(anchor.child(name))) !== undefined,
-    );
-  } catch (thrown) {
-    if (hasCode(thrown, "NotFound")) return false;
-    throw thrown;
-  }
+  const stat = changes.changing(parent, (anchor) => lstatIfAny(anchor.child(name)));
+  return (await stat.catch(ignoreCodes("NotFound"))) !== undefined;
 }
 
 /** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
@@ -144,23 +124,14 @@ async function putAside(changes: LocalChanges, path: string, put: PutAway): Prom
     await createUnlinkedDirectory(changes, parent);
     await changes.changing(parent, async (anchor) => {
       await put(anchor.child(name));
-      await changes.sync(anchor);
+      await syncPath(anchor.self);
     });
   });
 }
 
-/** Creates the directory of unlinked files. Returns false if the file system forbids it. */
-export function ensureUnlinkedDirectory(changes: LocalChanges, path: string): Promise<boolean> {
-  return tryIfPermitted(() => createUnlinkedDirectory(changes, path));
-}
-
-async function createUnlinkedDirectory(changes: LocalChanges, path: string): Promise<void> {
-  await changes.changing("", async (root) => {
-    // Only Weir's own user may read deleted data.
-    await mkdir(root.child(path), 0o700).catch((thrown: unknown) => {
-      if ((thrown as NodeJS.ErrnoException).code !== "EEXIST") throw thrown;
-    });
-  });
+export async function createUnlinkedDirectory(changes: LocalChanges, path: string): Promise<void> {
+  // Only Weir's own user may read deleted data.
+  await changes.changing("", (root) => ignoring(mkdir(root.child(path), 0o700), "EEXIST"));
 }
 
 export async function tryIfPermitted(change: () => Promise<void>): Promise<boolean> {
@@ -202,24 +173,15 @@ export async function removeEmpty(
     await changes.changing(parent, async (anchor) => {
       requirePermit(control, changes.operation);
       await ignoring(rmdir(anchor.child(name)), "ENOTEMPTY");
-      await changes.sync(anchor);
+      await syncPath(anchor.self);
     });
   });
 }
 
 export async function lstatIfAny(host: Buffer) {
-  try {
-    return await lstat(host);
-  } catch (thrown) {
-    if ((thrown as NodeJS.ErrnoException).code === "ENOENT") return undefined;
-    throw thrown;
-  }
+  return ignoring(lstat(host), "ENOENT");
 }
 
 export async function ignoreMissingPath(change: () => Promise<void>): Promise<void> {
-  try {
-    await change();
-  } catch (thrown) {
-    if (!hasCode(thrown, "NotFound", "NotDirectory")) throw thrown;
-  }
+  await change().catch(ignoreCodes("NotFound", "NotDirectory"));
 }

@@ -14,9 +14,10 @@ import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
 import { statMatchesFingerprint } from "./stat.ts";
 import { replacedName, replacedPrefix } from "../paths.ts";
+import { ignoring } from "../../lib/os/file-io.ts";
 
 /** Errors of link(2) which mean that the file cannot be hard-linked. */
-const noLink = new Set(["EPERM", "EACCES", "EMLINK", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EXDEV"]);
+const noLink = ["EPERM", "EACCES", "EMLINK", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EXDEV"];
 
 /** Returns whether a host path names a retained previous version. */
 export function isReplaced(path: Buffer): boolean {
@@ -24,32 +25,30 @@ export function isReplaced(path: Buffer): boolean {
 }
 
 /**
- * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `wanted`. On
- * a retry after the overwrite the fingerprint differs, so the earlier link is preserved.
+ * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `expected`.
+ * On a retry after the overwrite the fingerprint differs, so the earlier link is preserved.
  */
 export async function keepReplaced(
   anchor: Anchor,
   name: string,
-  wanted: string | undefined,
+  expected: string | undefined,
 ): Promise<void> {
-  if (wanted !== undefined && !(await hasFingerprint(anchor.child(name), wanted))) return;
+  if (expected !== undefined && !(await hasFingerprint(anchor.child(name), expected))) return;
   const retained = anchor.child(replacedName(name));
-  await ignoreMissing(unlink(retained));
-  if (wanted === undefined) return;
-  await link(anchor.child(name), retained).catch((thrown: unknown) => {
-    if (!noLink.has((thrown as NodeJS.ErrnoException).code ?? "")) throw thrown;
-  });
+  await ignoring(unlink(retained), "ENOENT");
+  if (expected === undefined) return;
+  await ignoring(link(anchor.child(name), retained), ...noLink);
 }
 
-/** Deletes the retained version if it has fingerprint `wanted`, or if `wanted` is undefined. */
+/** Deletes the retained version if it has fingerprint `expected`, or if `expected` is undefined. */
 export async function dropReplaced(
   anchor: Anchor,
   name: string,
-  wanted: string | undefined,
+  expected: string | undefined,
 ): Promise<void> {
   const retained = anchor.child(replacedName(name));
-  if (wanted !== undefined && !(await hasFingerprint(retained, wanted))) return;
-  await ignoreMissing(unlink(retained));
+  if (expected !== undefined && !(await hasFingerprint(retained, expected))) return;
+  await ignoring(unlink(retained), "ENOENT");
 }
 
 /** Moves the retained version along with its renamed file. */
@@ -57,30 +56,26 @@ export async function moveReplaced(
   [from, name]: readonly [Anchor, string],
   [to, nextName]: readonly [Anchor, string],
 ): Promise<void> {
-  await ignoreMissing(rename(from.child(replacedName(name)), to.child(replacedName(nextName))));
+  await ignoring(
+    rename(from.child(replacedName(name)), to.child(replacedName(nextName))),
+    "ENOENT",
+  );
 }
 
-/** Opens the file, or its previous version if only that has the fingerprint `wanted`. */
+/** Opens the file, or its previous version if only that has the fingerprint `expected`. */
 export async function openVersion(
   anchor: Anchor,
   name: string,
-  wanted: string,
+  expected: string,
   open: (host: Buffer) => Promise<FileHandle>,
 ): Promise<FileHandle> {
   const host = anchor.child(name);
-  if (await hasFingerprint(host, wanted)) return open(host);
+  if (await hasFingerprint(host, expected)) return open(host);
   const retained = anchor.child(replacedName(name));
-  return open((await hasFingerprint(retained, wanted)) ? retained : host);
+  return open((await hasFingerprint(retained, expected)) ? retained : host);
 }
 
-async function hasFingerprint(host: Buffer, wanted: string): Promise<boolean> {
-  const stat = await ignoreMissing(lstat(host, { bigint: true }));
-  return stat?.isFile() === true && statMatchesFingerprint(wanted, stat);
-}
-
-async function ignoreMissing<T>(change: Promise<T>): Promise<T | undefined> {
-  return change.catch((thrown: unknown) => {
-    if ((thrown as NodeJS.ErrnoException).code === "ENOENT") return undefined;
-    throw thrown;
-  });
+async function hasFingerprint(host: Buffer, expected: string): Promise<boolean> {
+  const stat = await ignoring(lstat(host, { bigint: true }), "ENOENT");
+  return stat?.isFile() === true && statMatchesFingerprint(expected, stat);
 }

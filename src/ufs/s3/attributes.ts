@@ -1,14 +1,9 @@
 /** Changes mode, owner and mtime in an object's metadata by copying the object onto itself. */
 import { isDeepStrictEqual } from "node:util";
 import { requirePermit } from "../errors.ts";
-import { objectFingerprint, withMtime } from "./responses.ts";
+import { objectFingerprint, withMtime, type ObjectHead } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
-import {
-  announceCopy,
-  previousFingerprints,
-  noteFormer,
-  type ObjectHead,
-} from "./previous-fingerprints.ts";
+import { announceCopy, previousFingerprints, noteFormer } from "./previous-fingerprints.ts";
 import { toMetadata } from "./keys.ts";
 import type { OperationControl, UfsAttributes } from "../types.ts";
 
@@ -25,8 +20,8 @@ export async function setObjectAttributes(
   operation: string,
 ): Promise<string | undefined> {
   const { key, head } = seen;
-  const wanted = toMetadata(attributes);
-  if (isDeepStrictEqual({ ...head.Metadata, ...wanted }, head.Metadata))
+  const changes = toMetadata(attributes);
+  if (isDeepStrictEqual({ ...head.Metadata, ...changes }, head.Metadata))
     return objectFingerprint(head);
   const [properties, noted] = await Promise.all([
     bucket.properties.of(seen, operation),
@@ -37,7 +32,7 @@ export async function setObjectAttributes(
   const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms;
   const announced = keepsEtag ? {} : await announceCopy(bucket, seen, former, control, operation);
-  const Metadata = { ...withMtime(head, properties.Metadata), ...wanted, ...announced };
+  const Metadata = { ...withMtime(head, properties.Metadata), ...changes, ...announced };
   requirePermit(control, operation);
   const now = await bucket.copy(
     key,

@@ -36,13 +36,7 @@ export async function removeObjects(
     objects,
     (object): Promise<FileDeleteResult> => {
       if (removed.has(object)) return Promise.resolve({ aside: false });
-      const { key, fingerprint, aside } = object;
-      const removal = removeObject(
-        bucket,
-        key,
-        { fingerprint, aside, ...control },
-        object.operation,
-      );
+      const removal = removeObject(bucket, object.key, { ...object, ...control }, object.operation);
       return deleteResultOf(removal, object.operation);
     },
     requestConcurrency,
@@ -107,11 +101,7 @@ async function removeKnown(
     while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
     const expected = known.slice(from, next).filter(({ key, fingerprint }) => {
       const print = prints.get(key);
-      return (
-        print !== undefined &&
-        fingerprint !== undefined &&
-        objectMatchesFingerprint(print, fingerprint)
-      );
+      return print !== undefined && objectMatchesFingerprint(print, fingerprint!);
     });
     for (const each of await removeExpected(bucket, expected, control, operation))
       removed.add(each);

@@ -9,7 +9,7 @@ import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { requireExpected } from "../conditions.ts";
-import { httpStatusOf, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
+import { httpStatusOf, isNoSuchObject, requirePermit, s3Error, ignoreCodes } from "../errors.ts";
 import {
   conditionOf,
   fingerprintOf,
@@ -24,7 +24,6 @@ import {
 } from "./responses.ts";
 import { requestConcurrency } from "../retries.ts";
 import { QuickGet } from "./quick-get.ts";
-import { copyParts } from "./copy.ts";
 import { Fence, type Guard } from "./fence.ts";
 import { below, copySource } from "./keys.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
@@ -140,7 +139,7 @@ export class Bucket {
           Bucket: this.#name,
           Key: key,
           Range: range,
-          ...(ifMatch === undefined ? {} : { IfMatch: ifMatch }),
+          IfMatch: ifMatch,
         }),
         signal === undefined ? {} : { abortSignal: signal },
       );
@@ -156,8 +155,7 @@ export class Bucket {
       }
       return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };
     } catch (thrown) {
-      const status = (thrown as { $metadata?: { httpStatusCode?: number } }).$metadata;
-      if (status?.httpStatusCode === 416) return undefined;
+      if (httpStatusOf(thrown) === 416) return undefined;
       throw thrown;
     }
   }
@@ -259,8 +257,7 @@ export class Bucket {
     const guard = this.#copyGuard({ source, target }, head, options, operation);
     const copied = await this.#run(operation, undefined, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
-        const multipart = { size, partBytes, uploads: this.#uploads, guard };
-        return copyParts(this.#sdk, this.#client, to, from, { ...multipart, properties });
+        return this.#uploads.copy(to, from, { size, partBytes, properties, guard });
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
       const response = await guard((condition) =>
@@ -270,12 +267,8 @@ export class Bucket {
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
       if (!hasCode(thrown, "NotSupported")) throw thrown;
-      return this.put(
-        target,
-        this.#contentOf(source, head),
-        { ...options, size, properties },
-        operation,
-      );
+      const content = this.contentOf(source, head);
+      return this.put(target, content, { ...options, size, properties }, operation);
     });
     await this.properties.restoreTags(target, properties, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
@@ -311,21 +304,13 @@ export class Bucket {
 
   /** Deletes all objects under a directory key, page by page. */
   async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {
-    for await (const page of this.pagesBelow(key, operation))
-      await this.deleteAll(page, control, operation);
+    for await (const page of this.pagesBelow(key, operation)) {
+      const [failure] = await this.deleteMany(page, control, operation);
+      if (failure !== undefined) throw failure.error;
+    }
   }
 
-  /** Deletes up to `pageLimit` objects in one request. */
-  async deleteAll(
-    objects: readonly ListedObject[],
-    control: OperationControl,
-    operation: string,
-  ): Promise<void> {
-    const [failure] = await this.deleteMany(objects, control, operation);
-    if (failure !== undefined) throw failure.error;
-  }
-
-  /** Like `deleteAll`, but returns per-key errors. Fingerprints are conditions, as in `delete`. */
+  /** Deletes up to `pageLimit` objects as `delete` does, and returns the per-key errors. */
   async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
     control: OperationControl,
@@ -333,22 +318,11 @@ export class Bucket {
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
     requirePermit(control, operation);
+    const Objects = objects.map((each) => ({ Key: each.key, ETag: conditionOf(each.fingerprint) }));
+    const request = { Bucket: this.#name, Delete: { Objects, Quiet: true } };
     const response = await this.#run(operation, undefined, () =>
-      this.#client.send(
-        new this.#sdk.DeleteObjectsCommand({
-          Bucket: this.#name,
-          Delete: {
-            Objects: objects.map(({ key, fingerprint }) => {
-              return { Key: key, ETag: conditionOf(fingerprint) };
-            }),
-            Quiet: true,
-          },
-        }),
-      ),
-    ).catch((thrown: unknown) => {
-      if (hasCode(thrown, "PermissionDenied", "NotSupported")) return undefined;
-      throw thrown;
-    });
+      this.#client.send(new this.#sdk.DeleteObjectsCommand(request)),
+    ).catch(ignoreCodes("PermissionDenied", "NotSupported"));
     // Ceph rejects batch deletes if the credentials are restricted to a prefix.
     if (response === undefined) {
       const failures = await pMap(
@@ -408,7 +382,8 @@ export class Bucket {
     } while (startAfter !== undefined);
   }
 
-  async *#contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
+  /** Reads the whole object version described by `head`. */
+  async *contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
     const length = head.ContentLength ?? 0;
     if (length === 0) return;
     yield* (await this.get(key, { offset: 0, length, fingerprint: objectFingerprint(head) }))

@@ -1,6 +1,5 @@
 /** Creates an S3 client from mount options. */
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
-import { WeirError } from "../../lib/errors.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { bulkAgent, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../retries.ts";
@@ -13,6 +12,7 @@ import {
   type Sdk,
 } from "./middleware.ts";
 import { type BucketOptions, bucketOptionsOf } from "./options.ts";
+import { httpStatusOf, mountRefusal } from "../errors.ts";
 
 /**
  * Suppresses the SDK's warning that future releases will drop this Node version, which is
@@ -41,8 +41,7 @@ export async function clientOf(
   bucketOptions = bucketOptionsOf(options, uri),
 ): Promise<S3Client> {
   const { endpoint, region, accessKey, secretKey, sessionToken, pathStyle, caFile } = options;
-  const refuse = (reason: string) =>
-    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
+  const refuse = mountRefusal(uri);
   if ((accessKey === undefined) !== (secretKey === undefined)) {
     throw refuse("one of accessKey and secretKey is missing, expected both or none");
   }
@@ -127,12 +126,11 @@ function learnRegion(client: S3Client): void {
 
 /** Returns the bucket's region if the error response names it. */
 function regionIn(thrown: unknown): string | undefined {
-  const { Region, $metadata, $response } = thrown as {
+  const { Region, $response } = thrown as {
     readonly Region?: unknown;
-    readonly $metadata?: { readonly httpStatusCode?: number };
     readonly $response?: { readonly headers?: Readonly<Record<string, string>> };
   };
-  const status = $metadata?.httpStatusCode;
+  const status = httpStatusOf(thrown);
   if (status !== 301 && status !== 307 && status !== 400) return undefined;
   return (
     $response?.headers?.["x-amz-bucket-region"] ?? (typeof Region === "string" ? Region : undefined)

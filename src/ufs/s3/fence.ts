@@ -4,7 +4,7 @@
  * servers reject the request if the key has changed since that check.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { requirePermit, s3Error } from "../errors.ts";
+import { requirePermit, s3Error, httpStatusOf } from "../errors.ts";
 import type { OperationControl } from "../types.ts";
 
 export interface Condition {
@@ -63,9 +63,5 @@ export class Fence {
 
 /** Returns whether an error means that the object was replaced or deleted. */
 function isPreconditionFailure(thrown: unknown): boolean {
-  const { name, $metadata } = thrown as {
-    readonly name?: unknown;
-    readonly $metadata?: { readonly httpStatusCode?: number };
-  };
-  return $metadata?.httpStatusCode === 412 || name === "NoSuchKey";
+  return httpStatusOf(thrown) === 412 || (thrown as Error).name === "NoSuchKey";
 }

@@ -9,22 +9,16 @@
 import { WeirError } from "../../lib/errors.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { replacedName } from "../paths.ts";
+import { replacedName, latin1Of, percentDecoded } from "../paths.ts";
 import type { UfsAttributes, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
-export const defaultDirectoryMode = 0o755;
 
 /**
  * Size of every object that represents a symbolic link. A listing finds links by sending HEAD
  * requests only for objects of this unusual size.
  */
 export const linkBytes = 1777;
-
-/** Appends a component to a directory key. "" is the root of the bucket. */
-export function keyBelow(directory: string, part: string): string {
-  return directory === "" ? part : `${directory}/${part}`;
-}
 
 /** Checks S3's key length limit. @throws WeirError `NameTooLong` beyond 1,024 bytes */
 export function requireKeyLength(key: string, operation: string): void {
@@ -35,7 +29,7 @@ export function requireKeyLength(key: string, operation: string): void {
 /** Returns the hidden key of an object's previous version, or undefined if it is too long. */
 export function replacedKey(key: string): string | undefined {
   const at = key.lastIndexOf("/") + 1;
-  const replaced = key.slice(0, at) + replacedName(nameOfText(key.slice(at)));
+  const replaced = key.slice(0, at) + replacedName(latin1Of(key.slice(at)));
   return Buffer.byteLength(replaced) > maxKeyBytes ? undefined : replaced;
 }
 
@@ -52,11 +46,6 @@ export function noteKey(root: string, key: string): string | undefined {
 /** Returns the prefix of the objects under a directory key; "" for the whole bucket. */
 export function below(key: string): string {
   return key === "" ? "" : `${key}/`;
-}
-
-/** Encodes text as UTF-8 in a latin1 string, one character per byte. */
-export function nameOfText(text: string): string {
-  return Buffer.from(text, "utf8").toString("latin1");
 }
 
 /** Decodes a key listed with `EncodingType: "url"`. Both `+` and `%20` stand for a space. */
@@ -128,7 +117,7 @@ function idOf(text: string | undefined): number | undefined {
 export function linkMetadata(target: string, operation: string): Record<string, string> {
   const encoded = encodeTarget(target);
   if (encoded.length > maxTargetBytes) {
-    throw new WeirError("NameTooLong", `${operation}: the target is too long to be kept in S3`);
+    throw new WeirError("NameTooLong", `${operation}: the target is too long for S3 metadata`);
   }
   return { "weir-symlink": encoded };
 }
@@ -140,9 +129,8 @@ export function linkContent(metadata: Readonly<Record<string, string>>): Buffer 
 
 /** Returns the link's target in latin1, or undefined if the object is not a link. */
 export function targetOf(metadata: Readonly<Record<string, string>>): string | undefined {
-  return metadata["weir-symlink"]?.replace(/%([0-9a-f]{2})/g, (_, hex: string) =>
-    String.fromCharCode(Number.parseInt(hex, 16)),
-  );
+  const encoded = metadata["weir-symlink"];
+  return encoded && percentDecoded(encoded);
 }
 
 export function timestampOf(date: Date | undefined): UfsTimestamp {

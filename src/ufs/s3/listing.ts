@@ -4,11 +4,13 @@
  */
 import pMap from "p-map";
 import { requestConcurrency } from "../retries.ts";
-import { directory, fileEntry, isHidden, type ListedObject, statOf, textOf } from "./responses.ts";
+import { fileEntry, type ListedObject, statOf } from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
-import { below, linkBytes, nameOfText, possiblyHidden } from "./keys.ts";
+import { below, linkBytes, possiblyHidden } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
-import type { ListOptions, UfsListEntry, UfsPage } from "../types.ts";
+import { type ListOptions, type UfsListEntry, type UfsPage, defaultDirectory } from "../types.ts";
+import { latin1Of, textOf } from "../paths.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 
 /** Listed objects and directories, by key component in latin1. */
 interface Parts {
@@ -68,19 +70,20 @@ async function partsBelow(
     const page = await bucket.list(range, operation, signal);
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
-      const part = nameOfText(object.key.slice(prefix.length));
+      const part = latin1Of(object.key.slice(prefix.length));
       // An empty object at the prefix itself is only the directory marker.
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
-      if (!isHidden(part)) objects.set(part, object);
+      if (!part.startsWith(temporaryPrefix)) objects.set(part, object);
     }
     for (const each of page.prefixes) {
-      const part = nameOfText(each.slice(prefix.length, -1));
+      const part = latin1Of(each.slice(prefix.length, -1));
       // The empty component sorts first, so it belongs only in the first page.
-      if (part === "" ? after === "" : part > after && !isHidden(part)) directories.add(part);
+      if (part === "" ? after === "" : part > after && !part.startsWith(temporaryPrefix))
+        directories.add(part);
     }
     last = page.token === undefined;
     token = page.token;
-    lastKey = nameOfText(page.lastKey.slice(prefix.length));
+    lastKey = latin1Of(page.lastKey.slice(prefix.length));
   }
   if (!sawAnything) return undefined;
   if (!last) {
@@ -105,7 +108,8 @@ function entriesOf(
     const isDirectory = directories.has(part);
     const text = textOf(part);
     const shown: { entry: UfsListEntry; object: ListedObject | undefined }[] = [];
-    if (isDirectory) shown.push({ entry: { name: nameOf(text), ...directory }, object: undefined });
+    if (isDirectory)
+      shown.push({ entry: { name: nameOf(text), ...defaultDirectory }, object: undefined });
     if (object !== undefined) {
       const name = isDirectory || part === "" ? objectNameOf(text) : nameOf(text);
       shown.push({ entry: fileEntry(name, object), object });

@@ -1,8 +1,8 @@
 /** Resolves UFS paths to S3 keys. */
 import { WeirError } from "../../lib/errors.ts";
-import { internalComponentsOf } from "../paths.ts";
+import { internalComponentsOf, joinPath } from "../paths.ts";
 import { type Bucket, pageLimit } from "./bucket.ts";
-import { below, keyBelow, requireKeyLength } from "./keys.ts";
+import { below, requireKeyLength } from "./keys.ts";
 import { digestOf, type ParsedName, parseName } from "./names.ts";
 
 export interface KeyLocation {
@@ -29,7 +29,7 @@ export async function locateKey(
     const parsed = parseName(name, operation);
     const part =
       parsed.kind === "part" ? parsed.part : await longPart(bucket, key, parsed, operation);
-    key = keyBelow(key, part);
+    key = joinPath(key, part);
     isObject = parsed.isObject;
   }
   requireKeyLength(key, operation);

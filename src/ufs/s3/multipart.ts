@@ -4,12 +4,13 @@
  * whose record has not been renewed for a day. Uploads by other programs are never touched.
  */
 import { createHash } from "node:crypto";
-import type { S3Client } from "@aws-sdk/client-s3";
+import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { isNoSuchObject } from "../errors.ts";
 import { below } from "./keys.ts";
 import type { ObjectProperties } from "./properties.ts";
 import type { Sdk } from "./middleware.ts";
+import type { Guard } from "./fence.ts";
 
 export interface Part {
   readonly Bucket: string;
@@ -82,6 +83,33 @@ export class MultipartUploads {
       if (await this.#abort(upload)) await forget();
       throw thrown;
     }
+  }
+
+  /** Copies a large object in parts on the server. Returns the ETag if the server reports one. */
+  copy(
+    target: Omit<Part, "UploadId">,
+    source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
+    options: { size: number; partBytes: number; properties: ObjectProperties; guard: Guard },
+  ): Promise<string | undefined> {
+    const { sdk, client } = this.#options;
+    const { size, partBytes, guard } = options;
+    return this.run(target, options, async (upload, onPart) => {
+      const parts: CompletedPart[] = [];
+      for (let offset = 0; offset < size; offset += partBytes) {
+        const CopySourceRange = `bytes=${offset}-${Math.min(offset + partBytes, size) - 1}`;
+        const PartNumber = parts.length + 1;
+        const { CopyPartResult } = await client.send(
+          new sdk.UploadPartCopyCommand({ ...upload, ...source, PartNumber, CopySourceRange }),
+        );
+        parts.push({ ETag: CopyPartResult?.ETag, PartNumber });
+        onPart();
+      }
+      const request = { ...upload, MultipartUpload: { Parts: parts } };
+      const { ETag } = await guard((condition) =>
+        client.send(new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+      );
+      return ETag;
+    });
   }
 
   /**

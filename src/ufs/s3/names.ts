@@ -18,17 +18,14 @@
  *    resolved by listing.
  * 2. `partOf` and `nameOf` are inverses for all unescaped names.
  */
-import { createHash } from "node:crypto";
 import { escapePrefix, isEscaped } from "../../lib/escaped-names.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { bytesPrefix, partOf } from "../../lib/s3-limits.ts";
+import { hashOf, latin1Of, percentDecoded, percentEncoded, validTextOf } from "../paths.ts";
 
 const maxNameBytes = 255;
 /** Number of bytes, after escaping, that an abbreviated name keeps of a long part. */
 const headBytes = 180;
-const digestLength = 32;
-
-const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** The key part that a file name denotes. Strings are Unicode, not latin1. */
 export type ParsedName =
@@ -49,9 +46,7 @@ export type ParsedName =
 /** Returns the file name of a directory, or of an object that collides with no directory. */
 export function nameOf(part: string): string {
   const bytes = latin1Of(part);
-  const kept = bytesOf(bytes);
-  if (kept !== undefined) return kept;
-  return isOrdinary(bytes) ? bytes : escaped(part, "");
+  return bytesOf(bytes) ?? (isOrdinary(bytes) ? bytes : escaped(part, ""));
 }
 
 /** Returns the file name of an object that collides with a directory or has an empty part. */
@@ -90,7 +85,7 @@ export function escapedSortKey(name: string): string {
 }
 
 export function digestOf(part: string): string {
-  return createHash("sha256").update(part, "utf8").digest("hex").slice(0, digestLength);
+  return hashOf(latin1Of(part));
 }
 
 function isOrdinary(bytes: string): boolean {
@@ -128,7 +123,7 @@ function headOf(part: string): string {
 
 /** Decodes an escaped part. Returns undefined if the encoding is invalid. */
 function unescaped(rest: string): string | undefined {
-  return /%(?!00|25|2E)/.test(rest) ? undefined : textOrUndefined(percentDecoded(rest));
+  return /%(?!00|25|2E)/.test(rest) ? undefined : validTextOf(percentDecoded(rest));
 }
 
 /** Decodes a `%B%` part to its original name. Returns undefined for any other part. */
@@ -137,29 +132,4 @@ function bytesOf(bytes: string): string | undefined {
   const name = percentDecoded(bytes.slice(bytesPrefix.length));
   const isName = name.length <= maxNameBytes && !/[/\0]/.test(name) && !isEscaped(name);
   return isName && latin1Of(partOf(name)) === bytes ? name : undefined;
-}
-
-function percentEncoded(bytes: string, which: RegExp): string {
-  return bytes.replace(
-    which,
-    (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`,
-  );
-}
-
-function percentDecoded(text: string): string {
-  return text.replace(/%([0-9A-F]{2})/g, (_, hex: string) =>
-    String.fromCharCode(Number.parseInt(hex, 16)),
-  );
-}
-
-function latin1Of(text: string): string {
-  return Buffer.from(text, "utf8").toString("latin1");
-}
-
-function textOrUndefined(latin1: string): string | undefined {
-  try {
-    return utf8.decode(Buffer.from(latin1, "latin1"));
-  } catch {
-    return undefined;
-  }
 }

@@ -1,6 +1,6 @@
 /** Validation of the S3 mount options that select credentials and say how objects are stored. */
 import type { ServerSideEncryption, StorageClass } from "@aws-sdk/client-s3";
-import { WeirError } from "../../lib/errors.ts";
+import { mountRefusal } from "../errors.ts";
 
 export interface BucketOptions {
   /** Send requests unsigned. */
@@ -26,8 +26,7 @@ export function bucketOptionsOf(
   uri: string,
   awsClasses?: readonly string[],
 ): BucketOptions {
-  const refuse = (reason: string) =>
-    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
+  const refuse = mountRefusal(uri);
   const flag = (name: string, fallback: boolean) => {
     const value = options[name] ?? String(fallback);
     if (value === "true" || value === "false") return value === "true";
@@ -56,7 +55,7 @@ function credentialsError(options: Readonly<Record<string, string>>): string | u
   if (sources.length > 1) return `${sources.join(" and ")} are given, expected only one of them`;
   if (profile === "") return "profile is empty, expected the name of a profile in ~/.aws";
   if (sessionToken !== undefined && accessKey === undefined) {
-    return "sessionToken is given alone, expected accessKey and secretKey with it";
+    return "sessionToken is set, expected accessKey and secretKey with it";
   }
   return anonymous === "true" && requesterPays === "true"
     ? "requesterPays=true needs an account to charge, expected credentials instead of anonymous=true"

@@ -13,10 +13,14 @@
  *    therefore identifies the copy by a token in its metadata, until the final note is written.
  */
 import { randomUUID } from "node:crypto";
-import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
-import { objectMatchesFingerprint, hiddenCopyMetadata, objectFingerprint } from "./responses.ts";
+import {
+  objectMatchesFingerprint,
+  hiddenCopyMetadata,
+  objectFingerprint,
+  type ObjectHead,
+} from "./responses.ts";
 import type { Bucket } from "./bucket.ts";
 import { noteKey } from "./keys.ts";
 import { encryptionOf } from "./properties.ts";
@@ -27,12 +31,6 @@ const [formerName, nowName] = ["weir-former", "weir-now"];
 const tokenName = "weir-copy-token";
 /** Maximum number of previous fingerprints per object. S3 limits metadata to 2 KiB. */
 const maxFormer = 24;
-
-/** An object's key and its HEAD response. */
-export interface ObjectHead {
-  readonly key: string;
-  readonly head: HeadObjectCommandOutput;
-}
 
 export async function previousFingerprints(
   bucket: Bucket,
@@ -136,27 +134,6 @@ export async function noteFormer(
   }
   requirePermit(control, operation);
   await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
-}
-
-/** Returns whether any object under a directory key has a note. */
-export async function hasNotesBelow(
-  bucket: Bucket,
-  key: string,
-  operation: string,
-): Promise<boolean> {
-  const at = noteKey(bucket.root, key);
-  return at !== undefined && (await bucket.hasBelow(at, operation));
-}
-
-/** Deletes the notes of a directory that no longer exists. */
-export async function dropNotesBelow(
-  bucket: Bucket,
-  key: string,
-  control: OperationControl,
-  operation: string,
-): Promise<void> {
-  const at = noteKey(bucket.root, key);
-  if (at !== undefined) await bucket.deleteBelow(at, control, operation);
 }
 
 /** Serializes up to `maxFormer` fingerprints. Keeps the oldest, which the masters may still use. */

@@ -21,6 +21,8 @@ import { httpStatusOf, isNoSuchObject, s3Error } from "../errors.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import { archiveClasses } from "./options.ts";
 import type { PortableProperties, Warn } from "../types.ts";
+import { percentEncoded, textOf } from "../paths.ts";
+import type { ObjectHead } from "./responses.ts";
 
 const headerFields = [
   "CacheControl",
@@ -116,11 +118,6 @@ function isPlain(key: string, properties: ObjectProperties): boolean {
   );
 }
 
-interface Described {
-  readonly key: string;
-  readonly head: HeadObjectCommandOutput;
-}
-
 export interface PropertiesOptions {
   readonly sdk: Sdk;
   readonly client: S3Client;
@@ -147,7 +144,7 @@ export class BucketProperties {
   }
 
   /** Returns all properties of an object, with up to two more requests. */
-  async of({ key, head }: Described, operation: string): Promise<ObjectProperties> {
+  async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
     const unlessDenied = (what: string) => (thrown: unknown) => {
@@ -188,7 +185,7 @@ export class BucketProperties {
   }
 
   /** Whether two objects have the same headers, user metadata, tags and grants. */
-  async areEqual(one: Described, other: Described, operation: string): Promise<boolean> {
+  async areEqual(one: ObjectHead, other: ObjectHead, operation: string): Promise<boolean> {
     const [a, b] = await Promise.all([this.of(one, operation), this.of(other, operation)]);
     return isDeepStrictEqual(toPortable(a), toPortable(b));
   }
@@ -199,7 +196,7 @@ export class BucketProperties {
    * that it replaces, or the type of its new name.
    */
   async afterRename(
-    source: Described,
+    source: ObjectHead,
     target: {
       readonly key: string;
       readonly head: HeadObjectCommandOutput | undefined;
@@ -289,20 +286,14 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
   for (const field of headerFields) {
     if (head[field] === undefined) continue;
     // Node cannot send non-ASCII bytes in Content-Disposition. Browsers decode percent escapes.
-    properties[field] = head[field].replace(
-      /[\x80-\xff]/g,
-      (byte) => `%${byte.charCodeAt(0).toString(16).toUpperCase()}`,
-    );
+    properties[field] = percentEncoded(head[field], /[\x80-\xff]/g);
   }
   // Do not carry over an archive storage class, because the new object would be unreadable.
   if (StorageClass !== undefined && !archiveClasses.includes(StorageClass)) {
     properties.StorageClass = StorageClass;
   }
   properties.Metadata = Object.fromEntries(
-    Object.entries(Metadata).map(([name, value]) => [
-      name,
-      Buffer.from(value, "latin1").toString(),
-    ]),
+    Object.entries(Metadata).map(([name, value]) => [name, textOf(value)]),
   );
   return properties;
 }

@@ -16,16 +16,10 @@ import {
   listedFingerprint,
   type ListedObject,
   objectFingerprint,
+  type ObjectHead,
 } from "./responses.ts";
 import { type Bucket, isCopy, pageLimit } from "./bucket.ts";
-import {
-  dropNotesBelow,
-  previousFingerprints,
-  hasNotesBelow,
-  retainHiddenCopy,
-  noteFormer,
-  type ObjectHead,
-} from "./previous-fingerprints.ts";
+import { previousFingerprints, retainHiddenCopy, noteFormer } from "./previous-fingerprints.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import type { Conditional, OperationControl, Move } from "../types.ts";
 
@@ -42,7 +36,7 @@ export async function renameObject(
   operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
-  const [head, present, kept] = await Promise.all([
+  const [head, present, retained] = await Promise.all([
     bucket.head(source, operation),
     bucket.head(target, operation),
     replaced === undefined ? undefined : bucket.head(replaced, operation),
@@ -51,10 +45,10 @@ export async function renameObject(
   requireExpected(control.expected, present && objectFingerprint(present), operation);
   const isRetained = async () =>
     aside !== undefined && (await bucket.head(aside, operation)) !== undefined;
-  const keptAt = replacedKey(target);
-  if (kept !== undefined && keptAt !== undefined) {
+  const retainedAt = replacedKey(target);
+  if (retained !== undefined && retainedAt !== undefined) {
     requirePermit(control, operation);
-    await bucket.copy(replaced!, keptAt, kept, operation);
+    await bucket.copy(replaced!, retainedAt, retained, operation);
     await bucket.delete(replaced!, operation);
   }
   if (head !== undefined) {
@@ -64,32 +58,24 @@ export async function renameObject(
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
       await retainHiddenCopy(bucket, { key: target, head: present }, aside, control, operation);
     }
-    const noted = await previousFingerprints(bucket, { key: source, head }, operation);
+    const original = { key: source, head };
+    const noted = await previousFingerprints(bucket, original, operation);
     let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
       !isCopy(present, head) ||
-      !(await bucket.properties.areEqual(
-        { key: source, head },
-        { key: target, head: present },
-        operation,
-      ))
+      !(await bucket.properties.areEqual(original, { key: target, head: present }, operation))
     ) {
       const properties = await bucket.properties.afterRename(
-        { key: source, head },
+        original,
         { key: target, head: present, properties: control.replacedProperties },
         operation,
       );
       requirePermit(control, operation);
       now = await bucket.copy(source, target, head, operation, properties, control);
     }
-    await noteFormer(
-      bucket,
-      target,
-      { former: [...noted, objectFingerprint(head)], now },
-      control,
-      operation,
-    );
+    const former = [...noted, objectFingerprint(head)];
+    await noteFormer(bucket, target, { former, now }, control, operation);
     await bucket.deleteUnchanged(source, objectFingerprint(head), control, operation);
     if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
   }
@@ -99,17 +85,18 @@ export async function renameObject(
 /** Moves all objects under a directory key. Returns false if there are none. */
 export async function renameBelow(
   bucket: Bucket,
-  way: RenameKeys,
+  renameKeys: RenameKeys,
   control: Conditional,
   operation: string,
 ): Promise<boolean> {
-  if (!(await bucket.hasBelow(way.source, operation))) return false;
-  const hasNotes = await hasNotesBelow(bucket, way.source, operation);
-  const move = new DirectoryRename(bucket, { ...way, hasNotes }, control, operation);
-  await move.pass({ takes: false });
-  do await move.pass({ takes: true });
-  while (await bucket.hasBelow(way.source, operation));
-  if (hasNotes) await dropNotesBelow(bucket, way.source, control, operation);
+  if (!(await bucket.hasBelow(renameKeys.source, operation))) return false;
+  const notes = noteKey(bucket.root, renameKeys.source);
+  const hasNotes = notes !== undefined && (await bucket.hasBelow(notes, operation));
+  const move = new DirectoryRename(bucket, { ...renameKeys, hasNotes }, control, operation);
+  await move.pass({ deletes: false });
+  do await move.pass({ deletes: true });
+  while (await bucket.hasBelow(renameKeys.source, operation));
+  if (hasNotes) await bucket.deleteBelow(notes, control, operation);
   return true;
 }
 
@@ -120,7 +107,7 @@ interface DirectoryRenameKeys extends RenameKeys {
 
 class DirectoryRename {
   readonly #bucket: Bucket;
-  readonly #way: DirectoryRenameKeys;
+  readonly #renameKeys: DirectoryRenameKeys;
   readonly #control: Conditional;
   readonly #operation: string;
   /** Source fingerprints, by key, of copied objects whose copy has a different fingerprint. */
@@ -128,17 +115,22 @@ class DirectoryRename {
   /** Fingerprints of the copies made by this attempt, by source key: these may be replaced. */
   readonly #copies = new Map<string, string | undefined>();
 
-  constructor(bucket: Bucket, way: DirectoryRenameKeys, control: Conditional, operation: string) {
+  constructor(
+    bucket: Bucket,
+    renameKeys: DirectoryRenameKeys,
+    control: Conditional,
+    operation: string,
+  ) {
     this.#bucket = bucket;
-    this.#way = way;
+    this.#renameKeys = renameKeys;
     this.#control = control;
     this.#operation = operation;
   }
 
-  /** Copies objects that the target lacks. With `takes`, deletes sources copied earlier. */
-  async pass({ takes }: { readonly takes: boolean }): Promise<void> {
+  /** Copies objects that the target lacks. With `deletes`, deletes sources copied earlier. */
+  async pass({ deletes }: { readonly deletes: boolean }): Promise<void> {
     const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
-    const { source, target } = this.#way;
+    const { source, target } = this.#renameKeys;
     let startAfter: string | undefined;
     for await (const page of bucket.pagesBelow(source, operation)) {
       requirePermit(control, operation);
@@ -149,16 +141,16 @@ class DirectoryRename {
         const { key, size, etag } = object;
         if (this.#changed.get(key) === listedFingerprint(object)) return true;
         // Empty objects, such as directory markers, may differ only in their metadata.
-        if (!takes || size === 0 || !isUsableEtag(etag)) return false;
+        if (!deletes || size === 0 || !isUsableEtag(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };
-      if (takes) await this.#deleteCopied(page.filter(isCopied));
+      if (deletes) await this.#deleteCopied(page.filter(isCopied));
       const others = page.filter((each) => !isCopied(each));
       await pMap(
         others,
         async ({ key }) => {
           const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-          await this.#move(key, { mayBeThere, takes });
+          await this.#move(key, { mayBeThere, deletes });
         },
         requestConcurrency,
       );
@@ -177,22 +169,14 @@ class DirectoryRename {
   /** Refuses to replace anything but a copy of the source. @throws WeirError `Conflict` */
   async #requireReplaceable(source: ObjectHead, target: ObjectHead): Promise<void> {
     if (this.#copies.get(source.key) === objectFingerprint(target.head)) return;
+    const read = ({ key, head }: ObjectHead) => this.#bucket.contentOf(key, head);
     const isSame =
       source.head.ContentLength === target.head.ContentLength &&
-      (await areSameBytes(this.#read(source), this.#read(target)));
+      (await areSameBytes(read(source), read(target)));
     if (!isSame) throw conflictError(this.#operation);
   }
 
-  async *#read({ key, head }: ObjectHead): AsyncIterable<Uint8Array> {
-    const range = {
-      offset: 0,
-      length: head.ContentLength ?? 0,
-      fingerprint: objectFingerprint(head),
-    };
-    if (range.length > 0) yield* (await this.#bucket.get(key, range))?.chunks ?? [];
-  }
-
-  async #move(key: string, { mayBeThere, takes }: { mayBeThere: boolean; takes: boolean }) {
+  async #move(key: string, { mayBeThere, deletes }: { mayBeThere: boolean; deletes: boolean }) {
     const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
     const target = this.#targetOf(key);
     const [head, present] = await Promise.all([
@@ -204,14 +188,14 @@ class DirectoryRename {
     const isPresent =
       present !== undefined &&
       isCopy(present, head) &&
-      (takes ||
+      (deletes ||
         (await bucket.properties.areEqual(
           { key, head },
           { key: target, head: present },
           operation,
         )));
     const print = objectFingerprint(head);
-    const noted = this.#way.hasNotes
+    const noted = this.#renameKeys.hasNotes
       ? await previousFingerprints(bucket, { key, head }, operation)
       : [];
     const note = (now: string | undefined) =>
@@ -219,7 +203,7 @@ class DirectoryRename {
     if (isPresent) {
       // An earlier attempt may have copied the object without recording its previous fingerprints.
       await note(print);
-      if (!takes) return;
+      if (!deletes) return;
       requirePermit(control, operation);
       await bucket.delete(key, operation, print);
       return;
@@ -245,6 +229,6 @@ class DirectoryRename {
   }
 
   #targetOf(key: string): string {
-    return this.#way.target + key.slice(this.#way.source.length);
+    return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
 }

@@ -2,14 +2,12 @@
 import type { HeadObjectCommandOutput, ListObjectsV2CommandOutput } from "@aws-sdk/client-s3";
 import {
   decodeListed,
-  defaultDirectoryMode,
   defaultFileMode,
   fromMetadata,
   targetOf,
   timestampOf,
   toMetadata,
 } from "./keys.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { UfsListEntry, UfsStat } from "../types.ts";
 
 export interface ListedObject {
@@ -17,6 +15,12 @@ export interface ListedObject {
   readonly size: number;
   readonly etag: string;
   readonly modified: Date | undefined;
+}
+
+/** An object's key and its HEAD response. */
+export interface ObjectHead {
+  readonly key: string;
+  readonly head: HeadObjectCommandOutput;
 }
 
 export interface ListedPage {
@@ -42,16 +46,6 @@ export function toPage(response: ListObjectsV2CommandOutput): ListedPage {
   const greatest = ends.sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b))).at(-1);
   const token = response.IsTruncated === true ? response.NextContinuationToken : undefined;
   return { keys, prefixes, lastKey: greatest ?? "", token };
-}
-
-/** Returns whether a key component is one of Weir's internal names, which listings hide. */
-export function isHidden(part: string): boolean {
-  return part.startsWith(temporaryPrefix);
-}
-
-/** Decodes the bytes of a latin1 name as UTF-8. */
-export function textOf(name: string): string {
-  return Buffer.from(name, "latin1").toString("utf8");
 }
 
 /** Normalizes an ETag by removing quotes and the weak prefix `W/`. */
@@ -160,30 +154,7 @@ export function statOf(head: HeadObjectCommandOutput, attributes = true): UfsSta
   };
 }
 
-export function fileEntry(
-  name: string,
-  object: Pick<ListedObject, "size" | "etag" | "modified">,
-): UfsListEntry {
-  return {
-    name,
-    kind: "file",
-    size: object.size,
-    mode: defaultFileMode,
-    uid: 0,
-    gid: 0,
-    mtime: timestampOf(object.modified),
-    fingerprint: listedFingerprint(object),
-    target: undefined,
-  };
+export function fileEntry(name: string, object: ListedObject): UfsListEntry {
+  const { etag: ETag, size: ContentLength, modified: LastModified } = object;
+  return { name, ...statOf({ ETag, ContentLength, LastModified, $metadata: {} }) };
 }
-
-export const directory: UfsStat = {
-  kind: "directory",
-  size: 0,
-  mode: defaultDirectoryMode,
-  uid: 0,
-  gid: 0,
-  mtime: { sec: 0, nsec: 0 },
-  fingerprint: "directory",
-  target: undefined,
-};

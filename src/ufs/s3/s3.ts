@@ -14,7 +14,14 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { markPassing } from "../../lib/passing-bytes.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { requireExpected } from "../conditions.ts";
-import { httpStatusOf, requirePermit, refuseIfAborted, s3Error } from "../errors.ts";
+import {
+  httpStatusOf,
+  requirePermit,
+  refuseIfAborted,
+  s3Error,
+  mountRefusal,
+  requireComplete,
+} from "../errors.ts";
 import {
   cannot,
   cannotRename,
@@ -26,7 +33,7 @@ import {
 } from "../paths.ts";
 import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
 import { requestConcurrency } from "../retries.ts";
-import { directory, objectFingerprint, statOf } from "./responses.ts";
+import { objectFingerprint, statOf } from "./responses.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { Bucket } from "./bucket.ts";
 import { clientOf } from "./client.ts";
@@ -54,24 +61,25 @@ import {
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { removeEmpty, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
-import type {
-  RetainOptions,
-  Conditional,
-  FileDeleteResult,
-  FileToRemove,
-  OperationControl,
-  LinkOptions,
-  ListOptions,
-  Move,
-  PortableProperties,
-  ReadOptions,
-  Removal,
-  UfsAttributes,
-  UfsPage,
-  UfsStat,
-  UnderFileSystem,
-  Warn,
-  WriteOptions,
+import {
+  type RetainOptions,
+  type Conditional,
+  type FileDeleteResult,
+  type FileToRemove,
+  type OperationControl,
+  type LinkOptions,
+  type ListOptions,
+  type Move,
+  type PortableProperties,
+  type ReadOptions,
+  type Removal,
+  type UfsAttributes,
+  type UfsPage,
+  type UfsStat,
+  type UnderFileSystem,
+  type Warn,
+  type WriteOptions,
+  defaultDirectory,
 } from "../types.ts";
 
 /** Maximum attempts to resume an interrupted download without receiving any data. */
@@ -86,33 +94,23 @@ export async function openS3(
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
   const sdk = await import("@aws-sdk/client-s3");
-  const max = maxHoleBytes(
-    options,
-    (reason) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`),
-  );
+  const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
   const s3Bucket = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
-  return new S3FileSystem(uri, s3Bucket, { root: prefix, maxHoleBytes: max });
+  return new S3FileSystem(uri, s3Bucket, max);
 }
 
 class S3FileSystem implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly = false;
   readonly #bucket: Bucket;
-  /** The key of the mount's root. */
-  readonly #root: string;
   readonly #maxHoleBytes: number;
 
-  constructor(
-    uri: string,
-    bucket: Bucket,
-    options: { readonly root: string; readonly maxHoleBytes: number },
-  ) {
+  constructor(uri: string, bucket: Bucket, holeLimit: number) {
     this.uri = uri;
     this.#bucket = bucket;
-    this.#root = options.root;
-    this.#maxHoleBytes = options.maxHoleBytes;
+    this.#maxHoleBytes = holeLimit;
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -136,14 +134,14 @@ class S3FileSystem implements UnderFileSystem {
     ]);
     // If a key is both an object and a prefix, the directory takes precedence.
     if (!hasBelow) return object;
-    if (key === "" || !this.#bucket.options.attributes) return directory;
+    if (key === "" || !this.#bucket.options.attributes) return defaultDirectory;
     const marker = await this.#describe(below(key), operation);
     const attributes = fromMetadata(marker?.Metadata ?? {});
     return {
-      ...directory,
-      mode: attributes.mode ?? directory.mode,
-      uid: attributes.uid ?? directory.uid,
-      gid: attributes.gid ?? directory.gid,
+      ...defaultDirectory,
+      mode: attributes.mode ?? defaultDirectory.mode,
+      uid: attributes.uid ?? defaultDirectory.uid,
+      gid: attributes.gid ?? defaultDirectory.gid,
       mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
     };
   }
@@ -172,10 +170,8 @@ class S3FileSystem implements UnderFileSystem {
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {
     const operation = cannot(this, "stat", path);
-    const properties = await this.#propertiesAt(
-      (await this.#locate(path, operation)).key,
-      operation,
-    );
+    const { key } = await this.#locate(path, operation);
+    const properties = await this.#propertiesAt(key, operation);
     return properties && toPortable(properties);
   }
 
@@ -202,7 +198,7 @@ class S3FileSystem implements UnderFileSystem {
     // A mount that ignores attributes preserves the stored mode and owner for other mounts.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
     // Short-lived staging objects use the default storage class: others bill a minimum duration.
-    const isStaging = isStagingPath(key.slice(below(this.#root).length));
+    const isStaging = isStagingPath(key.slice(below(this.#bucket.root).length));
     return {
       ...old,
       ContentType: old.ContentType ?? contentTypeOf(key),
@@ -246,12 +242,7 @@ class S3FileSystem implements UnderFileSystem {
           markPassing(chunk);
           yield chunk;
         }
-        if (length > 0) {
-          throw new WeirError(
-            "Unavailable",
-            `${operation}: the response ended ${length} bytes early`,
-          );
-        }
+        requireComplete(length, operation);
       } catch (thrown) {
         const error = s3Error(thrown, operation, signal);
         const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
@@ -292,7 +283,7 @@ class S3FileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const { key } = await this.#target(path, operation);
     await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
-    const { size, signal, permit, keeps, aside, expected } = options;
+    const { keeps } = options;
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
       const found = await findKnown(this.#bucket, key, keeps, operation);
@@ -300,19 +291,14 @@ class S3FileSystem implements UnderFileSystem {
         await retainHiddenCopy(this.#bucket, found, replaced, options, operation);
     }
     const properties = await this.#propertiesFor(key, options, operation);
-    return this.#bucket.put(
-      key,
-      source,
-      { size, properties, signal, permit, aside, expected },
-      operation,
-    );
+    return this.#bucket.put(key, source, { ...options, properties }, operation);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
     const operation = cannot(this, "delete the previous version of", path);
     const key = replacedKey((await this.#target(path, operation)).key);
-    const kept = await findKnown(this.#bucket, key, fingerprint, operation);
-    if (kept !== undefined) await this.#bucket.delete(kept.key, operation);
+    const retained = await findKnown(this.#bucket, key, fingerprint, operation);
+    if (retained !== undefined) await this.#bucket.delete(retained.key, operation);
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
@@ -339,12 +325,8 @@ class S3FileSystem implements UnderFileSystem {
       requestConcurrency,
     );
     const objects = found.filter((each) => "key" in each);
-    const results = await removeObjects(
-      this.#bucket,
-      objects,
-      control,
-      cannot(this, "delete files under", ""),
-    );
+    const operation = cannot(this, "delete files under", "");
+    const results = await removeObjects(this.#bucket, objects, control, operation);
     let index = 0;
     return found.map((each) =>
       each instanceof WeirError ? { aside: false, error: each } : results[index++]!,
@@ -473,6 +455,6 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   #locate(path: string, operation: string): Promise<KeyLocation> {
-    return locateKey(this.#bucket, this.#root, path, operation);
+    return locateKey(this.#bucket, this.#bucket.root, path, operation);
   }
 }

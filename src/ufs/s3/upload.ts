@@ -12,6 +12,7 @@ import type { Part, MultipartUploads } from "./multipart.ts";
 import type { ObjectProperties } from "./properties.ts";
 import type { WriteOptions } from "../types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
+import type { Sdk } from "./middleware.ts";
 
 export const smallestPartBytes = 16 * 1024 ** 2;
 /** S3's limit on parts per upload. */
@@ -29,7 +30,7 @@ const graceMs = 5000;
 const eachAttempt = { step: "deserialize" } as const;
 
 export interface Upload {
-  readonly sdk: typeof import("@aws-sdk/client-s3");
+  readonly sdk: Sdk;
   readonly client: S3Client;
   readonly bucket: string;
   readonly key: string;

@@ -29,6 +29,7 @@ import {
   putWhiteout,
   putProvenance,
 } from "./whiteouts.ts";
+import { ignoreCodes, isUnreachable } from "../errors.ts";
 
 export interface UnionLayer {
   /** Prefix of the layer's fingerprints. Never reused for another UFS in the same union. */
@@ -162,17 +163,13 @@ export class UnionLayers {
     const source = hidden.fingerprint;
     if (hidden.kind === "directory") return source;
     if (hidden.kind === "symlink" && hidden.target === visible.stat.target) return source;
+    const shown = unionFingerprint(visible.layer, visible.stat.fingerprint);
     const isDuplicate =
       hidden.kind === "file" &&
       visible.stat.kind === "file" &&
       hidden.size === visible.stat.size &&
       ((await this.isKnownAs(path, unionFingerprint(layer, source), visible.layer, visible.stat)) ||
-        (await this.isKnownAs(
-          path,
-          unionFingerprint(visible.layer, visible.stat.fingerprint),
-          layer,
-          hidden,
-        )) ||
+        (await this.isKnownAs(path, shown, layer, hidden)) ||
         (await areSameBytes(read(layer, hidden), read(visible.layer, visible.stat))));
     if (isDuplicate) return source;
     const excess = splitPath(path).name.length - maxStemBytes;
@@ -197,12 +194,8 @@ export class UnionLayers {
 
   /** Stats a path in one layer. Returns undefined if it is missing or invalid there. */
   async statIn(layer: UnionLayer, path: string): Promise<UfsStat | undefined> {
-    try {
-      return await withLayerName(layer, layer.ufs.stat(path));
-    } catch (thrown) {
-      if (hasCode(thrown, "InvalidArgument", "NameTooLong")) return undefined;
-      throw thrown;
-    }
+    const stat = withLayerName(layer, layer.ufs.stat(path));
+    return stat.catch(ignoreCodes("InvalidArgument", "NameTooLong"));
   }
 
   /** Returns the layers that have a matching entry at the path, or are unreachable. */
@@ -237,7 +230,11 @@ export class UnionLayers {
 
   /** Makes the write layer's entry visible, adding a whiteout if necessary. */
   async show(path: string, control: OperationControl): Promise<void> {
-    if (this.all[0] === this.write) return;
+    if (this.all[0] !== this.write) await this.hideOthers(path, control);
+  }
+
+  /** Adds a whiteout if a layer other than the write layer has the path. */
+  async hideOthers(path: string, control: OperationControl): Promise<void> {
     if ((await this.having(this.others, path)).length > 0) await this.addWhiteout(path, control);
   }
 
@@ -273,14 +270,11 @@ export class UnionLayers {
     if (existing !== undefined) {
       throw new WeirError(
         "NotDirectory",
-        `${operation}: layer "${layer.name}" has a ${existing.kind} there, hidden by a directory of another one`,
+        `${operation}: layer "${layer.name}" has a ${existing.kind} there, hidden by a directory in another layer`,
       );
     }
     await this.makeParents(parent, control, layer);
-    const above = await this.find(parent, operation).catch((thrown: unknown) => {
-      if (isUnreachable(thrown)) return undefined;
-      throw thrown;
-    });
+    const above = await this.find(parent, operation).catch(ignoreUnreachable);
     const { mode, uid, gid } = above?.stat ?? {};
     const attributes = above?.stat.kind === "directory" ? { mode, uid, gid } : undefined;
     await ufs.mkdir(parent, attributes, control);
@@ -342,14 +336,9 @@ export class UnionLayers {
     path: string,
     { found }: WriteTarget,
   ): Promise<PortableProperties | undefined> {
-    try {
-      if (found?.stat.kind !== "file" || found.layer === this.write) return undefined;
-      return await propertiesIn(found.layer, path);
-    } catch (thrown) {
-      // An unreachable layer must not fail the write, so continue without its properties.
-      if (isUnreachable(thrown)) return undefined;
-      throw thrown;
-    }
+    if (found?.stat.kind !== "file" || found.layer === this.write) return undefined;
+    // An unreachable layer must not fail the write, so continue without its properties.
+    return propertiesIn(found.layer, path).catch(ignoreUnreachable);
   }
 
   /** Copies a file into the write layer and makes that copy visible. */
@@ -377,10 +366,7 @@ export class UnionLayers {
     if ((await previousFingerprints(layer.ufs, path, now)).length > 0) return;
     for (const source of this.all) {
       if (source === layer) continue;
-      const original = await this.statIn(source, path).catch((thrown: unknown) => {
-        if (isUnreachable(thrown)) return undefined;
-        throw thrown;
-      });
+      const original = await this.statIn(source, path).catch(ignoreUnreachable);
       if (original?.kind !== "file" || !hasSameSizeAndMtime(original, stat)) continue;
       const { fingerprint } = original;
       const isSame = await areSameBytes(
@@ -395,18 +381,18 @@ export class UnionLayers {
     }
   }
 
-  /** Returns whether a layer's file is the version `wanted`, or a copy of it. */
+  /** Returns whether a layer's file is `version`, or a copy of it. */
   async isKnownAs(
     path: string,
-    wanted: string,
+    version: string,
     layer: UnionLayer,
     stat: UfsStat,
   ): Promise<boolean> {
     const now = stat.fingerprint;
-    const { layer: name, own: known } = parseUnionFingerprint(wanted);
+    const { layer: name, own: known } = parseUnionFingerprint(version);
     if (name === layer.name && (await isSameUfsVersion(layer.ufs, path, { known, now })))
       return true;
-    return await isCopyOf(layer.ufs, path, { former: wanted, now });
+    return await isCopyOf(layer.ufs, path, { former: version, now });
   }
 
   /** Translates a union fingerprint to that of the same content in the write layer, if known. */
@@ -415,31 +401,31 @@ export class UnionLayers {
     return layer === this.write.name ? own : await fingerprintOfCopy(this.write.ufs, path, known);
   }
 
-  /** Locates the version `wanted`, or by default the visible one. @throws WeirError `NotFound` */
+  /** Locates `version`, or by default the visible one. @throws WeirError `NotFound` */
   async sourceOf(
     path: string,
-    wanted: string | undefined,
+    version: string | undefined,
     operation: string,
   ): Promise<{ layer: UnionLayer; fingerprint: string | undefined }> {
-    if (wanted === undefined) {
+    if (version === undefined) {
       const found = await this.find(path, operation);
       if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
       return { layer: found.layer, fingerprint: found.stat.fingerprint };
     }
-    const { layer: name, own } = parseUnionFingerprint(wanted);
+    const { layer: name, own } = parseUnionFingerprint(version);
     const layer = this.all.find((each) => each.name === name);
     const existing = layer && (await this.statIn(layer, path));
     if (layer !== undefined && existing !== undefined) {
       // Only the layer itself can verify a retained unlinked file.
-      const isIts = isSameContent(existing.fingerprint, own) || isUnlinkedPath(path);
-      if (isIts) return { layer, fingerprint: own };
+      const isSame = isSameContent(existing.fingerprint, own) || isUnlinkedPath(path);
+      if (isSame) return { layer, fingerprint: own };
     }
     for (const other of this.all) {
       const stat = await this.statIn(other, path).catch(() => undefined);
       if (stat === undefined) continue;
       // An unlinked path belongs to a single file, which may have moved between layers.
       if (isUnlinkedPath(path)) return { layer: other, fingerprint: undefined };
-      if (await isCopyOf(other.ufs, path, { former: wanted, now: stat.fingerprint })) {
+      if (await isCopyOf(other.ufs, path, { former: version, now: stat.fingerprint })) {
         return { layer: other, fingerprint: stat.fingerprint };
       }
     }
@@ -447,7 +433,7 @@ export class UnionLayers {
     if (layer !== undefined && existing !== undefined) return { layer, fingerprint: own };
     const copy = isUnlinkedPath(path)
       ? undefined
-      : await fingerprintOfCopy(this.write.ufs, path, wanted);
+      : await fingerprintOfCopy(this.write.ufs, path, version);
     if (copy !== undefined && (await isRetained(this.write.ufs, path, copy))) {
       return { layer: this.write, fingerprint: copy };
     }
@@ -482,11 +468,8 @@ export function requireVisibleVersion(
   found: VisibleEntry | undefined,
   operation: string,
 ): void {
-  requireExpected(
-    expected,
-    found && unionFingerprint(found.layer, found.stat.fingerprint),
-    operation,
-  );
+  const actual = found && unionFingerprint(found.layer, found.stat.fingerprint);
+  requireExpected(expected, actual, operation);
 }
 
 function isResultOf({ size, mtime, target }: Incoming, stat: UfsStat): boolean {
@@ -549,6 +532,6 @@ async function isRetained(
   }
 }
 
-function isUnreachable(thrown: unknown): boolean {
-  return hasCode(thrown, "Unavailable", "DeadlineExceeded");
+function ignoreUnreachable(thrown: unknown): undefined {
+  if (!isUnreachable(thrown)) throw thrown;
 }

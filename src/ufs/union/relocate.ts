@@ -78,16 +78,12 @@ export async function relocate(
   }
   if (!keep) await remove(source, path, stat, control);
   const after = await layers.find(path, operation);
-  const isIt =
+  const original = unionFingerprint(source, stat.fingerprint);
+  const isVisible =
     after !== undefined &&
-    (stat.kind !== "file" ||
-      (await layers.isKnownAs(
-        path,
-        unionFingerprint(source, stat.fingerprint),
-        after.layer,
-        after.stat,
-      )));
-  if (!isIt) throw new WeirError("Stale", `${operation}: it was removed or replaced meanwhile`);
+    (stat.kind !== "file" || (await layers.isKnownAs(path, original, after.layer, after.stat)));
+  if (!isVisible)
+    throw new WeirError("Stale", `${operation}: it was removed or replaced meanwhile`);
   return unionFingerprint(after.layer, after.stat.fingerprint);
 }
 

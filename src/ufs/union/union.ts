@@ -11,7 +11,7 @@
  * 3. Lookups and listings fail while a layer that might contribute is unreachable.
  * 4. A write needs only the write layer. An unreachable layer is assumed to have the name.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
 import {
@@ -20,6 +20,7 @@ import {
   requireBelowRoot,
   requireTargetOutsideSource,
   quoteUfsPath,
+  joinPath,
 } from "../paths.ts";
 import type {
   Conditional,
@@ -60,14 +61,7 @@ import {
   putProvenance,
 } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
-
-/** The entries that each layer has at a path. */
-export interface LayerLocations {
-  /** The layer of the visible entry, or undefined if the path does not exist. */
-  readonly shown: string | undefined;
-  /** All layers with an entry at the path, visible or not, in priority order. */
-  readonly layers: readonly { readonly name: string; readonly stat: UfsStat }[];
-}
+import { ignoreCodes } from "../errors.ts";
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
@@ -109,7 +103,7 @@ export class UnionFileSystem implements UnderFileSystem {
       const entries = await Promise.all(
         names.map(async ({ name, shown }) => {
           const isSure = isMasked(name) !== undefined || isInLayer(write, shown);
-          const isShown = isSure || !(await this.#layers.hasWhiteout(joined(path, name)));
+          const isShown = isSure || !(await this.#layers.hasWhiteout(joinPath(path, name)));
           return (isShown ? shown : undefined) ?? (await this.#entryOf(path, name, operation));
         }),
       );
@@ -121,7 +115,7 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   async #entryOf(directory: string, name: string, operation: string) {
-    const found = await this.#layers.find(joined(directory, name), operation);
+    const found = await this.#layers.find(joinPath(directory, name), operation);
     return found && { name, ...inUnion(found.layer, found.stat) };
   }
 
@@ -171,12 +165,10 @@ export class UnionFileSystem implements UnderFileSystem {
       options.keeps && (await this.#layers.fingerprintInWriteLayer(path, options.keeps));
     // The write layer cannot detect changes in other layers, so check the precondition again after
     // reading the source. Skip this if a layer is unreachable, to avoid another timeout.
-    const check = async () =>
-      requireVisibleVersion(
-        options.expected,
-        (await this.#layers.findToReplace(path, operation)).found,
-        operation,
-      );
+    const check = async () => {
+      const { found } = await this.#layers.findToReplace(path, operation);
+      requireVisibleVersion(options.expected, found, operation);
+    };
     const checked =
       target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
@@ -241,10 +233,7 @@ export class UnionFileSystem implements UnderFileSystem {
     // An earlier attempt did the rename. Repeat it to get its result, then finish the cleanup.
     const moved = await this.#layers.write.ufs
       .rename(from, to, options)
-      .catch((thrown: unknown) => {
-        if (hasCode(thrown, "NotFound")) return undefined;
-        throw thrown;
-      });
+      .catch(ignoreCodes("NotFound"));
     if (moved === undefined) return { aside: false };
     await this.#endMove(from, to, options);
     return moved;
@@ -316,18 +305,6 @@ export class UnionFileSystem implements UnderFileSystem {
     await Promise.all(this.#layers.all.map(({ ufs }) => ufs.close()));
   }
 
-  /** Returns each layer's entry at a path. @throws WeirError if a layer is unreachable */
-  async whereIs(path: string): Promise<LayerLocations> {
-    const found = await this.#layers.find(path, cannot(this, "locate", path));
-    const { all } = this.#layers;
-    const stats = await Promise.all(all.map((layer) => this.#layers.statIn(layer, path)));
-    const layers = all.flatMap(({ name }, place) => {
-      const stat = stats[place];
-      return stat === undefined ? [] : [{ name, stat }];
-    });
-    return { shown: found?.layer.name, layers };
-  }
-
   /** Returns the current fingerprint of version `known`, or undefined if it is not visible. */
   async currentFingerprintOf(path: string, known: string): Promise<string | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
@@ -372,13 +349,10 @@ export class UnionFileSystem implements UnderFileSystem {
       await this.#deleteMasked(path, options);
       return { aside: await this.#isRetained(aside?.path) };
     }
-    if (fingerprint !== undefined)
+    if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
-    if (
-      fingerprint !== undefined &&
-      !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat))
-    ) {
-      return { aside: false, isChanged: true };
+      const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
+      if (!isKnown) return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // Open handles need a hidden copy, which a read-only layer cannot store. Copy it up first.
@@ -443,8 +417,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const { entries } = await this.list(path, { limit: 1 });
     if (entries.length > 0) return;
-    if ((await layers.having(layers.others, path)).length > 0)
-      await layers.addWhiteout(path, control);
+    await layers.hideOthers(path, control);
     for (const { ufs } of [...layers.all].reverse()) {
       if (ufs.readOnly) continue;
       if (ufs === layers.write.ufs) await dropMarksIn(ufs, path, control);
@@ -469,8 +442,7 @@ export class UnionFileSystem implements UnderFileSystem {
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
-    if ((await layers.having(layers.others, from)).length > 0)
-      await layers.addWhiteout(from, control);
+    await layers.hideOthers(from, control);
     if (isWriteLayers) await layers.repairProvenance(from, write, found.stat, control);
     const former = await previousFingerprints(write.ufs, from, own);
     if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
@@ -510,7 +482,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const { ufs } = layers.write;
     // Entries of other layers must never appear under the target.
-    if ((await layers.having(layers.others, to)).length > 0) await layers.addWhiteout(to, control);
+    await layers.hideOthers(to, control);
     if ((await ufs.stat(to)) === undefined) return true;
     if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;
     await dropMarksIn(ufs, to, control);
@@ -527,13 +499,9 @@ export class UnionFileSystem implements UnderFileSystem {
   ): Promise<void> {
     const layers = this.#layers;
     const control = controlOf(options);
-    await copyUpTree(
-      { union: this, layers, control, operation: cannotRename(this, from, to) },
-      from,
-      found,
-    );
-    if ((await layers.having(layers.others, from)).length > 0)
-      await layers.addWhiteout(from, control);
+    const operation = cannotRename(this, from, to);
+    await copyUpTree({ union: this, layers, control, operation }, from, found);
+    await layers.hideOthers(from, control);
     if (await this.#clearTarget(to, control)) {
       await layers.write.ufs.rename(from, to, {
         of: "directory",
@@ -580,10 +548,6 @@ async function* followedBy(
 ): AsyncIterable<Uint8Array> {
   yield* source;
   await check();
-}
-
-function joined(directory: string, name: string): string {
-  return directory === "" ? name : `${directory}/${name}`;
 }
 
 function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {

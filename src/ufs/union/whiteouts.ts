@@ -8,12 +8,14 @@
  *
  * HASH is the hash of the entry's name, which keeps markers within the name length limit.
  */
-import { createHash } from "node:crypto";
 import { hasCode } from "../../lib/errors.ts";
 import { markPrefix } from "../../lib/reserved-names.ts";
 import { contentPart, secondsOf } from "../local/stat.ts";
-import { splitPath } from "../paths.ts";
+import { splitPath, hashOf, joinPath } from "../paths.ts";
 import type { OperationControl, UfsAttributes, UfsStat, UnderFileSystem } from "../types.ts";
+import { Readable } from "node:stream";
+import { json } from "node:stream/consumers";
+import { ignoreCodes } from "../errors.ts";
 
 const whiteoutPrefix = `${markPrefix}mask-`;
 const provenancePrefix = `${markPrefix}from-`;
@@ -25,18 +27,11 @@ const maxMarkBytes = 16_384;
 
 function markPath(prefix: string, path: string): string {
   const { parent, name } = splitPath(path);
-  const mark = prefix + hashOf(name);
-  return parent === "" ? mark : `${parent}/${mark}`;
-}
-
-function hashOf(name: string): string {
-  return createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
+  return joinPath(parent, prefix + hashOf(name));
 }
 
 /** Ignores `NameTooLong`: a marker whose key is too long for its layer cannot exist. */
-function ifTooLong(thrown: unknown): undefined {
-  if (!hasCode(thrown, "NameTooLong")) throw thrown;
-}
+const ifTooLong = ignoreCodes("NameTooLong");
 
 export async function hasWhiteout(ufs: UnderFileSystem, path: string): Promise<boolean> {
   return (await ufs.stat(markPath(whiteoutPrefix, path)).catch(ifTooLong)) !== undefined;
@@ -201,12 +196,10 @@ export async function dropProvenance(
 }
 
 async function provenanceOf(ufs: UnderFileSystem, path: string): Promise<Provenance | undefined> {
-  const parts: Uint8Array[] = [];
   try {
     const range = { offset: 0, length: maxMarkBytes };
-    for await (const part of ufs.read(markPath(provenancePrefix, path), range)) parts.push(part);
-    const value = JSON.parse(Buffer.concat(parts).toString()) as Partial<Provenance>;
-    const { former, now, next } = value;
+    const value = await json(ufs.read(markPath(provenancePrefix, path), range));
+    const { former, now, next } = value as Partial<Provenance>;
     return Array.isArray(former) && typeof now === "string" ? { former, now, next } : undefined;
   } catch (thrown) {
     if (hasCode(thrown, "NotFound", "NotDirectory", "NameTooLong") || thrown instanceof SyntaxError)
@@ -221,9 +214,7 @@ async function putMark(
   content: Buffer,
   control: OperationControl,
 ): Promise<void> {
-  async function* source(): AsyncIterable<Uint8Array> {
-    yield await Promise.resolve(content);
-  }
+  const source = Readable.from([content]);
   // The caller's precondition applies to the file, not to its markers.
-  await ufs.write(path, source(), { size: content.length, ...control, expected: undefined });
+  await ufs.write(path, source, { size: content.length, ...control, expected: undefined });
 }

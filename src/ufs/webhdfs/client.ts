@@ -13,6 +13,7 @@ import {
   redirectOf,
 } from "../http/client.ts";
 import { escapedName } from "../http/names.ts";
+import { latin1Of } from "../paths.ts";
 
 export interface FileStatus {
   /** The entry's name in a listing; "" for the requested path itself. */
@@ -119,11 +120,8 @@ export class WebHdfs {
     signal?: AbortSignal,
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
-    const response = await requireSuccess(
-      await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation),
-      operation,
-    );
-    discard(response);
+    const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
+    discard(await requireSuccess(response, operation));
     const datanode = redirectOf(response, url);
     if (datanode === undefined) {
       throw new WeirError(
@@ -144,26 +142,23 @@ export class WebHdfs {
   async rename(path: string, destination: string, operation: string): Promise<void> {
     const query = { op: "RENAME", destination, renameoptions: "OVERWRITE" };
     const url = this.#urlOf(path, query);
-    const response = await requireSuccess(
-      await this.#http.send({ method: "PUT", url }, operation),
-      operation,
-    );
-    if ((await jsonOf(response, operation))?.["boolean"] !== false) return;
+    const tryRename = async () => {
+      const response = await this.#http.send({ method: "PUT", url }, operation);
+      await requireSuccess(response, operation);
+      return (await jsonOf(response, operation))?.["boolean"] !== false;
+    };
+    if (await tryRename()) return;
     // Some gateways ignore OVERWRITE, so delete the target and try again.
-    await this.remove(destination, false, operation);
-    const second = await requireSuccess(
-      await this.#http.send({ method: "PUT", url }, operation),
-      operation,
-    );
-    if ((await jsonOf(second, operation))?.["boolean"] !== false) return;
+    await this.remove(destination, operation);
+    if (await tryRename()) return;
     throw new WeirError("Busy", `${operation}: the namenode did not rename it`, {
       outcome: "unknown",
     });
   }
 
-  /** Deletes a path if it exists. @throws WeirError `NotEmpty`, unless `recursive` is set */
-  async remove(path: string, recursive: boolean, operation: string): Promise<void> {
-    await this.#call("DELETE", path, { op: "DELETE", recursive: String(recursive) }, operation);
+  /** Deletes a path if it exists. @throws WeirError `NotEmpty` */
+  async remove(path: string, operation: string): Promise<void> {
+    await this.#call("DELETE", path, { op: "DELETE", recursive: "false" }, operation);
   }
 
   async change(
@@ -182,14 +177,12 @@ export class WebHdfs {
     signal?: AbortSignal,
   ): Promise<Record<string, unknown> | undefined> {
     const request = { method, url: this.#urlOf(path, query), signal };
-    return jsonOf(
-      await requireSuccess(await this.#http.sendWithRetries(request, operation), operation),
-      operation,
-    );
+    const response = await this.#http.sendWithRetries(request, operation);
+    return jsonOf(await requireSuccess(response, operation), operation);
   }
 
   #urlOf(path: string, query: Query): URL {
-    const names = Buffer.from(path, "utf8").toString("latin1").split("/").map(escapedName);
+    const names = latin1Of(path).split("/").map(escapedName);
     const url = new URL(`${this.#origin}/webhdfs/v1${names.join("/") || "/"}`);
     for (const [key, value] of Object.entries({ ...query, ...this.#caller })) {
       if (value !== undefined) url.searchParams.set(key, String(value));
@@ -205,7 +198,7 @@ async function requireSuccess(response: HttpResponse, operation: string): Promis
   const refusal = await jsonOf(response, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
   const code = codeOfException[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
-  const detail = message?.split("\n")[0] ?? `the server returned ${String(status)}`;
+  const detail = message?.split("\n")[0] ?? `the server returned ${status}`;
   const hint =
     status === 401 || exception === "InvalidToken"
       ? '; check the mount options "user" and "delegation"'

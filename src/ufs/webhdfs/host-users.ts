@@ -1,5 +1,6 @@
 /** Maps HDFS user and group names to this host's numeric ids. Numeric names map to themselves. */
 import { readFile } from "node:fs/promises";
+import { type Users, usersOf } from "../../lib/os/user-files.ts";
 
 const nobody = 65_534;
 
@@ -7,9 +8,9 @@ export class HostUsers {
   readonly #users: ReadonlyMap<string, number>;
   readonly #groups: ReadonlyMap<string, number>;
 
-  private constructor(users: string, groups: string) {
-    this.#users = idsIn(users);
-    this.#groups = idsIn(groups);
+  private constructor({ uidOfName, gidOfName }: Users) {
+    this.#users = uidOfName;
+    this.#groups = gidOfName;
   }
 
   /** Reads passwd(5) and group(5) files. A missing file counts as empty. */
@@ -17,7 +18,7 @@ export class HostUsers {
     const [users, groups] = await Promise.all(
       [passwd, group].map((path) => readFile(path, "utf8").catch(() => "")),
     );
-    return new HostUsers(users!, groups!);
+    return new HostUsers(usersOf({ passwd: users!, group: groups! }));
   }
 
   /** Returns the user's id, or that of `nobody` for an unknown name. */
@@ -38,18 +39,11 @@ export class HostUsers {
   }
 }
 
-function idsIn(table: string): Map<string, number> {
-  const lines = table.split("\n").map((line) => line.split(":"));
-  return new Map(
-    lines.flatMap(([name = "", , id = ""]) => (/^\d+$/.test(id) ? [[name, Number(id)]] : [])),
-  );
-}
-
 function idOf(ids: ReadonlyMap<string, number>, name: string): number {
   return ids.get(name) ?? (/^\d{1,10}$/.test(name) ? Number(name) : nobody);
 }
 
-function nameOf(ids: ReadonlyMap<string, number>, wanted: number): string {
-  for (const [name, id] of ids) if (id === wanted) return name;
-  return String(wanted);
+function nameOf(ids: ReadonlyMap<string, number>, target: number): string {
+  for (const [name, id] of ids) if (id === target) return name;
+  return String(target);
 }

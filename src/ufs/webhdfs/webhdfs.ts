@@ -12,11 +12,18 @@
 import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { userInfo } from "node:os";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { requireExpected } from "../conditions.ts";
-import { connectionError, requirePermit, refuseIfAborted } from "../errors.ts";
+import {
+  connectionError,
+  requirePermit,
+  refuseIfAborted,
+  ignoreCodes,
+  mountRefusal,
+  requireComplete,
+} from "../errors.ts";
 import { deleteEach } from "../batch-delete.ts";
 import { HostUsers } from "./host-users.ts";
 import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
@@ -33,6 +40,8 @@ import {
   replacedName,
   quoteUfsPath,
   splitPath,
+  latin1Of,
+  textOf,
 } from "../paths.ts";
 import type {
   Conditional,
@@ -65,8 +74,7 @@ export async function openWebHdfs(
   { options, readOnly }: { options: Readonly<Record<string, string>>; readOnly: boolean },
 ): Promise<UnderFileSystem> {
   const { user, delegation, caFile } = options;
-  const refuse = (reason: string) =>
-    new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
+  const refuse = mountRefusal(uri);
   if (user !== undefined && delegation !== undefined) {
     throw refuse(
       "both user and delegation are set, expected only one: the token identifies the user",
@@ -121,12 +129,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     const entries: UfsListEntry[] = [];
     for (let from = after; ; onProgress?.()) {
-      const text = Buffer.from(from, "latin1").toString("utf8");
-      const { statuses, left } = await this.#hdfs.list(place, text, operation, signal);
+      const { statuses, left } = await this.#hdfs.list(place, textOf(from), operation, signal);
       for (const [index, status] of statuses.entries()) {
         // Listing a file returns the file itself, with an empty name.
         if (status.pathSuffix === "") throw missing();
-        from = Buffer.from(status.pathSuffix, "utf8").toString("latin1");
+        from = latin1Of(status.pathSuffix);
         if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, operation);
         else entries.push({ name: nameOf(status.pathSuffix), ...this.#statOf(status) });
         const isLast = left === 0 && index === statuses.length - 1;
@@ -166,12 +173,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
           length -= piece.length;
           yield piece;
         }
-        if (length > 0) {
-          throw new WeirError(
-            "Unavailable",
-            `${operation}: the datanode's response ended ${length} bytes early`,
-          );
-        }
+        requireComplete(length, operation);
       } catch (thrown) {
         const error = connectionError(thrown, operation, signal);
         failures = received > 0 ? 1 : failures + 1;
@@ -205,7 +207,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       await this.#hdfs.rename(hidden, place, operation);
       return fingerprintOf(written);
     } catch (thrown) {
-      await this.#hdfs.remove(hidden, false, operation).catch(() => undefined);
+      await this.#hdfs.remove(hidden, operation).catch(() => undefined);
       throw connectionError(thrown, operation, signal);
     }
   }
@@ -215,7 +217,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const replaced = replacedPath(this.#targetOf(path, operation));
     const retained = await this.#hdfs.status(replaced, operation);
     if (retained !== undefined && fingerprintOf(retained) === fingerprint) {
-      await this.#hdfs.remove(replaced, false, operation);
+      await this.#hdfs.remove(replaced, operation);
     }
   }
 
@@ -236,8 +238,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
       options.fingerprint !== undefined && options.fingerprint !== fingerprintIfAny(present);
     if (present !== undefined && !isDirectory && !isOther) {
       requirePermit(options, operation);
-      await this.#hdfs.remove(replacedPath(place), false, operation);
-      if (options.aside === undefined) await this.#hdfs.remove(place, false, operation);
+      await this.#hdfs.remove(replacedPath(place), operation);
+      if (options.aside === undefined) await this.#hdfs.remove(place, operation);
       else await this.#putAside(place, options.aside.path, options, operation);
     }
     const end = await this.#asideOf(options.aside?.path, operation);
@@ -280,9 +282,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       // Move the retained previous version first: a retry after the rename would miss it.
       await this.#hdfs
         .rename(replacedPath(source), replacedPath(target), operation)
-        .catch((thrown: unknown) => {
-          if (!hasCode(thrown, "NotFound")) throw thrown;
-        });
+        .catch(ignoreCodes("NotFound"));
     }
     requirePermit(options, operation);
     await this.#hdfs.rename(source, target, operation);
@@ -322,11 +322,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const operation = cannot(this, "change attributes of", path);
     const place = this.#hdfsPathOf(path, operation);
     if (control.expected !== undefined) {
-      requireExpected(
-        control.expected,
-        fingerprintIfAny(await this.#hdfs.status(place, operation)),
-        operation,
-      );
+      const present = await this.#hdfs.status(place, operation);
+      requireExpected(control.expected, fingerprintIfAny(present), operation);
     }
     requirePermit(control, operation);
     return fingerprintIfAny(await this.#change(place, attributes, operation));
@@ -336,7 +333,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const operation = `Cannot write to ${this.uri}`;
     const probe = `${parentOf(this.#targetOf("probe", operation))}/${writePrefix}${randomUUID()}`;
     await this.#hdfs.create(probe, Readable.from([]), 0, operation, undefined);
-    await this.#hdfs.remove(probe, false, operation);
+    await this.#hdfs.remove(probe, operation);
   }
 
   close(): Promise<void> {
@@ -358,10 +355,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
         : this.#users.groupOf(gid);
     if (owner !== undefined || group !== undefined) {
       const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
-      await change.catch((thrown: unknown) => {
-        // Only the HDFS superuser can change owners, and the data matters more than its owner.
-        if (!hasCode(thrown, "PermissionDenied")) throw thrown;
-      });
+      // Only the HDFS superuser can change owners, and the data matters more than its owner.
+      await change.catch(ignoreCodes("PermissionDenied"));
     }
     if (mode !== undefined) {
       const permission = (mode & 0o1777).toString(8);
@@ -380,23 +375,23 @@ class WebHdfsFileSystem implements UnderFileSystem {
     throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
   }
 
-  /** Locates the file, or its previous version if only that has the fingerprint `wanted`. */
+  /** Locates the file, or its previous version if only that has the fingerprint `expected`. */
   async #versionOf(
     path: string,
-    wanted: string | undefined,
+    expected: string | undefined,
     operation: string,
   ): Promise<{ readonly place: string; readonly status: FileStatus }> {
     const place = this.#hdfsPathOf(path, operation);
     const status = await this.#hdfs.status(place, operation);
     if (status?.type === "DIRECTORY")
       throw new WeirError("IsDirectory", `${operation}: it is a directory`);
-    if (status !== undefined && (wanted === undefined || fingerprintOf(status) === wanted)) {
+    if (status !== undefined && (expected === undefined || fingerprintOf(status) === expected)) {
       return { place, status };
     }
-    if (wanted !== undefined) {
+    if (expected !== undefined) {
       const replaced = replacedPath(place);
       const retained = await this.#hdfs.status(replaced, operation);
-      if (retained !== undefined && fingerprintOf(retained) === wanted)
+      if (retained !== undefined && fingerprintOf(retained) === expected)
         return { place: replaced, status: retained };
     }
     throw status === undefined
@@ -406,13 +401,13 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async #putAside(
     place: string,
-    quarantinePath: string,
+    retainedPath: string,
     control: OperationControl,
     operation: string,
   ): Promise<void> {
     await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation);
     requirePermit(control, operation);
-    await this.#hdfs.rename(place, this.#hdfsPathOf(quarantinePath, operation), operation);
+    await this.#hdfs.rename(place, this.#hdfsPathOf(retainedPath, operation), operation);
   }
 
   async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
@@ -429,19 +424,17 @@ class WebHdfsFileSystem implements UnderFileSystem {
       return;
     for (const { pathSuffix } of statuses) {
       requirePermit(control, operation);
-      await this.#hdfs.remove(`${place}/${pathSuffix}`, false, operation);
+      await this.#hdfs.remove(`${place}/${pathSuffix}`, operation);
     }
     requirePermit(control, operation);
-    await this.#hdfs.remove(place, false, operation).catch((thrown: unknown) => {
-      // Another client may have just created an entry.
-      if (!hasCode(thrown, "NotEmpty")) throw thrown;
-    });
+    // Another client may have just created an entry.
+    await this.#hdfs.remove(place, operation).catch(ignoreCodes("NotEmpty"));
   }
 
   #sweep(directory: string, { pathSuffix, modificationTime }: FileStatus, operation: string): void {
     const isOld = Date.now() - modificationTime > abandonedMs;
     if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
-    this.#hdfs.remove(`${directory}/${pathSuffix}`, false, operation).catch(() => undefined);
+    this.#hdfs.remove(`${directory}/${pathSuffix}`, operation).catch(() => undefined);
   }
 
   #statOf(status: FileStatus): UfsStat {
@@ -460,12 +453,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   #hdfsPathOf(path: string, operation: string): string {
-    return (
-      this.#root +
-      internalComponentsOf(path, operation)
-        .map((name) => `/${partOf(name)}`)
-        .join("")
-    );
+    return [this.#root, ...internalComponentsOf(path, operation).map(partOf)].join("/");
   }
 
   /** Resolves a path that is to be modified. Rejects the root and reserved names. */
@@ -478,7 +466,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
 function fingerprintOf({ type, fileId, modificationTime, length }: FileStatus): string {
   if (type === "DIRECTORY") return "directory";
-  return `${String(fileId ?? "")}.${String(modificationTime)}.${String(length)}`;
+  return `${fileId ?? ""}.${modificationTime}.${length}`;
 }
 
 function fingerprintIfAny(status: FileStatus | undefined): string | undefined {
@@ -492,7 +480,7 @@ function parentOf(place: string): string {
 /** Returns the hidden path of a file's retained previous version. */
 function replacedPath(place: string): string {
   const { parent, name } = splitPath(place);
-  return `${parent}/${replacedName(Buffer.from(name, "utf8").toString("latin1"))}`;
+  return `${parent}/${replacedName(latin1Of(name))}`;
 }
 
 /** Passes the source through and checks that it has the declared length. */

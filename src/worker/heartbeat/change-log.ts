@@ -20,7 +20,7 @@ export class ChangeLog {
   /** The removals among `#changes`, in the same order. */
   readonly #removals = new Map<string, Change>();
   #sequence = 0;
-  #forgottenUpTo = 0;
+  #trimmedUpTo = 0;
 
   /** Sequence number of the latest change, or 0. */
   get sequence(): number {
@@ -37,14 +37,14 @@ export class ChangeLog {
     // Trim in batches: finding a Map's first entry is slow after many deletions.
     for (const [oldest, { sequence }] of this.#removals) {
       if (this.#removals.size <= 0.9 * maxRemovals) return;
-      this.#forgottenUpTo = sequence;
+      this.#trimmedUpTo = sequence;
       this.#forget(oldest);
     }
   }
 
   /** Sequence number of the latest trimmed removal, or 0. */
-  get forgottenUpTo(): number {
-    return this.#forgottenUpTo;
+  get trimmedUpTo(): number {
+    return this.#trimmedUpTo;
   }
 
   /** Iterates in sequence order, including changes added during the iteration. */
@@ -81,7 +81,7 @@ export class ChangeReader {
    * Omits removals up to `begunAt`, when the master's full report began.
    */
   since(sequence: number, limit: number, begunAt = 0): readonly Change[] | undefined {
-    if (Math.max(sequence, begunAt) < this.#log.forgottenUpTo) return undefined;
+    if (Math.max(sequence, begunAt) < this.#log.trimmedUpTo) return undefined;
     if (sequence === this.#log.sequence) return [];
     return this.#select(
       this.#pageAfter(sequence),
@@ -107,7 +107,7 @@ export class ChangeReader {
     return this.#start(sequence);
   }
 
-  #select(page: Page, limit: number, isWanted: (change: Change) => boolean): readonly Change[] {
+  #select(page: Page, limit: number, matches: (change: Change) => boolean): readonly Change[] {
     const found = [...page.found];
     this.#last = undefined;
     const last = this.#log.sequence;
@@ -117,7 +117,7 @@ export class ChangeReader {
       const next = page.rest.next();
       if (next.done === true) return found;
       end = next.value.sequence;
-      if (isWanted(next.value)) found.push(next.value);
+      if (matches(next.value)) found.push(next.value);
     }
     this.#last = { ...page, found, end };
     return found;

@@ -25,11 +25,7 @@ import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
   readonly blockStore: BlockStore;
-  readonly identity: {
-    readonly uuid: string;
-    readonly host: string;
-    readonly address: string;
-  };
+  readonly identity: { readonly uuid: string; readonly host: string; readonly address: string };
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   /** Maximum number of concurrent tasks, excluding jobs. */
@@ -131,7 +127,7 @@ export class WorkerHeartbeat {
           onFatal(
             new WeirError(
               "Stale",
-              `Cannot continue as worker ${known.worker}: the masters assigned the new id ${response.worker}, as they do when a lost worker was forgotten; start it again`,
+              `Cannot continue as worker ${known.worker}: the masters assigned the new id ${response.worker}, probably because this worker was removed as lost; restart it`,
             ),
           );
         }
@@ -223,7 +219,7 @@ export class WorkerHeartbeat {
             usedBytes: blockStore.usage.map(({ usedBytes }) => usedBytes),
             dirtyBytes: blockStore.dirtyBytes,
             isFull: blockStore.isFull,
-            freeSlots: Math.max(0, this.#options.slots - this.#tasks.besidesJobs),
+            freeSlots: Math.max(0, this.#options.slots - this.#tasks.nonJobCount),
             waitMs,
             complete: report.complete,
             jobs: this.#options.jobSlots > 0,

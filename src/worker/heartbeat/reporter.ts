@@ -2,6 +2,7 @@
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { ChangeReader } from "./change-log.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 
 /** Block files per report; small enough to process in one event loop iteration. */
 const pageSize = 1000;
@@ -18,7 +19,8 @@ export class Reporter {
   /** The last change when the full report began. */
   #begunAt = 0;
   #sequence = 0;
-  #pending = { told: 0 };
+  /** The latest change in the report that awaits acknowledgement. */
+  #pending = 0;
   /** Round-robin cursor over the dirty replicas. */
   #dirty: Iterator<BlockFileReport, undefined> | undefined;
   /** The master has allowed this worker to send a multi-page full report. */
@@ -37,7 +39,7 @@ export class Reporter {
     /** This report brings the master fully up to date. */
     complete: boolean;
     changed: BlockFileReport[];
-    removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[];
+    removed: BlockFileId[];
     /**
      * `wanted` asks the master for permission to send a multi-page full report; pass the response
      * to `slotAnswered`. `held` means that such a report is in progress.
@@ -62,11 +64,9 @@ export class Reporter {
     }
     const last = changes[changes.length - 1];
     // Once the last page is acknowledged, the master is up to date with the whole change log.
-    this.#pending = {
-      told: more && last !== undefined ? last.sequence : log.sequence,
-    };
+    this.#pending = more && last !== undefined ? last.sequence : log.sequence;
     const changed = new Map<string, BlockFileReport>();
-    const removed: { inode: BlockFileReport["inode"]; writeId: BlockFileReport["writeId"] }[] = [];
+    const removed: BlockFileId[] = [];
     for (const { blockFile } of changes) {
       const report = this.#blockStore.report(blockFile);
       if (report === undefined) removed.push(blockFile);
@@ -92,7 +92,7 @@ export class Reporter {
   }
 
   acknowledged(): void {
-    this.#acknowledged = this.#pending.told;
+    this.#acknowledged = this.#pending;
     this.#sequence += 1;
   }
 

@@ -30,7 +30,7 @@ export async function emptyFailingDisks(
     for (const directory of blockStore.tiers.flatMap((tier) => tier.directories)) {
       const { path, failure } = directory;
       if (failure === undefined) {
-        if (known.delete(directory)) logger.warn({ path }, "a tier directory is used again");
+        if (known.delete(directory)) logger.warn({ path }, "a tier directory is back in service");
         continue;
       }
       if (!known.has(directory))

@@ -5,14 +5,14 @@
  * 1. A clean replica loses only the corrupt block, which can be reloaded from the UFS.
  * 2. A dirty replica loses nothing: intact parts stay readable and corrupt blocks are reported.
  */
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { checkBlock } from "../storage/block-reader.ts";
+import { checkBlock, fill } from "../storage/block-reader.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import { type BlockFile, crcUnitBytes, unitIsIntact } from "../storage/block-file.ts";
 import { writeSidecar } from "../storage/data-files.ts";
-import { type ReadOthers, repair } from "./repair.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
+import { writeAll } from "../../lib/os/file-io.ts";
 
 /** An open file and its path at that time. The block file may have moved since. */
 export interface Opened<F> {
@@ -105,7 +105,7 @@ export class ReplicaChecks {
     let failure: unknown;
     for (const blockIndex of blockFile.damaged) {
       try {
-        await repair(blockFile, blockIndex, read);
+        await repairBlock(blockFile, blockIndex, read);
       } catch (error) {
         // The remaining blocks may still be repairable.
         failure ??= error;
@@ -116,7 +116,7 @@ export class ReplicaChecks {
       blocks.set(blockIndex, { length, crcs });
       blockFile.forgetDamaged(blockIndex);
       this.#repairedBlocks += 1;
-      this.#options.logger.info({ path, blockIndex }, "a damaged block is repaired");
+      this.#options.logger.info({ path, blockIndex }, "repaired a corrupt block");
       this.#options.changed(blockFile);
     }
     if (failure !== undefined) throw failure as Error;
@@ -153,5 +153,60 @@ export class ReplicaChecks {
     if (!blockFile.isUnverified || blockFile.dropped) return;
     blockFile.isUnverified = false;
     await writeSidecar(blockFile, { sync: false });
+  }
+}
+
+/** Reads a range of the block file from other replicas. May return fewer bytes. */
+export type ReadOthers = (range: {
+  readonly offset: number;
+  readonly length: number;
+}) => AsyncIterable<Uint8Array>;
+
+/**
+ * Repairs one block in place and, in a disk tier, syncs it. The new bytes must match the stored
+ * checksums, so readers never see the content change. Read and disk errors propagate.
+ * @throws WeirError `Corrupt` if the fetched bytes do not match the local checksums
+ */
+async function repairBlock(
+  blockFile: BlockFile,
+  blockIndex: number,
+  read: ReadOthers,
+): Promise<void> {
+  const { directory, key } = blockFile;
+  const block = blockFile.blocks.get(blockIndex)!;
+  const position = blockIndex * blockFile.blockSizeBytes;
+  const file = await directory.openFile(blockFile.path, "r+");
+  try {
+    for await (const { damaged } of checkBlock(file, position, block)) {
+      for (const unitIndex of damaged) {
+        const offset = unitIndex * crcUnitBytes;
+        const unit = Buffer.alloc(Math.min(crcUnitBytes, block.length - offset));
+        // Start from the local bytes: other replicas may have a shorter last unit.
+        await fill(file, unit, position + offset);
+        let filled = 0;
+        for await (const bytes of read({ offset: position + offset, length: unit.length })) {
+          unit.set(bytes, filled);
+          filled += bytes.length;
+        }
+        if (!unitIsIntact(block, unitIndex, unit)) {
+          throw new WeirError(
+            "Corrupt",
+            `Cannot repair block ${blockIndex} of "${key}": other replicas fail the checksum at ${offset}`,
+          );
+        }
+        await trackErrors(writeAll(file, unit, position + offset));
+      }
+    }
+    if (directory.persistent) await trackErrors(file.datasync());
+  } finally {
+    await file.close();
+  }
+
+  /** Counts a failed repair write against the disk's health. */
+  function trackErrors(written: Promise<void>): Promise<void> {
+    return written.catch((error: unknown) => {
+      directory.noteError(error, "write");
+      throw error;
+    });
   }
 }

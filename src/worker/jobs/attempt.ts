@@ -96,10 +96,7 @@ function requireMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void 
     jobMountPoint === undefined
       ? "the runner of this worker has no mount points"
       : `this worker supports only "${jobMountPoint}" (fuse.mountPoint)`;
-  throw new WeirError(
-    "NotSupported",
-    `Cannot show the job its files at "${mount.point}": ${reason}`,
-  );
+  throw new WeirError("NotSupported", `Cannot mount job files at "${mount.point}": ${reason}`);
 }
 
 /** Stages all inputs. Even on failure, returns only after all writes have stopped. */
@@ -233,17 +230,12 @@ export async function openOutput(path: string, user: JobUser | undefined): Promi
 }
 
 /** The extents of a block file of `size` bytes that holds a file from its start. */
-export function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
+function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
   const extents: Extent[] = [];
   for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {
     const length = Math.min(blockSizeBytes, size - fileOffset);
-    extents.push({
-      fileOffset,
-      length,
-      writeId,
-      blockIndex: Math.floor(fileOffset / blockSizeBytes),
-      offset: 0,
-    });
+    const blockIndex = fileOffset / blockSizeBytes;
+    extents.push({ fileOffset, length, writeId, blockIndex, offset: 0 });
   }
   return extents;
 }

@@ -31,7 +31,7 @@ export interface OwnRunner {
 }
 
 /** Timeout for the no-op job that tests the runner. */
-const trialMs = 30_000;
+const testJobMs = 30_000;
 
 /**
  * Creates the job runner. The name of `scratchDir` must be unique to this worker.
@@ -57,10 +57,10 @@ export async function openRunner(
   }
   const user = await userOf(jobUser);
   await makeScratch(scratchDir);
-  const wanted = { paths: settings.jobPaths, network: settings.jobNetwork };
-  const view = await usableView({ user, view: wanted }, scratchDir, logger);
-  const reason = view === undefined ? await trial({ user }, scratchDir) : undefined;
-  if (reason !== undefined) throw unusable(jobUser, `no program runs as that user: ${reason}`);
+  const configured = { paths: settings.jobPaths, network: settings.jobNetwork };
+  const view = await usableView({ user, view: configured }, scratchDir, logger);
+  const reason = view === undefined ? await runTestJob({ user }, scratchDir) : undefined;
+  if (reason !== undefined) throw unusable(jobUser, `a test job failed as that user: ${reason}`);
   const runner = new LocalRunner({ groups, confinement: { user, programs, view } });
   return { runner, user, limitsJobs };
 }
@@ -77,7 +77,7 @@ async function makeScratch(scratchDir: string): Promise<void> {
   if (uid !== 0 || (mode & 0o022) !== 0) {
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.scratchDir" "${above}" with "worker.jobUser": expected a directory, and no link to one, that belongs to root and that nobody else can write`,
+      `Cannot use "worker.scratchDir" "${above}" with "worker.jobUser": expected a directory (not a symbolic link) that belongs to root and is writable only by root`,
     );
   }
   await chmod(above, mode | 0o111);
@@ -94,9 +94,9 @@ async function usableView(
   scratchDir: string,
   logger: Logger,
 ): Promise<JobView | undefined> {
-  const viewFailure = await trial({ user, view }, scratchDir);
+  const viewFailure = await runTestJob({ user, view }, scratchDir);
   if (viewFailure === undefined) return view;
-  const limits = { timeoutMs: trialMs, killGraceMs: 0, tailBytes: 1024, stdout: undefined };
+  const limits = { timeoutMs: testJobMs, killGraceMs: 0, tailBytes: 1024, stdout: undefined };
   const { signal } = new AbortController();
   const reason = await failureOf(runProcess(namespaceTrial(view), { ...limits, signal }));
   if (reason === undefined) {
@@ -119,7 +119,7 @@ async function userOf(jobUser: string | number): Promise<JobUser> {
   const { uidOfName, groups } = usersOf(await readUserFiles());
   const uid = typeof jobUser === "number" ? jobUser : uidOfName.get(jobUser);
   if (uid === undefined) throw unusable(jobUser, "this machine has no such user");
-  if (uid === 0) throw unusable(jobUser, "expected a user without special rights");
+  if (uid === 0) throw unusable(jobUser, "expected an unprivileged user");
   return { uid, gid: groups.get(uid)?.gid ?? uid };
 }
 
@@ -128,13 +128,16 @@ function unusable(jobUser: string | number, reason: string): WeirError {
 }
 
 /** Runs a no-op job. Returns the reason if it fails. */
-async function trial(confinement: Confinement, scratchDir: string): Promise<string | undefined> {
+async function runTestJob(
+  confinement: Confinement,
+  scratchDir: string,
+): Promise<string | undefined> {
   const root = join(scratchDir, "trial");
   const directory = join(root, "work");
   await mkdir(directory, { recursive: true });
   await chmod(root, 0o711);
   const argv = ["/bin/sh", "-c", "true"];
-  const job = { argv, environment: {}, timeoutMs: trialMs, captureStdout: false };
+  const job = { argv, environment: {}, timeoutMs: testJobMs, captureStdout: false };
   const { signal } = new AbortController();
   const runner = new LocalRunner({ confinement });
   const reason = await failureOf(

@@ -25,8 +25,7 @@ export interface JobRun {
 
 interface Known extends JobRun {
   taskId: number;
-  /** Cancels the expiry timer. */
-  keep: () => void;
+  cancelExpiry: () => void;
 }
 
 export class RunningJobs {
@@ -44,13 +43,13 @@ export class RunningJobs {
     const { taskId, epoch } = task;
     const known = this.#byEpoch.get(epoch);
     if (known !== undefined) {
-      known.keep();
+      known.cancelExpiry();
       known.taskId = taskId;
       if (known.result !== undefined) known.result = { ...known.result, taskId };
       return known;
     }
     const abort = new AbortController();
-    const run: Known = { epoch, abort, taskId, result: undefined, keep: () => undefined };
+    const run: Known = { epoch, abort, taskId, result: undefined, cancelExpiry: () => undefined };
     this.#byEpoch.set(epoch, run);
     const result =
       task.resume === true ? Promise.resolve(unknownAttempt(task)) : execute(abort.signal);
@@ -65,8 +64,8 @@ export class RunningJobs {
   leave({ epoch }: JobRun): void {
     const run = this.#byEpoch.get(epoch);
     if (run === undefined) return;
-    run.keep();
-    run.keep = this.#clock.after(retentionMs, () => {
+    run.cancelExpiry();
+    run.cancelExpiry = this.#clock.after(retentionMs, () => {
       this.#byEpoch.delete(epoch);
       run.abort.abort(new WeirError("Cancelled", "No leader has claimed the job"));
     });
@@ -74,14 +73,14 @@ export class RunningJobs {
 
   /** Cancels all running jobs. */
   stop(error: WeirError): void {
-    for (const { abort, keep } of this.#byEpoch.values()) {
-      keep();
+    for (const { abort, cancelExpiry } of this.#byEpoch.values()) {
+      cancelExpiry();
       abort.abort(error);
     }
   }
 }
 
 function unknownAttempt({ taskId, epoch }: RunJobTask): TaskResult {
-  const message = `Cannot resume attempt ${epoch}: this worker does not run it`;
+  const message = `Cannot resume attempt ${epoch}: it is not running on this worker`;
   return { kind: "failed", taskId, code: "NotFound", message };
 }

@@ -1,11 +1,11 @@
 /** Lays out a job's scratch directory: one directory per file, or a tree that mirrors the mount. */
-import { isUtf8 } from "node:buffer";
 import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { mountTreeOf } from "../../lineage/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
+import { validTextOf } from "../../ufs/paths.ts";
 
 /** A job and the Weir paths of its files. */
 interface RecordedFiles {
@@ -30,12 +30,8 @@ export async function createJobDirectories(
   const mount = mountTreeOf({ job: recorded.job, root });
   if (mount !== undefined) return { root, directory, ...(await inTree(mount.tree, recorded)) };
   const inputs = await inSeparateDirectories(join(root, "in"), recorded.inputs);
-  return {
-    root,
-    directory,
-    inputs,
-    outputs: await inSeparateDirectories(join(root, "out"), recorded.outputs),
-  };
+  const outputs = await inSeparateDirectories(join(root, "out"), recorded.outputs);
+  return { root, directory, inputs, outputs };
 }
 
 /** Creates a directory that the job can traverse but not modify, regardless of umask. */
@@ -54,7 +50,7 @@ async function inSeparateDirectories(
   for (const [place, { path }] of files.entries()) {
     const below = join(side, String(place));
     await mkdir(below, { mode: 0o700 });
-    places.push({ path: join(below, textOf(basename(path)) ?? "file") });
+    places.push({ path: join(below, validTextOf(basename(path)) || "file") });
   }
   return places;
 }
@@ -63,12 +59,9 @@ async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> 
   // Resolving against "/" first keeps ".." from escaping the tree.
   const within = (path: string) => join(tree, join("/", path));
   const placeOf = ({ path }: { readonly path: string }) => {
-    const text = textOf(path);
-    if (text !== undefined) return { path: within(text) };
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot show "${path}" to the job: it is not valid UTF-8`,
-    );
+    const text = validTextOf(path);
+    if (text) return { path: within(text) };
+    throw new WeirError("InvalidArgument", `Cannot stage "${path}": it is not valid UTF-8`);
   };
   const [inputs, outputs] = [recorded.inputs.map(placeOf), recorded.outputs.map(placeOf)];
   const above = (files: readonly JobFile[]) => files.map(({ path }) => dirname(path));
@@ -81,18 +74,12 @@ async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> 
       ? mkdir(within(path), { recursive: true, mode: 0o700 })
       : writeFile(within(path), "", { mode: 0o600 });
     await staging.catch((cause: unknown) => {
-      throw new WeirError("JobFailed", `Cannot show "${path}" to the job: record it again`, {
+      throw new WeirError("JobFailed", `Cannot stage "${path}": record the job again`, {
         cause,
       });
     });
   }
   return { inputs, outputs };
-}
-
-/** Decodes a name for use as a program argument. Returns undefined unless it is UTF-8. */
-function textOf(name: string): string | undefined {
-  const bytes = Buffer.from(name, "latin1");
-  return name !== "" && isUtf8(bytes) ? bytes.toString("utf8") : undefined;
 }
 
 /**

@@ -27,7 +27,7 @@ export class Load {
   written = 0;
   /** The error from writing the file, if any. */
   refusal: Error | undefined;
-  #markBegun: () => void = () => undefined;
+  markBegun: () => void = () => undefined;
   #markEnded: () => void = () => undefined;
   #finished = false;
   #failure: WeirError | undefined;
@@ -39,11 +39,11 @@ export class Load {
   #unwritten: Uint8Array[] = [];
   /** The write that is in flight. */
   #writing: Promise<void> | undefined;
-  #waiting: (() => void)[] = [];
+  readonly #waiting: (() => void)[] = [];
 
   constructor() {
     this.begun = new Promise((resolve) => {
-      this.#markBegun = resolve;
+      this.markBegun = resolve;
     });
     this.ended = new Promise((resolve) => {
       this.#markEnded = resolve;
@@ -74,10 +74,6 @@ export class Load {
   open(file: TierFile, position: number): void {
     this.#file = file;
     this.#position = position;
-  }
-
-  markBegun(): void {
-    this.#markBegun();
   }
 
   /** Writes all chunks to the file, batching those that arrive during a write. */
@@ -195,9 +191,7 @@ export class Load {
   }
 
   #wake(): void {
-    const waiting = this.#waiting;
-    this.#waiting = [];
-    for (const wake of waiting) wake();
+    for (const wake of this.#waiting.splice(0)) wake();
   }
 }
 

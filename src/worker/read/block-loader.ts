@@ -92,10 +92,8 @@ export class BlockLoader {
       load.release();
     }
     // A full, failed or hung local disk must not fail the read.
-    const rest = {
-      offset: source.blockOffset + request.offset + got,
-      length: request.length - got,
-    };
+    const offset = source.blockOffset + request.offset + got;
+    const rest = { offset, length: request.length - got };
     yield* this.#fromUfs(request.blockFile.inode, source, rest, signal);
   }
 
@@ -109,7 +107,7 @@ export class BlockLoader {
     const isHere = () => blockStore.peek(blockFile)?.blocks.has(blockIndex) === true;
     if (isHere()) return;
     const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
-    if (!this.#hasSpace) {
+    if (!this.#canStartLoad) {
       throw new WeirError("Busy", `${operation}: ${this.#loads.size} blocks are being loaded`);
     }
     const load = await this.#loadOf(request, source, others);
@@ -172,7 +170,7 @@ export class BlockLoader {
     await Promise.all([...this.#loads.values()].map((load) => load.ended));
   }
 
-  get #hasSpace(): boolean {
+  get #canStartLoad(): boolean {
     return this.#share < 1;
   }
 
@@ -205,7 +203,7 @@ export class BlockLoader {
     const key = blockName(request);
     const known = this.#loads.get(key);
     known?.retain();
-    if (known !== undefined || !this.#hasSpace) return known;
+    if (known !== undefined || !this.#canStartLoad) return known;
     const load = new Load();
     const share = 1 / (request.blockLength > smallBytes ? maxLoads : maxSmallLoads);
     this.#loads.set(key, load);
@@ -341,19 +339,21 @@ export class BlockLoader {
     const ufs = await this.#options.mounts.get(source.mountId);
     const { fingerprint } = source;
     let got = 0;
+    const count = (bytes: number) => (this.#ufsBytes += bytes);
     const readAt = async function* (path: string) {
       for await (const chunk of ufs.read(path, { ...range, fingerprint, signal })) {
         got += chunk.length;
+        count(chunk.length);
         yield chunk;
       }
     };
     try {
-      yield* this.#counted(readAt(source.path));
+      yield* readAt(source.path);
     } catch (thrown) {
       const aside = unlinkedPath(inode);
       if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
       try {
-        yield* this.#counted(readAt(aside));
+        yield* readAt(aside);
       } catch (other) {
         // If there is no hidden copy either, report the original error.
         throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
@@ -364,13 +364,6 @@ export class BlockLoader {
         "Stale",
         `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
       );
-    }
-  }
-
-  async *#counted(chunks: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
-    for await (const chunk of chunks) {
-      this.#ufsBytes += chunk.length;
-      yield chunk;
     }
   }
 }

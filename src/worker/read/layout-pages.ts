@@ -17,12 +17,7 @@ const maxAhead = 16;
 
 /** Asks the masters for the layout of bytes [offset, offset + length), of `max` extents at most. */
 export type AskForLayout = (
-  wanted: {
-    readonly inode: InodeId;
-    readonly offset: number;
-    readonly length: number;
-    readonly max: number;
-  },
+  range: Readonly<{ inode: InodeId; offset: number; length: number; max: number }>,
   signal: AbortSignal,
 ) => Promise<FileLayout>;
 
@@ -39,7 +34,15 @@ export async function* layoutPages(
   const going = AbortSignal.any([signal, ending.signal]);
   const pageAfter = async (before: FileLayout | undefined) => {
     if (before?.end === undefined) return undefined;
-    return nextPage(first, before.end, (wanted) => ask(wanted, going));
+    const { inode, version, size } = first.status;
+    const offset = before.end;
+    const page = await ask({ inode, offset, length: size - offset, max: layoutPageExtents }, going);
+    if (page.status.version !== version) {
+      const reason = `its version changed from ${version} to ${page.status.version}`;
+      throw new WeirError("Stale", `Cannot finish reading inode ${inode}: ${reason}`);
+    }
+    // Keep the first page's UFS object, because the file may have been unlinked since.
+    return { ...page, ufs: first.ufs };
   };
   let last: Promise<FileLayout | undefined> = Promise.resolve(first);
   const ahead: (typeof last)[] = [];
@@ -74,19 +77,4 @@ export async function holeBytesOf(
     for (const { block, length } of segments) if (block === undefined) bytes += length;
   }
   return bytes;
-}
-
-async function nextPage(
-  { status, ufs }: FileLayout,
-  offset: number,
-  ask: (wanted: Parameters<AskForLayout>[0]) => Promise<FileLayout>,
-): Promise<FileLayout> {
-  const { inode, version, size } = status;
-  const page = await ask({ inode, offset, length: size - offset, max: layoutPageExtents });
-  if (page.status.version !== version) {
-    const now = `it has version ${String(page.status.version)} by now, expected ${String(version)}`;
-    throw new WeirError("Stale", `Cannot read inode ${String(inode)} to its end: ${now}`);
-  }
-  // Keep the first page's UFS object, because the file may have been unlinked since.
-  return { ...page, ufs };
 }

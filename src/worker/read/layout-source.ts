@@ -64,12 +64,8 @@ async function* salvagePage(
     const range = { offset: segment.fileOffset, length: segment.length };
     let leftBytes = segment.length;
     try {
-      for await (const piece of readRangeOf(
-        { ...page, segments: [segment] },
-        range,
-        options,
-        signal,
-      )) {
+      const layout = { ...page, segments: [segment] };
+      for await (const piece of readRangeOf(layout, range, options, signal)) {
         leftBytes -= piece.length;
         yield piece;
       }
@@ -145,8 +141,8 @@ export async function* readRangeOf(
       const name = `${block}.${start}`;
       let unit = units.get(name);
       if (unit === undefined) {
-        const wanted = { ...base, offset: start, length: Math.min(unitBytes, blockLength - start) };
-        unit = await here(wanted);
+        const whole = { ...base, offset: start, length: Math.min(unitBytes, blockLength - start) };
+        unit = await here(whole);
         if (unit === undefined) return undefined;
         units.set(name, unit);
       }

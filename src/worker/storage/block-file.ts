@@ -57,6 +57,7 @@ export class BlockFile {
   directory: TierDirectory;
   /** The tier that contains `directory`. */
   tier: Tier;
+  /** The replica is dirty: it must not be evicted until the masters release it. */
   kept: boolean;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
@@ -87,14 +88,9 @@ export class BlockFile {
   /** Revision of the latest sidecar synced in the current directory, or 0. */
   syncedRevision = 0;
 
-  constructor(options: {
-    id: BlockFileId;
-    blockSizeBytes: number;
-    loaded: boolean;
-    kept: boolean;
-    directory: TierDirectory;
-    tier: Tier;
-  }) {
+  constructor(
+    options: Pick<BlockFile, "id" | "blockSizeBytes" | "loaded" | "kept" | "directory" | "tier">,
+  ) {
     this.id = options.id;
     this.key = blockFileName(options.id);
     this.blockSizeBytes = options.blockSizeBytes;
@@ -205,7 +201,7 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     })),
     revision: blockFile.revision,
-    run: synced ? undefined : blockFile.directory.machineRun,
+    run: synced ? undefined : blockFile.directory.bootId,
   });
   const crc = Buffer.alloc(4);
   crc.writeUInt32BE(crc32(body));
@@ -219,14 +215,14 @@ export function decodeSidecar(
 ): DecodedSidecar {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
   if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
-    throw new WeirError("Corrupt", "Cannot read a block file's sidecar: its crc is wrong");
+    throw new WeirError("Corrupt", "Cannot read a block file's sidecar: checksum mismatch");
   }
   const { inode, writeId, blocks, revision, run, ...rest } = decode(sidecar, body, "sidecar");
   const blockFile = new BlockFile({ id: { inode, writeId }, ...rest, ...place });
   blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {
-      throw new WeirError("Corrupt", "Cannot read a block file's sidecar: crcs are missing");
+      throw new WeirError("Corrupt", "Cannot read a block file's sidecar: checksums are missing");
     }
     blockFile.blocks.set(index, { length, crcs: checksumsOf(crcs) });
     blockFile.bytes += length;

@@ -38,8 +38,8 @@ export async function* readBlockFile(
   while (at < end) {
     const from = Math.floor(at / crcUnitBytes) * crcUnitBytes;
     const max = demand === undefined ? pieceBytes : pieceFor(await demand());
-    const wanted = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
-    const to = Math.min(wanted, block.length);
+    const unitEnd = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
+    const to = Math.min(unitEnd, block.length);
     let pooled = demand === undefined ? undefined : takeSpare(max);
     const piece = pooled?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
     try {
@@ -58,8 +58,8 @@ export async function* readBlockFile(
       if (stop > at) yield partOf(piece, at - from, stop - from);
       at = stop;
       if (at < end && at < to) {
-        const what = `Cannot read a block: its bytes at ${at} are not what was written`;
-        throw new WeirError("Corrupt", what, { cause });
+        const message = `Cannot read a block: checksum mismatch at offset ${at}`;
+        throw new WeirError("Corrupt", message, { cause });
       }
     } finally {
       if (pooled !== undefined) putSpare(pooled);

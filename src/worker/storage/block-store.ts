@@ -22,18 +22,17 @@ import { readBlockFile } from "./block-reader.ts";
 import { removeCopy, syncData, writeSidecar } from "./data-files.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { BlockFileScan } from "./startup-scan.ts";
-import { ReplicaChecks, type Opened } from "../integrity/replica-checks.ts";
+import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
 import { isDiskError } from "../integrity/disk-errors.ts";
 import { isEvictable } from "../tiers/eviction.ts";
 import { type EvictionOrder, oneUseMs, evictionScoreOfUse } from "../tiers/eviction-order.ts";
 import { FileRemovals } from "./file-removals.ts";
 import { DirtyBlockFiles } from "./dirty-block-files.ts";
 import { Placement } from "../tiers/placement.ts";
-import type { ReadOthers } from "../integrity/repair.ts";
 import { Capacity, type WatermarkParts } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
-import { limitMemory, usageOf } from "../tiers/tiers.ts";
+import { limitMemory } from "../tiers/tiers.ts";
 
 export interface BlockStoreOptions {
   readonly tiers: readonly Tier[];
@@ -103,7 +102,11 @@ export class BlockStore {
     const { tiers, logger } = options;
     await limitMemory(tiers, { isUsageKnown: false, logger });
     const blockStore = new BlockStore(options);
-    const found = (blockFile: BlockFile, ageMs: number) => blockStore.#takeOver(blockFile, ageMs);
+    const found = (blockFile: BlockFile, ageMs: number) => {
+      blockFile.directory.found(blockFile.bytes);
+      blockStore.#add(blockFile, ageMs);
+      blockStore.#changed(blockFile);
+    };
     const scan = await BlockFileScan.begin({ ...options, found });
     blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
@@ -132,7 +135,11 @@ export class BlockStore {
   }
 
   get usage(): readonly TierUsage[] {
-    return usageOf(this.#options.tiers);
+    return this.tiers.map(({ medium, quotaBytes, usedBytes }) => ({
+      medium,
+      quotaBytes,
+      usedBytes,
+    }));
   }
 
   get blockFiles(): Iterable<BlockFile> {
@@ -297,13 +304,7 @@ export class BlockStore {
   ): Promise<BlockFile> {
     const key = blockFileName(id);
     await this.lookUp(id);
-    for (
-      let removal = this.#removals.of(key);
-      removal !== undefined;
-      removal = this.#removals.of(key)
-    ) {
-      await removal;
-    }
+    while (this.#removals.of(key) !== undefined) await this.#removals.of(key);
     if (this.#blockFiles.has(key)) {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
@@ -348,7 +349,7 @@ export class BlockStore {
   async repair(blockFile: BlockFile, read: ReadOthers): Promise<void> {
     while (blockFile.exclusiveLock !== undefined) await blockFile.exclusiveLock;
     if (blockFile.writers > 0) {
-      throw new WeirError("Busy", `Cannot repair block file "${blockFile.key}": it is written to`);
+      throw new WeirError("Busy", `Cannot repair block file "${blockFile.key}": it has a writer`);
     }
     await this.placement.exclusively(blockFile, () => this.checks.repair(blockFile, read));
   }
@@ -482,11 +483,10 @@ export class BlockStore {
     return this.#dirty.countIn(directory);
   }
 
-  /** Drops all evictable block files, optionally only in `directory`. */
-  dropCache(directory?: TierDirectory): void {
+  /** Drops all evictable block files in `directory`. */
+  dropCache(directory: TierDirectory): void {
     for (const blockFile of [...this.#blockFiles.values()]) {
-      if (directory !== undefined && blockFile.directory !== directory) continue;
-      if (isEvictable(blockFile)) this.drop(blockFile);
+      if (blockFile.directory === directory && isEvictable(blockFile)) this.drop(blockFile);
     }
   }
 
@@ -504,20 +504,12 @@ export class BlockStore {
     }
   }
 
-  #takeOver(blockFile: BlockFile, ageMs: number): void {
-    blockFile.directory.found(blockFile.bytes);
-    this.#add(blockFile, ageMs);
-    this.#changed(blockFile);
-  }
-
   #add(blockFile: BlockFile, ageMs: number): void {
     const { order, clock } = this.#options;
     this.#blockFiles.set(blockFile.key, blockFile);
     if (blockFile.kept) this.#dirty.add(blockFile);
-    blockFile.tier.blockFiles.set(
-      blockFile,
-      evictionScoreOfUse(order, clock.monotonicMs() - ageMs),
-    );
+    const score = evictionScoreOfUse(order, clock.monotonicMs() - ageMs);
+    blockFile.tier.blockFiles.set(blockFile, score);
   }
 
   #charge(blockFile: BlockFile, bytes: number): void {
@@ -532,10 +524,9 @@ export class BlockStore {
 
   #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {
     if (!loaded) this.#fullUntilMs = this.#options.clock.monotonicMs() + fullForMs;
-    const kept = this.dirtyBytes;
     return new WeirError(
       "NoSpace",
-      `Cannot hold block file "${key}": the tiers are full or out of service, ${kept} bytes are kept until they are persisted`,
+      `Cannot store block file "${key}": the tiers are full or out of service; ${this.dirtyBytes} dirty bytes are waiting to be persisted`,
     );
   }
 }
@@ -543,6 +534,6 @@ export class BlockStore {
 function notHere(id: BlockFileId, blockIndex: number): WeirError {
   return new WeirError(
     "NotFound",
-    `Cannot read block ${blockIndex} of "${blockFileName(id)}": it is not here`,
+    `Cannot read block ${blockIndex} of "${blockFileName(id)}": this worker has no replica`,
   );
 }

@@ -17,7 +17,7 @@ import { areEqual, type BlockFile, encodeSidecar } from "./block-file.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
-import { syncPath, writeAll } from "../../lib/os/file-io.ts";
+import { syncPath, writeAll, ignoring } from "../../lib/os/file-io.ts";
 
 /** Size of the copy buffer. */
 const copiedBytes = 1024 * 1024;
@@ -85,10 +85,7 @@ export async function syncData(
   if (!directory.persistent) return;
   const operation = `Cannot sync block file "${key}"`;
   if (blockFile.hasFailedSync) {
-    throw new WeirError(
-      "Unavailable",
-      `${operation}: that has failed before, and its data may be lost`,
-    );
+    throw new WeirError("Unavailable", `${operation}: an earlier sync failed, so data may be lost`);
   }
   try {
     await file.datasync();
@@ -119,7 +116,7 @@ export async function quarantine(directory: TierDirectory, key: string): Promise
   // Move the data first: startup would delete it if it had no sidecar.
   for (const file of [path, ...sidecarsOf(path)]) {
     const target = join(directory.quarantinePath, `${nowMs}.${basename(file)}`);
-    await directory.call(() => rename(file, target)).catch(ignoreMissing);
+    await directory.call(() => ignoring(rename(file, target), "ENOENT"));
   }
 }
 
@@ -151,7 +148,7 @@ export async function copyData(
       if (salvage) continue;
       throw new WeirError(
         "Corrupt",
-        `Cannot copy block file "${blockFile.key}": block ${index} is not what was written`,
+        `Cannot copy block file "${blockFile.key}": block ${index} failed its checksum`,
       );
     }
     // Set the length explicitly, because trailing zeros were skipped.
@@ -193,7 +190,7 @@ export async function writeAllFully(
   position: number,
 ): Promise<number> {
   let length = 0;
-  let { bytesWritten: left } = pieces.length > 1 ? await file.writev(pieces, position) : none;
+  let left = pieces.length > 1 ? (await file.writev(pieces, position)).bytesWritten : 0;
   for (const piece of pieces) {
     const written = Math.min(left, piece.length);
     left -= written;
@@ -203,15 +200,9 @@ export async function writeAllFully(
   return length;
 }
 
-const none = { bytesWritten: 0 };
-
 /** Removes a file of a directory, which may be gone already. */
 export async function removeFile(directory: TierDirectory, path: string): Promise<void> {
-  await directory.call(() => unlink(path)).catch(ignoreMissing);
-}
-
-function ignoreMissing(error: unknown): void {
-  if (!isMissing(error)) throw error;
+  await directory.call(() => ignoring(unlink(path), "ENOENT"));
 }
 
 export function isMissing(error: unknown): boolean {

@@ -17,6 +17,7 @@ import { isMissing, quarantine, removeCopy, writeSidecar } from "./data-files.ts
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
+import { ignoring } from "../../lib/os/file-io.ts";
 
 /** A directory of a tier. */
 export interface Home {
@@ -47,9 +48,9 @@ export function asDescribed(home: Home, key: string, files: ReadFiles): Found | 
     // The slow path reports the error.
     return undefined;
   }
-  const { blockFile, isVouchedFor } = latestOf(known, home.directory) ?? {};
+  const { blockFile, isTrusted } = latestOf(known, home.directory) ?? {};
   if (blockFile === undefined || size !== blockFile.end) return undefined;
-  return blockFile.kept && !isVouchedFor ? undefined : { blockFile, writtenMs };
+  return blockFile.kept && !isTrusted ? undefined : { blockFile, writtenMs };
 }
 
 /**
@@ -62,19 +63,15 @@ export async function load(named: Named): Promise<Found | undefined> {
   const known = await sidecarsOn(named);
   const latest = latestOf(known, directory);
   if (latest === undefined) return undefined;
-  const { blockFile, isVouchedFor } = latest;
-  const file = await directory
-    .call(() => stat(path))
-    .catch((error: unknown) => {
-      if (!isMissing(error)) throw error;
-    });
+  const { blockFile, isTrusted } = latest;
+  const file = await directory.call(() => ignoring(stat(path), "ENOENT"));
   if (file === undefined) return undefined;
   const { size, mtimeMs: writtenMs } = file;
   const isWhole = size >= blockFile.end;
   if (!blockFile.kept && !isWhole) return undefined;
-  if (blockFile.kept && !(isWhole && isVouchedFor)) await keepIntact(named, known, size);
+  if (blockFile.kept && !(isWhole && isTrusted)) await keepIntact(named, known, size);
   const { end } = blockFile;
-  if (end === 0) throw new WeirError("Corrupt", `Nothing is left of block file "${key}"`);
+  if (end === 0) throw new WeirError("Corrupt", `Block file "${key}" has no intact data`);
   if (size > end) {
     await tolerateDiskError(
       directory,
@@ -84,20 +81,20 @@ export async function load(named: Named): Promise<Found | undefined> {
   return { blockFile, writtenMs };
 }
 
-/** Picks the latest sidecar. `isVouchedFor` means that it is synced or from this boot. */
+/** Picks the latest sidecar. `isTrusted` means that it is synced or from this boot. */
 function latestOf(
   known: readonly DecodedSidecar[],
-  { machineRun }: TierDirectory,
-): { readonly blockFile: BlockFile; readonly isVouchedFor: boolean } | undefined {
+  { bootId }: TierDirectory,
+): { readonly blockFile: BlockFile; readonly isTrusted: boolean } | undefined {
   const [latest] = known;
   if (latest === undefined) return undefined;
   const { blockFile, run } = latest;
-  const isVouchedFor = run === undefined || run === machineRun;
+  const isTrusted = run === undefined || run === bootId;
   const synced = known.find((each) => each.run === undefined);
   blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
   // Clean replicas are verified lazily, since reading them all could take hours.
-  blockFile.isUnverified = !blockFile.kept && !isVouchedFor;
-  return { blockFile, isVouchedFor };
+  blockFile.isUnverified = !blockFile.kept && !isTrusted;
+  return { blockFile, isTrusted };
 }
 
 /** Decodes the sidecars of `key`, latest first. @throws WeirError as `decodeSidecar` */
@@ -110,10 +107,6 @@ function describedBy(
     .map((encoded) => decodeSidecar(encoded, home))
     .filter(({ blockFile }) => blockFile.key === key && blockFile.blocks.size > 0)
     .sort(latestFirst);
-}
-
-function latestFirst(one: DecodedSidecar, other: DecodedSidecar): number {
-  return other.blockFile.revision - one.blockFile.revision;
 }
 
 /** Reads a block file's valid sidecars, latest first. */
@@ -148,8 +141,8 @@ async function keepIntact(
     const before = blockFile.prefixLength;
     let best = new BlockTable();
     for (const { blockFile: each, run } of known) {
-      const isPromised = run === undefined && size >= each.end;
-      const blocks = isPromised ? each.blocks : await intactBlocks(file, each);
+      const isDurable = run === undefined && size >= each.end;
+      const blocks = isDurable ? each.blocks : await intactBlocks(file, each);
       if (lengthOf(blocks) > lengthOf(best)) best = blocks;
     }
     blockFile.blocks = best;
@@ -221,8 +214,8 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
   const { key, path } = chosen.blockFile;
   const spare = (chosen === later ? earlier : later).blockFile;
   logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
-  const isGoing = isWhole ? removeCopy(spare.directory, key) : quarantine(spare.directory, key);
-  await tolerateDiskError(spare.directory, isGoing);
+  const removal = isWhole ? removeCopy(spare.directory, key) : quarantine(spare.directory, key);
+  await tolerateDiskError(spare.directory, removal);
   return chosen;
 }
 
@@ -250,4 +243,8 @@ export async function tolerateDiskError(
     if (!isDiskError(error)) throw error;
     directory.noteError(error, "write");
   });
+}
+
+function latestFirst(one: DecodedSidecar, other: DecodedSidecar): number {
+  return other.blockFile.revision - one.blockFile.revision;
 }

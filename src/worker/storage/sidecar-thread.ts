@@ -4,31 +4,25 @@ import { WeirError } from "../../lib/errors.ts";
 import { startThread } from "../../lib/os/threads.ts";
 import type { FilesReply, FilesRequest } from "./sidecar-files.ts";
 
-interface Waiting {
-  resolve(reply: FilesReply): void;
-  reject(error: Error): void;
-}
-
 export class SidecarThread {
   readonly #worker: Worker;
-  /** Pending requests. Responses arrive in the same order. */
-  readonly #waiting: Waiting[] = [];
+  #pending: { resolve(reply: FilesReply): void; reject(error: Error): void } | undefined;
   #failure: WeirError | undefined;
 
   constructor() {
     this.#worker = startThread("worker/storage/sidecar-reader", { name: "sidecars" });
     // Do not keep the process alive for this thread, which a hung disk could block forever.
     this.#worker.unref();
-    this.#worker.on("message", (reply: FilesReply) => this.#waiting.shift()?.resolve(reply));
+    this.#worker.on("message", (reply: FilesReply) => this.#pending?.resolve(reply));
     this.#worker.on("error", (cause: unknown) => this.#fail(String(cause), cause));
     this.#worker.once("exit", () => this.#fail("its thread has ended"));
   }
 
-  /** Reads a batch of sidecars. Rejects if the thread exits first. */
+  /** Reads a batch of sidecars. Calls must not overlap. Rejects if the thread exits first. */
   async read(request: FilesRequest): Promise<FilesReply> {
     if (this.#failure !== undefined) throw this.#failure;
     return await new Promise((resolve, reject) => {
-      this.#waiting.push({ resolve, reject });
+      this.#pending = { resolve, reject };
       this.#worker.postMessage(request);
     });
   }
@@ -40,6 +34,6 @@ export class SidecarThread {
 
   #fail(reason: string, cause?: unknown): void {
     this.#failure ??= new WeirError("Internal", `Cannot read sidecars: ${reason}`, { cause });
-    for (const waiting of this.#waiting.splice(0)) waiting.reject(this.#failure);
+    this.#pending?.reject(this.#failure);
   }
 }

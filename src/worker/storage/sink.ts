@@ -19,9 +19,10 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
 import type { BlockFile } from "./block-file.ts";
-import { syncData } from "./data-files.ts";
-import { copyToOwnFile } from "./private-copy.ts";
+import { syncData, copyRange, removeFile } from "./data-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
+import { rename } from "node:fs/promises";
+import { readFully } from "./block-reader.ts";
 
 /** The data file of a short-circuit write. */
 export interface LentFile {
@@ -110,13 +111,13 @@ export class BlockFileWriters {
     return this.#serialized(key, async () => {
       const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
       const blockFile = await this.#blockStore.lookUp(id);
-      if (blockFile === undefined) throw missing("it is not here");
+      if (blockFile === undefined) throw missing("this worker has no replica");
       const dirtyBytes = blockFile.kept ? blockFile.soundLength : 0;
       if (dirtyBytes < (end ?? 0))
-        throw missing(`${dirtyBytes} bytes are kept here, expected ${end}`);
+        throw missing(`it has ${dirtyBytes} dirty bytes, expected ${end}`);
       if (!isSynced) await this.#blockStore.sync(blockFile, { toDisk });
       if (toDisk && !blockFile.directory.persistent) {
-        throw new WeirError("NoSpace", `Cannot sync block file "${key}": no disk tier can take it`);
+        throw new WeirError("NoSpace", `Cannot sync block file "${key}": no disk tier has space`);
       }
     });
   }
@@ -167,7 +168,6 @@ export class BlockFileWriters {
 
   async #sinkOf(blockFile: BlockFile, { isNew }: { isNew: boolean }): Promise<StoreSink> {
     const { key } = blockFile;
-    const length = blockFile.prefixLength;
     this.#blockStore.keep(blockFile);
     blockFile.writers += 1;
     try {
@@ -180,7 +180,6 @@ export class BlockFileWriters {
         blockStore: this.#blockStore,
         blockFile,
         file,
-        length,
         onAppend: (bytes) => {
           this.#writtenBytes += bytes;
         },
@@ -198,15 +197,17 @@ export class BlockFileWriters {
   }
 }
 
+type SinkState = { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
+
 class StoreSink implements BlockFileSink, LentBlockFile {
   readonly #blockStore: BlockStore;
   readonly #blockFile: BlockFile;
   readonly #onAppend: (bytes: number) => void;
   readonly #onEnd: () => void;
   /** The state when this writer opened the block file. */
-  readonly #opened: { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
+  readonly #opened: SinkState;
   /** The state visible to readers. */
-  #flushed: { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };
+  #flushed: SinkState;
   /** Running checksums of streamed data. */
   readonly #growing: GrowingBlocks;
   #file: TierFile;
@@ -221,17 +222,16 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     blockStore: BlockStore;
     blockFile: BlockFile;
     file: TierFile;
-    length: number;
     onAppend: (bytes: number) => void;
     onEnd: () => void;
   }) {
     this.#blockStore = options.blockStore;
     this.#blockFile = options.blockFile;
     this.#file = options.file;
-    this.#length = options.length;
+    this.#length = options.blockFile.prefixLength;
     this.#onAppend = options.onAppend;
     this.#onEnd = options.onEnd;
-    this.#opened = { length: options.length, blocks: new Map(options.blockFile.blocks) };
+    this.#opened = { length: this.#length, blocks: new Map(options.blockFile.blocks) };
     this.#flushed = this.#opened;
     this.#growing = new GrowingBlocks(options.blockFile.blockSizeBytes);
   }
@@ -394,18 +394,18 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       const end = index * blockSizeBytes + block.length;
       const isNext = index === Math.floor(length / blockSizeBytes);
       if (!isNext || block.length > blockSizeBytes || end < length) {
-        throw this.#misfit(`block ${index} does not follow what is there`);
+        throw this.#invalidBlocks(`block ${index} is not contiguous with the existing data`);
       }
       length = end;
     }
     const space = this.#length + this.#lentBytes;
-    if (length > space) throw this.#misfit(`it has room for ${space} bytes, not for ${length}`);
+    if (length > space) throw this.#invalidBlocks(`only ${space} of ${length} bytes are reserved`);
     const { size } = await this.#file.stat();
-    if (length > size) throw this.#misfit(`its file has ${size} bytes, not ${length}`);
+    if (length > size) throw this.#invalidBlocks(`its file has ${size} bytes, not ${length}`);
     return length;
   }
 
-  #misfit(reason: string): WeirError {
+  #invalidBlocks(reason: string): WeirError {
     return new WeirError("InvalidArgument", `${this.#operation}: ${reason}`);
   }
 
@@ -423,10 +423,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   /** Rolls the block file back to an earlier state. */
-  async #rollBack(state: {
-    readonly length: number;
-    readonly blocks: ReadonlyMap<number, BlockInfo>;
-  }): Promise<void> {
+  async #rollBack(state: SinkState): Promise<void> {
     const blockFile = this.#blockFile;
     if (blockFile.dropped) return;
     if (state.length === 0) {
@@ -454,5 +451,44 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     this.#blockFile.writers -= 1;
     this.#onEnd();
     await this.#file.close();
+  }
+}
+
+/**
+ * Replaces the data file with a copy of its published bytes. Open readers keep the old file.
+ * This fences a former short-circuit writer, which may only be paused and still has the file open.
+ * @throws WeirError `NoSpace`, or a disk error
+ */
+async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {
+  const { path, key, directory, prefixLength } = blockFile;
+  if (!blockStore.grow(blockFile, prefixLength)) {
+    throw new WeirError("NoSpace", `Cannot copy block file "${key}": its tier is full`);
+  }
+  const copy = `${path}.copy`;
+  const replace = async (): Promise<void> => {
+    const source = await directory.openFile(path, "r");
+    try {
+      const target = await directory.openFile(copy, "w");
+      try {
+        // Copy in chunks: one long call would look like a hung disk.
+        await copyRange({ source, target, from: 0, to: prefixLength, read: readFully }, 0);
+        await target.truncate(prefixLength);
+        if (directory.persistent) await target.datasync();
+      } finally {
+        await target.close();
+      }
+    } finally {
+      await source.close();
+    }
+    await directory.call(() => rename(copy, path));
+    blockFile.isOwn = true;
+  };
+  try {
+    await blockStore.placement.exclusively(blockFile, replace);
+  } catch (error) {
+    await removeFile(directory, copy).catch(() => undefined);
+    throw error;
+  } finally {
+    blockStore.shrink(blockFile, prefixLength);
   }
 }

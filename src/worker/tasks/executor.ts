@@ -16,6 +16,7 @@ import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../ufs/uri.ts";
+import { joinPath } from "../../ufs/paths.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -104,7 +105,7 @@ export class TaskExecutor {
 
   async #runJob(task: RunJobTask, signal: AbortSignal): Promise<TaskResult> {
     const { jobs, jobSlots } = this.#options;
-    if (!jobs) throw new WeirError("NotSupported", "This worker runs no jobs (worker.jobs)");
+    if (!jobs) throw new WeirError("NotSupported", "Jobs are disabled here (worker.jobs)");
     if (this.#runningJobs >= jobSlots) {
       await new Promise<void>((resolve) => this.#waitingJobs.push(resolve));
     } else {
@@ -153,11 +154,8 @@ async function listIn(
     return { entries: found.flat(), last: true };
   }
   if (only === undefined) return ufs.list(path, { after, limit, signal });
-  const stat = await ufs.stat(path === "" ? only : `${path}/${only}`);
-  return {
-    entries: stat === undefined ? [] : [{ name: only, ...stat }],
-    last: false,
-  };
+  const stat = await ufs.stat(joinPath(path, only));
+  return { entries: stat === undefined ? [] : [{ name: only, ...stat }], last: false };
 }
 
 /** Returns the bytes that a UFS can still take; `Number.MAX_SAFE_INTEGER` if it states no limit. */

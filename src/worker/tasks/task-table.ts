@@ -88,10 +88,8 @@ export class WorkerTasks {
   }
 
   /** Number of non-job tasks that are running or have undelivered results. */
-  get besidesJobs(): number {
-    let count = 0;
-    for (const running of this.#running.values()) if (!isJob(running)) count++;
-    return count;
+  get nonJobCount(): number {
+    return [...this.#running.values()].filter((running) => !isJob(running)).length;
   }
 
   /** Ids of all tasks that are running or have undelivered results. */

@@ -93,7 +93,7 @@ export class Balancer {
     try {
       return await move;
     } catch (err) {
-      this.#options.logger.debug({ err, blockFile: blockFile.key }, "a block file cannot be moved");
+      this.#options.logger.debug({ err, blockFile: blockFile.key }, "failed to move a block file");
       this.#retryLater(blockFile);
       return false;
     }

@@ -85,8 +85,8 @@ export class Capacity {
     const backoff = this.#backoff[kept ? "kept" : "cached"];
     const known = backoff.get(tier);
     const isAsMuch = known !== undefined && bytes >= known.bytes;
-    const fitsBelowWatermark = tier.usedBytes + bytes <= tier.limitBytes;
-    if (isAsMuch && !fitsBelowWatermark && beganMs < known.untilMs) return false;
+    const fits = tier.usedBytes + bytes <= tier.limitBytes;
+    if (isAsMuch && !fits && beganMs < known.untilMs) return false;
     if (this.#make(tier, bytes, tier.blockFiles, kept)) return true;
     if (tier.blockFiles.size > longSearchCount) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
@@ -102,12 +102,8 @@ export class Capacity {
 
   /** Like `make`, but evicts only block files below `evictionScore`, in a bounded search. */
   makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
-    return this.#make(
-      tier,
-      bytes,
-      firstOf(colderThan(tier, evictionScore), longSearchCount),
-      false,
-    );
+    const colder = firstOf(colderThan(tier, evictionScore), longSearchCount);
+    return this.#make(tier, bytes, colder, false);
   }
 
   evict(blockFile: BlockFile): void {

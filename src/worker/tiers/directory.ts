@@ -17,7 +17,8 @@ import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk
 import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
 import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
-import { syncPath } from "../../lib/os/file-io.ts";
+import { syncPath, ignoring } from "../../lib/os/file-io.ts";
+import { once } from "node:events";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
@@ -27,8 +28,8 @@ export class TierDirectory {
   readonly path: string;
   readonly medium: Medium;
   readonly nonce: string;
-  /** The boot id. Unsynced data from another boot may be lost. */
-  readonly machineRun: number;
+  /** Unsynced data from another boot may be lost. */
+  readonly bootId: number;
   readonly #lock: Server | undefined;
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
@@ -40,13 +41,13 @@ export class TierDirectory {
   #failure: string | undefined;
 
   private constructor(
-    options: Pick<TierDirectory, "path" | "medium" | "nonce" | "machineRun">,
+    options: Pick<TierDirectory, "path" | "medium" | "nonce" | "bootId">,
     { lock, calls }: { readonly lock: Server | undefined; readonly calls: DiskCalls },
   ) {
     this.path = options.path;
     this.medium = options.medium;
     this.nonce = options.nonce;
-    this.machineRun = options.machineRun;
+    this.bootId = options.bootId;
     this.#lock = lock;
     this.#calls = calls;
   }
@@ -58,7 +59,7 @@ export class TierDirectory {
   static async open(
     path: string,
     medium: Medium,
-    machineRun: number,
+    bootId: number,
     limits: DiskLimits = defaultDiskLimits,
   ): Promise<TierDirectory> {
     const nonce = randomBytes(32).toString("hex");
@@ -78,7 +79,7 @@ export class TierDirectory {
       }
       failure = error;
     }
-    const directory = new TierDirectory({ path, medium, nonce, machineRun }, { lock, calls });
+    const directory = new TierDirectory({ path, medium, nonce, bootId }, { lock, calls });
     directory.noteError(failure, "write");
     if (calls.hangs) directory.disableUntilRestart();
     return directory;
@@ -104,13 +105,13 @@ export class TierDirectory {
    * @throws WeirError `Unavailable` on timeout; the action may still complete, before any later one
    */
   async call<T>(action: () => Promise<T>, options?: { readonly syncs: boolean }): Promise<T> {
-    this.#refuseGivenUp();
+    this.#requireEnabled();
     return await (this.persistent ? this.#calls.run(action, options) : action());
   }
 
   /** Opens a file whose operations all time out and throw like `call`. */
   async openFile(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
-    this.#refuseGivenUp();
+    this.#requireEnabled();
     return await (this.persistent
       ? openGuarded(this.#calls, path, flags)
       : open(path, flags, 0o600));
@@ -119,14 +120,14 @@ export class TierDirectory {
   /** Like `openFile`, for chunked I/O. Memory tiers bypass the thread pool. */
   async openForPieces(path: string, flags: "r" | "r+" | "w+"): Promise<TierFile> {
     if (this.persistent) return await this.openFile(path, flags);
-    this.#refuseGivenUp();
+    this.#requireEnabled();
     return new MemoryFile(path, flags);
   }
 
-  #refuseGivenUp(): void {
+  #requireEnabled(): void {
     if (this.#failure !== hanging) return;
-    const until = "its disk did not answer when the worker started; start it again";
-    throw new WeirError("Unavailable", `Cannot use "${this.path}": ${until}`);
+    const reason = "its disk was unresponsive at startup; restart the worker";
+    throw new WeirError("Unavailable", `Cannot use "${this.path}": ${reason}`);
   }
 
   /** Calls `action` as soon as the disk is responsive, unless the directory is disabled. */
@@ -189,12 +190,8 @@ export class TierDirectory {
 
   /** Reads a small text file. Returns undefined if it does not exist. */
   async readText(name: string): Promise<string | undefined> {
-    try {
-      return (await this.call(() => readFile(join(this.path, name), "utf8"))).trim();
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
-      throw error;
-    }
+    const text = this.call(() => readFile(join(this.path, name), "utf8"));
+    return (await ignoring(text, "ENOENT"))?.trim();
   }
 
   async writeText(name: string, text: string): Promise<void> {
@@ -238,15 +235,9 @@ async function takeLock(path: string): Promise<Server | undefined> {
   const { dev, ino } = await stat(path);
   const digest = createHash("sha256").update(`${dev}:${ino}`).digest("hex").slice(0, 32);
   const server = createServer((socket) => socket.destroy());
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", (cause) => {
-      reject(
-        new WeirError("Busy", `Cannot use the tier directory "${path}": another worker uses it`, {
-          cause,
-        }),
-      );
-    });
-    server.listen(`\0weir-tier-${digest}`, resolve);
+  await once(server.listen(`\0weir-tier-${digest}`), "listening").catch((cause: unknown) => {
+    const message = `Cannot use the tier directory "${path}": another worker uses it`;
+    throw new WeirError("Busy", message, { cause });
   });
   server.unref();
   return server;

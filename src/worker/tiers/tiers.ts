@@ -1,22 +1,22 @@
 /**
- * Opens a worker's tiers and limits their quotas. The block store owns the files.
+ * Opens a worker's tiers, limits their quotas and polls their free space, as disks may be shared.
  *
  * Invariant: a MEM tier's quota is at most half of its usage plus half of the free space.
  */
 import type { TierConfig } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { DiskLimits } from "../../lib/os/disk-calls.ts";
 import { TierDirectory } from "./directory.ts";
 import { Tier } from "../storage/block-file.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 
 /**
- * Opens all tier directories. `machineRun` is the boot id; `limits` apply per directory.
+ * Opens all tier directories. `limits` apply per directory.
  * @throws WeirError if one cannot be opened, after closing the others
  */
 export async function openTiers(
   configs: readonly TierConfig[],
-  machineRun: number,
+  bootId: number,
   limits?: DiskLimits,
 ): Promise<Tier[]> {
   const opened: TierDirectory[] = [];
@@ -25,7 +25,7 @@ export async function openTiers(
     for (const [place, { medium, directories: paths, quotaBytes }] of configs.entries()) {
       const directories: TierDirectory[] = [];
       for (const path of paths) {
-        const directory = await TierDirectory.open(path, medium, machineRun, limits);
+        const directory = await TierDirectory.open(path, medium, bootId, limits);
         opened.push(directory);
         directories.push(directory);
       }
@@ -57,12 +57,25 @@ export async function limitMemory(
     if (tier.quotaBytes <= limit) continue;
     logger.warn(
       { quotaBytes: tier.quotaBytes, limit },
-      "quota of the MEM tier cut to half of what its file system has free",
+      "reduced the MEM tier's quota to half of its file system's free space",
     );
     tier.quotaBytes = limit;
   }
 }
 
-export function usageOf(tiers: readonly Tier[]): TierUsage[] {
-  return tiers.map(({ medium, quotaBytes, usedBytes }) => ({ medium, quotaBytes, usedBytes }));
+const pollIntervalMs = 5000;
+
+export async function refreshFreeSpace(tiers: readonly Tier[]): Promise<void> {
+  await Promise.all(tiers.flatMap(({ directories }) => directories.map((each) => each.look())));
+}
+
+/** Measures the free space of all tiers periodically, until `signal` aborts. */
+export async function watchFreeSpace(
+  { tiers, clock }: { readonly tiers: readonly Tier[]; readonly clock: Clock },
+  signal: AbortSignal,
+): Promise<void> {
+  while (!signal.aborted) {
+    await refreshFreeSpace(tiers);
+    await sleepOn(clock, pollIntervalMs, signal);
+  }
 }

@@ -25,7 +25,7 @@ import type {
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 
-type Of<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
+type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
 type Attempt = OperationControl & { readonly signal: AbortSignal };
 
@@ -150,7 +150,7 @@ export class WritebackExecutor {
     );
   }
 
-  async #persist(action: Of<"persist">): Promise<Outcome> {
+  async #persist(action: ActionOf<"persist">): Promise<Outcome> {
     const { layout, path } = action;
     const source = layout.ufs;
     const direct = await this.#upload(action, layout);
@@ -174,7 +174,7 @@ export class WritebackExecutor {
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
-    { path, base, mode, uid, gid, mtime }: Of<"persist">,
+    { path, base, mode, uid, gid, mtime }: ActionOf<"persist">,
     layout: FileLayout,
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
@@ -238,7 +238,7 @@ export class WritebackExecutor {
     return known ?? { aside: false, isChanged: true };
   }
 
-  async #delete({ path, of, base, aside }: Of<"delete">): Promise<Outcome> {
+  async #delete({ path, of, base, aside }: ActionOf<"delete">): Promise<Outcome> {
     if (of !== "file") {
       await this.#ufs.delete(path, { of, ...this.#attempt });
       // A directory that contains files written outside Weir is not deleted.
@@ -252,16 +252,16 @@ export class WritebackExecutor {
     return { aside: end.aside, ...(end.isChanged && skipped) };
   }
 
-  async #deleteFiles({ files }: Of<"deleteFiles">): Promise<Outcome> {
+  async #deleteFiles({ files }: ActionOf<"deleteFiles">): Promise<Outcome> {
     const ends = new Map<number, FileDeleteResult>();
-    const wanted = [];
+    const batch = [];
     for (const { op, path, base, aside } of files) {
       const fingerprint = await this.#deletable(path, base);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else wanted.push({ op, path, fingerprint, aside });
+      else batch.push({ op, path, fingerprint, aside });
     }
-    const done = await this.#ufs.deleteFiles(wanted, this.#attempt);
-    for (const [i, { op }] of wanted.entries()) ends.set(op, done[i]!);
+    const done = await this.#ufs.deleteFiles(batch, this.#attempt);
+    for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
     const ops = files.map(({ op }) => op);
     const failed = ops.flatMap((op) => {
       const { error } = ends.get(op)!;
@@ -271,7 +271,7 @@ export class WritebackExecutor {
     return { files: { aside, failed, skipped: ops.filter((op) => ends.get(op)!.isChanged) } };
   }
 
-  async #renameFile(action: Of<"rename">): Promise<Outcome> {
+  async #renameFile(action: ActionOf<"rename">): Promise<Outcome> {
     const { from, to, aside, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
     const options = { of: "file", aside, ...this.#attempt } as const;
@@ -296,7 +296,10 @@ export class WritebackExecutor {
   }
 
   /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
-  async #afterRename({ to, fingerprint: known }: Of<"rename">, moved: Seen): Promise<Outcome> {
+  async #afterRename(
+    { to, fingerprint: known }: ActionOf<"rename">,
+    moved: Seen,
+  ): Promise<Outcome> {
     const ufs = this.#ufs;
     const stored = versionOf(moved);
     if (ufs instanceof UnionFileSystem) {
@@ -307,7 +310,7 @@ export class WritebackExecutor {
   }
 
   /** Renames a directory, including any files that were created in it outside Weir. */
-  async #renameDirectory({ from, to }: Of<"rename">): Promise<Outcome> {
+  async #renameDirectory({ from, to }: ActionOf<"rename">): Promise<Outcome> {
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
@@ -324,7 +327,7 @@ export class WritebackExecutor {
     uid,
     gid,
     mtime,
-  }: Of<"setAttributes">): Promise<Outcome> {
+  }: ActionOf<"setAttributes">): Promise<Outcome> {
     const seen = await this.#checks.look(path);
     if (seen === undefined) return skipped;
     const isOurs =

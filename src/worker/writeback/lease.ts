@@ -47,5 +47,5 @@ export class WritebackLease {
 }
 
 function ended(): WeirError {
-  return new WeirError("Cancelled", "No leader answered for too long: another worker may do it");
+  return new WeirError("Cancelled", "The write-back lease expired because no leader responded");
 }

@@ -420,16 +420,11 @@ describe("a union UFS", () => {
         assert.equal((await hot.stat("f"))?.mode, 0o755);
       });
 
-      it("keeps the source on request and reports all locations", async () => {
+      it("keeps the source on request", async () => {
         await put(cold, "f", "content");
         await ufs.relocate("f", { from: "cold", to: "hot", keep: true });
-        const { shown, layers } = await ufs.whereIs("f");
-        assert.equal(shown, "hot");
-        assert.deepEqual(
-          layers.map(({ name }) => name),
-          ["hot", "cold"],
-        );
-        assert.deepEqual(await ufs.whereIs("nothing"), { shown: undefined, layers: [] });
+        assert.match((await ufs.stat("f"))!.fingerprint, /^hot:/);
+        assert.deepEqual([await text(hot, "f"), await text(cold, "f")], ["content", "content"]);
       });
 
       it("removes a copy interrupted at any point without resurrecting the file", async () => {
@@ -486,7 +481,7 @@ describe("a union UFS", () => {
         await put(hot, "d/f", "other");
         const way = { from: "hot", to: "cold", fingerprint: known };
         await assert.rejects(ufs.relocate("d/f", way), (thrown) => hasCode(thrown, "Stale"));
-        assert.deepEqual((await ufs.whereIs("d/f")).layers.length, 1);
+        assert.equal(await cold.stat("d/f"), undefined);
         assert.equal(await text(hot, "d/f"), "other");
         const fingerprint = (await ufs.stat("d/f"))!.fingerprint;
         const moved = await ufs.relocate("d/f", { ...way, fingerprint });

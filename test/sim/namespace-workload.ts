@@ -15,7 +15,6 @@ import {
   type WriteId,
 } from "../../src/lib/ids.ts";
 import { decode } from "../../src/lib/codec/schema.ts";
-import { checkRows } from "../../src/master/fsck/run-check.ts";
 import { listDirectory } from "../../src/master/reads/listings.ts";
 import { edgeOf } from "../../src/master/state/core/queries.ts";
 import { everything } from "../../src/master/metastore/types.ts";
@@ -28,6 +27,7 @@ import { sessionCount } from "./session-rows.ts";
 import type { ClientRequest, Outcome, StateMachine, Workload } from "./state-machine.ts";
 import { require } from "./violation.ts";
 import type { World } from "./world.ts";
+import { checkRows } from "../support/check-rows.ts";
 
 const names = ["a", "b", "c"];
 /** Clients choose from the root and this many recently returned inodes. */

@@ -116,10 +116,14 @@ function isWholeFrame(frame: Buffer): boolean {
   return frame.readUInt32BE(0) === payload.length && frame.readUInt32BE(4) === crc32(payload);
 }
 
-async function withFile<T>(path: string, use: (file: FileHandle) => Promise<T>): Promise<T> {
-  const file = await open(path, "r").catch((thrown: unknown) => {
+export function openBackup(path: string): Promise<FileHandle> {
+  return open(path, "r").catch((thrown: unknown) => {
     throw toWeirError(thrown, `Cannot open the backup "${path}"`);
   });
+}
+
+async function withFile<T>(path: string, use: (file: FileHandle) => Promise<T>): Promise<T> {
+  const file = await openBackup(path);
   try {
     return await use(file);
   } finally {
@@ -167,13 +171,13 @@ export class BackupReader {
       const item = await this.#next();
       if (item.kind === "header") throw this.#corruptionError("it has a second header", at);
       if (item.kind === "end") {
-        const sum = {
+        const totals = {
           chunks,
           rows: count,
           hash: hash.digest(),
           sha256: this.#sha256.digest("hex"),
         };
-        await this.#finish(item, sum, at);
+        await this.#finish(item, totals, at);
         return;
       }
       const rows = this.#rowsOf(item.chunk, at);
@@ -248,13 +252,11 @@ export class BackupReader {
       throw this.#corruptionError("a frame is incomplete: the file is truncated");
     if (crc32(payload) !== header.readUInt32BE(4))
       throw this.#corruptionError("a frame has a CRC mismatch");
-    let item: BackupItem;
     try {
-      item = decode(backupItem, payload, "backup");
+      return { item: decode(backupItem, payload, "backup"), header, payload };
     } catch (cause) {
       throw this.#corruptionError("a frame cannot be decoded", at, cause);
     }
-    return { item, header, payload };
   }
 
   #corruptionError(what: string, at = this.offset, cause?: unknown): WeirError {

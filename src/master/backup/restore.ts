@@ -145,7 +145,7 @@ async function requireEmpty(dataDir: string): Promise<void> {
   if (names.includes(restoringName) && names.every((name) => own.includes(name))) return;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot restore into "${dataDir}": it holds "${names[0]!}", expected an empty directory; ` +
+    `Cannot restore into "${dataDir}": it contains "${names[0]!}", expected an empty directory; ` +
       "move its contents elsewhere first, as they may be the only copy of a cluster's state",
   );
 }

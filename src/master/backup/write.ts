@@ -18,13 +18,7 @@ import {
 import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import { StateHash } from "../metastore/state-hash.ts";
 import { backupMagic } from "./format.ts";
-
-export interface WrittenBackup {
-  readonly path: string;
-  readonly bytes: number;
-  readonly header: BackupHeader;
-  readonly end: BackupEnd;
-}
+import type { VerifiedBackup } from "./read.ts";
 
 /**
  * Writes `items` to `path` with mode 0600, because a backup contains all mount credentials.
@@ -34,7 +28,7 @@ export interface WrittenBackup {
 export async function writeBackup(
   path: string,
   items: AsyncIterable<BackupItem>,
-): Promise<WrittenBackup> {
+): Promise<VerifiedBackup> {
   const partial = `${path}.partial`;
   try {
     const written = await writePartial(partial, items);
@@ -50,7 +44,7 @@ export async function writeBackup(
 async function writePartial(
   path: string,
   items: AsyncIterable<BackupItem>,
-): Promise<Omit<WrittenBackup, "path">> {
+): Promise<Omit<VerifiedBackup, "path">> {
   const file = await open(path, "w", 0o600);
   try {
     const hash = createHash("sha256");
@@ -76,19 +70,17 @@ async function writePartial(
         found.chunks++;
         found.rows += rows.length;
       }
-      if (item.kind === "end")
+      if (item.kind === "end") {
         check({ ...item, hash: header!.stateHash }, { ...found, hash: state.digest() });
-      // The checksum covers everything before the end frame.
-      const whole = item.kind === "end" ? { ...item, sha256: hash.digest("hex") } : item;
-      if (whole.kind === "end") {
-        end = whole;
-        const frame = frameOf(whole);
+        // The checksum covers everything before the end frame.
+        end = { ...item, sha256: hash.digest("hex") };
+        const frame = frameOf(end);
         const length = Buffer.alloc(4);
         length.writeUInt32BE(frame.length);
         await file.writeFile(Buffer.concat([frame, length]));
         bytes += frame.length + length.length;
       } else {
-        await write(frameOf(whole));
+        await write(frameOf(item));
       }
     }
     if (header === undefined || end === undefined) throw outOfOrder("the end item is missing");
@@ -120,5 +112,5 @@ function frameOf(item: BackupItem): Buffer {
 }
 
 function outOfOrder(what: string): WeirError {
-  return new WeirError("ProtocolError", `Cannot read the backup that the master sends: ${what}`);
+  return new WeirError("ProtocolError", `Cannot receive the backup from the master: ${what}`);
 }

@@ -18,64 +18,52 @@ function describe(
   rest: readonly string[],
   excess: number,
 ): Pick<Found, "check" | "is" | "wanted"> {
+  const mismatch = (check: Found["check"], onlyInIndex: string, onlyInRecord: string) => {
+    return { check, is: excess > 0 ? onlyInIndex : onlyInRecord, wanted: "matching records" };
+  };
   if (kind === "name") {
     const [parent, fileKind, mount, name] = rest as [string, string, string, string];
     const where = mount === "0" ? "" : ` on mount ${mount}`;
     const what = `the name ${formatKey(name)} as a ${fileKind}${where}`;
-    return {
-      check: "names",
-      is:
-        excess > 0
-          ? `has ${what} in directory ${parent}, but no matching parent link`
-          : `has ${what}, but directory ${parent} has no matching entry`,
-      wanted: "matching records",
-    };
+    return mismatch(
+      "names",
+      `has ${what} in directory ${parent}, but no matching parent link`,
+      `has ${what}, but directory ${parent} has no matching entry`,
+    );
   }
   if (kind === "kept") {
     const [worker, writeId] = rest as [string, string];
     const who = `worker ${worker}`;
-    return {
-      check: "holders",
-      is:
-        excess > 0
-          ? `block file ${writeId} is indexed under ${who}, but does not list that holder`
-          : `block file ${writeId} lists ${who} as a holder, but the index row is missing`,
-      wanted: "matching records",
-    };
+    return mismatch(
+      "holders",
+      `block file ${writeId} is indexed under ${who}, but does not list that holder`,
+      `block file ${writeId} lists ${who} as a holder, but the index row is missing`,
+    );
   }
   if (kind === "short") {
     const [count, writeId] = rest as [string, string];
-    return {
-      check: "holders",
-      is:
-        excess > 0
-          ? `block file ${writeId} is wrongly indexed as under-replicated with ${count} holders`
-          : `block file ${writeId} has only ${count} holders, but is not indexed as under-replicated`,
-      wanted: "matching records",
-    };
+    return mismatch(
+      "holders",
+      `block file ${writeId} is wrongly indexed as under-replicated with ${count} holders`,
+      `block file ${writeId} has only ${count} holders, but is not indexed as under-replicated`,
+    );
   }
   if (kind === "lease" || kind === "draft") {
     const who = `session ${rest[0]!}`;
-    return {
-      check: "leases",
-      is:
-        excess > 0
-          ? `does not record the ${kind} that ${who} holds`
-          : `records a ${kind} that ${who} does not hold`,
-      wanted: "matching records",
-    };
+    return mismatch(
+      "leases",
+      `does not record the ${kind} that ${who} holds`,
+      `records a ${kind} that ${who} does not hold`,
+    );
   }
   if (kind === "locker" || kind === "lockWait") {
     const what = kind === "locker" ? "holds or awaits a lock" : "awaits a byte-range lock";
     const who = `session ${rest[0]!}`;
-    return {
-      check: "leases",
-      is:
-        excess > 0
-          ? `${who} ${what} according to the session, but not the lock table`
-          : `${who} ${what} according to the lock table, but not the session`,
-      wanted: "matching records",
-    };
+    return mismatch(
+      "leases",
+      `${who} ${what} according to the session, but not the lock table`,
+      `${who} ${what} according to the lock table, but not the session`,
+    );
   }
   if (kind === "usage") {
     const part = rest[0]!;
@@ -85,22 +73,11 @@ function describe(
       wanted: "the total of its children",
     };
   }
+  const error = `${Math.abs(excess)} too ${excess > 0 ? "low" : "high"}`;
   if (kind === "reader") {
-    return {
-      check: "lineages",
-      is:
-        excess > 0
-          ? `has a count of reading jobs that is ${excess} too low`
-          : `has a count of reading jobs that is ${-excess} too high`,
-      wanted: "the number of jobs with this input",
-    };
+    const is = `has a count of reading jobs that is ${error}`;
+    return { check: "lineages", is, wanted: "the number of jobs with this input" };
   }
-  return {
-    check: "holds",
-    is:
-      excess > 0
-        ? `has a hold count that is ${excess} too low`
-        : `has a hold count that is ${-excess} too high`,
-    wanted: "the number of sessions that hold it",
-  };
+  const is = `has a hold count that is ${error}`;
+  return { check: "holds", is, wanted: "the number of sessions that hold it" };
 }

@@ -27,8 +27,11 @@ export async function checkOffline(
   }
   const directory = join(path, "state");
   if (!(await stat(directory).catch(() => undefined))?.isDirectory()) {
-    const wanted = "expected a backup, or the data directory of a master";
-    throw new WeirError("NotFound", `Cannot check "${path}": it holds no "state", ${wanted}`);
+    const expected = "expected a backup, or the data directory of a master";
+    throw new WeirError(
+      "NotFound",
+      `Cannot check "${path}": it has no "state" directory, ${expected}`,
+    );
   }
   const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   try {

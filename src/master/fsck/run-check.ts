@@ -1,5 +1,4 @@
 /** Runs a rate-limited fsck over a row source and resolves the paths of its findings. */
-import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -49,11 +48,11 @@ const maxDepth = 256;
 /** Runs the check, periodically yielding the number of rows read. */
 export async function* runCheck(options: RunOptions): AsyncGenerator<number, CheckResult> {
   const { source, limit } = options;
-  const kept: Found[] = [];
+  const listed: Found[] = [];
   let found = 0;
   const report = (each: Found) => {
     found++;
-    if (kept.length < limit) kept.push(each);
+    if (listed.length < limit) listed.push(each);
   };
   const check = new StateCheck({ index: source.index, holders: options.holders, report });
   let rows = 0;
@@ -73,7 +72,7 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   }
   yield* verifyChecksum(options, report, rows);
   const findings: Finding[] = [];
-  for (const each of kept) {
+  for (const each of listed) {
     const path = each.inode === undefined ? undefined : await pathOf(source, each.inode);
     findings.push({ ...each, path, hint: each.hint ?? hints[each.check] });
   }
@@ -191,30 +190,4 @@ async function valueOf(source: RowSource, key: string): Promise<Uint8Array | und
     for (const [found, value] of page) if (found === key) return value;
   }
   return undefined;
-}
-
-/** Checks in-memory rows synchronously, without resolving paths. */
-export function checkRows(
-  rows: readonly KeyValue[],
-  options: Omit<StateCheckOptions, "report">,
-): Found[] {
-  const found: Found[] = [];
-  const check = new StateCheck({ ...options, report: (each) => found.push(each) });
-  const sorted = rows.toSorted(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
-  for (const pass of check.passes()) {
-    if (pass === undefined) continue;
-    const own = pass.ranges.flatMap(({ from, to }, range) =>
-      sorted
-        .slice(lowerBound(sorted, from), lowerBound(sorted, to))
-        .map(([key, value]) => ({ range, key, value, group: groupOf(key) })),
-    );
-    own.sort((a, b) => (a.group < b.group ? -1 : a.group > b.group ? 1 : a.range - b.range));
-    for (const { range, key, value } of own) pass.row(range, key, value);
-  }
-  return found;
-}
-
-/** Returns the index of the first row whose key is at least `key`. */
-function lowerBound(sorted: readonly KeyValue[], key: string): number {
-  return bisect(sorted.length, (at) => sorted[at]![0] < key);
 }

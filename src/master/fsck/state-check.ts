@@ -7,7 +7,6 @@
  *
  * Nothing is repaired, because only committed commands may change the replicated state.
  */
-import type { InodeId } from "../../lib/ids.ts";
 import { everything, type KeyRange, prefixRange } from "../metastore/types.ts";
 import { type CheckContext, formatKey } from "./check-context.ts";
 import { DirectoryTree } from "./directory-tree.ts";
@@ -120,11 +119,6 @@ export class StateCheck {
     this.#tables = new TableRows(this.#context);
   }
 
-  /** The parent of a directory, once the inodes were read. */
-  parentOf(directory: InodeId): InodeId | undefined {
-    return this.#tree.parentOf(directory);
-  }
-
   get inodeCount(): number {
     return this.#inodes.count;
   }
@@ -145,17 +139,13 @@ export class StateCheck {
       tables.queueAgain(table, key, value);
     });
     tables.endQueues();
-    yield passOver(["staging/"], (_, key, value) => {
-      tables.staging(key, value);
-    });
+    yield passOver(["staging/"], (_, key, value) => tables.staging(key, value));
     yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);
     });
     yield* this.#inodePasses();
     yield* this.#others();
-    yield passOver(treeOpTables, (table, key, value) => {
-      this.#treeOps.row(table, key, value);
-    });
+    yield passOver(treeOpTables, (table, key, value) => this.#treeOps.row(table, key, value));
     this.#treeOps.endAll();
     yield* this.#globalChecks();
     yield* this.#differences();
@@ -176,7 +166,7 @@ export class StateCheck {
       row: (_, key) => {
         const subject = `row ${formatKey(key)}`;
         const is = "has an unknown key";
-        this.#report({ check: "row", inode: undefined, subject, is, wanted: "none" });
+        this.#context.report({ check: "row", inode: undefined, subject, is, wanted: "none" });
       },
     };
   }
@@ -193,9 +183,7 @@ export class StateCheck {
     for (context.part = 0; context.part < context.parts; context.part++) {
       context.mode = context.part === 0 ? "check" : "garbage";
       if (context.part > 0) context.known = new FactSet();
-      yield passOver(["garbage/"], (_, key) => {
-        this.#tables.garbage(key);
-      });
+      yield passOver(["garbage/"], (_, key) => this.#tables.garbage(key));
       yield this.#inodePass();
       this.#inodes.end();
     }
@@ -203,15 +191,11 @@ export class StateCheck {
   }
 
   #inodePass(): CheckPass {
-    return passOver(inodeTables, (table, key, value) => {
-      this.#inodes.row(table, key, value);
-    });
+    return passOver(inodeTables, (table, key, value) => this.#inodes.row(table, key, value));
   }
 
   *#others(): Generator<CheckPass, void> {
-    yield passOver(sessionTables, (table, key, value) => {
-      this.#sessions.row(table, key, value);
-    });
+    yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
     yield passOver(["kept/", "short/"], (table, key) => {
       this.#tables.holderIndexRow(table === 0 ? "kept" : "short", key);
@@ -234,14 +218,20 @@ export class StateCheck {
         ? "is unreachable from any root"
         : `has parent ${parent ?? "none"}, which is not a directory`;
       const subject = `directory ${id}`;
-      this.#report({ check: "tree", inode: id, subject, is, wanted: "a path from the root" });
+      this.#context.report({
+        check: "tree",
+        inode: id,
+        subject,
+        is,
+        wanted: "a path from the root",
+      });
     }
     for (const found of this.#tree.tooLow()) {
       yield undefined;
       if (found === undefined) continue;
       const { id, height, wanted } = found;
       const is = `records a subtree height of ${height} path bytes`;
-      this.#report({
+      this.#context.report({
         ...{ check: "tree", inode: id, subject: `directory ${id}` },
         ...{ is, wanted: `${wanted} or more` },
       });
@@ -258,19 +248,16 @@ export class StateCheck {
     this.#inodes.end();
     yield* this.#others();
     context.mode = "check";
-    for (const found of describeDifferences(context.relation.differences())) this.#report(found);
+    for (const found of describeDifferences(context.relation.differences()))
+      this.#context.report(found);
     if (left === 0) return;
-    this.#report({
+    this.#context.report({
       check: "names",
       inode: undefined,
       subject: "names, holders, leases, holds and totals",
       is: `differ in about ${left} more places`,
       wanted: "none: fix the reported findings first",
     });
-  }
-
-  #report(found: Found): void {
-    this.#context.report(found);
   }
 }
 

@@ -29,9 +29,9 @@ import {
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
-import { isMove } from "../state/writeback/move-index.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
+import { isMove } from "../state/core/queries.ts";
 
 const counterNames: readonly CounterName[] = [
   "Inode",
@@ -104,14 +104,7 @@ export class TableRows {
     if (mount === undefined) return;
     const { mounts, mountRoots, covered } = this.#context.tables;
     this.#see("Mount", mount.id);
-    if (mountKey(mount.id) !== key) {
-      this.#report(
-        "row",
-        `row ${formatKey(key)}`,
-        `records mount id ${mount.id}`,
-        "the id in its key",
-      );
-    }
+    this.#checkKey(key, mountKey(mount.id), `mount id ${mount.id}`);
     if (mountRoots.has(mount.root)) {
       this.#report(
         "mounts",
@@ -131,14 +124,7 @@ export class TableRows {
     this.#see("Worker", worker.id);
     this.#context.tables.workers.add(worker.id);
     if (worker.state === "live") this.#context.tables.live.add(worker.id);
-    if (workerKey(worker.id) !== key) {
-      this.#report(
-        "row",
-        `row ${formatKey(key)}`,
-        `records worker id ${worker.id}`,
-        "the id in its key",
-      );
-    }
+    this.#checkKey(key, workerKey(worker.id), `worker id ${worker.id}`);
     if (worker.state !== "gone") this.#addUuid(workerUuidKey(worker.uuid), 0 - worker.id);
   }
 
@@ -149,6 +135,12 @@ export class TableRows {
     recordOf(this.#context, model.dataPolicy, key, value);
     if (dataPolicyKey(id) === key) return;
     this.#report("row", `row ${formatKey(key)}`, "has a malformed data policy key", "a single id");
+  }
+
+  /** Checks that a record is stored under the key that its id implies. */
+  #checkKey(key: string, expected: string, id: string): void {
+    if (key === expected) return;
+    this.#report("row", `row ${formatKey(key)}`, `records ${id}`, "the id in its key");
   }
 
   #addUuid(key: string, id: number): void {
@@ -208,14 +200,7 @@ export class TableRows {
     const { known } = this.#context;
     this.#see("WritebackOp", op.id);
     this.#queued.set(op.mountId, (this.#queued.get(op.mountId) ?? 0) + 1);
-    if (writebackOpKey(op.mountId, op.id) !== key) {
-      this.#report(
-        "row",
-        `row ${formatKey(key)}`,
-        `records operation id ${op.id}`,
-        "the id in its key",
-      );
-    }
+    this.#checkKey(key, writebackOpKey(op.mountId, op.id), `operation id ${op.id}`);
     const { action } = op;
     if (action.kind === "migrate") {
       const { filesInTransit } = this.#context.tables;
@@ -266,24 +251,12 @@ export class TableRows {
     }
     const op = recordOf(this.#context, model.storedId, key, value);
     const directory = firstIdOf(key) as InodeId;
-    if (table === 2) {
-      const name = nameOfArrival(key);
-      if (op === undefined || known.has(facts.arrivalOf(op, directory, name))) return;
-      const is = `awaits creation by operation ${op}`;
-      const wanted = "an operation that is queued";
-      this.#report("writeback", `name ${formatKey(name)}`, is, wanted, directory);
-      return;
-    }
-    const name = nameOfTombstone(key);
-    if (op === undefined || known.has(facts.tombstoneOf(op, directory, name))) return;
-    const is = `is hidden by operation ${op}`;
-    this.#report(
-      "writeback",
-      `name ${formatKey(name)}`,
-      is,
-      "an operation that is queued",
-      directory,
-    );
+    const isArrival = table === 2;
+    const name = isArrival ? nameOfArrival(key) : nameOfTombstone(key);
+    const fact = isArrival ? facts.arrivalOf : facts.tombstoneOf;
+    if (op === undefined || known.has(fact(op, directory, name))) return;
+    const is = `${isArrival ? "awaits creation" : "is hidden"} by operation ${op}`;
+    this.#report("writeback", `name ${formatKey(name)}`, is, "a queued operation", directory);
   }
 
   /** Checks each mount's queue length after all rows have been passed to `queueAgain`. */

@@ -22,17 +22,17 @@ export async function scanNearbyRanges(
   read: Read,
 ): Promise<ReadonlyMap<ScanRange, readonly KeyValue[]>> {
   const found = new Map<ScanRange, readonly KeyValue[]>();
-  const wanted = ranges
+  const sorted = ranges
     .filter(({ since }) => since !== undefined)
     .sort((a, b) => (a.from < b.from ? -1 : Number(a.from > b.from)));
-  const to = wanted.reduce((last, each) => (each.to > last ? each.to : last), "");
-  for (let first = 0; first + stride <= wanted.length; ) {
-    const { since, from } = wanted[first]!;
+  const to = sorted.reduce((last, each) => (each.to > last ? each.to : last), "");
+  for (let first = 0; first + stride <= sorted.length; ) {
+    const { since, from } = sorted[first]!;
     const rows = await read({ since, from, to }, maxRows);
     const end = rows.length < maxRows ? to : rows.at(-1)![0];
     let next = first;
-    for (; next < wanted.length; next++) {
-      const range = wanted[next]!;
+    for (; next < sorted.length; next++) {
+      const range = sorted[next]!;
       if (range.to > end || range.since! < since!) break;
       found.set(range, rowsIn(rows, range));
     }

@@ -5,7 +5,8 @@
 import { mkdir, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { syncParents, syncPath } from "../../lib/os/file-io.ts";
-import { WeirError } from "../../lib/errors.ts";
+import type { WeirError } from "../../lib/errors.ts";
+import { metastoreCorruptError } from "./stored-rows.ts";
 
 const pointerName = "CURRENT";
 const firstName = "state-1";
@@ -51,10 +52,5 @@ export async function pointTo(directory: string, name: string): Promise<void> {
 }
 
 function corruptError(directory: string, reason: string): WeirError {
-  return new WeirError(
-    "Corrupt",
-    `Cannot open the metadata store in "${directory}": its file "${pointerName}" is damaged: ${reason}. To recover: ` +
-      "start this master with an empty data directory and let it rejoin as a learner (weir cluster replace NAME); " +
-      "or, when no majority has the data any more, restore a backup into a new cluster (weir backup restore FILE)",
-  );
+  return metastoreCorruptError(directory, `its file "${pointerName}" is damaged: ${reason}`);
 }

@@ -161,12 +161,8 @@ export class Database {
       batch.put(keyBytes(key), rowWithChecksum(value, scratchHash));
     };
     return {
-      put: (key, value, hash) => {
-        batch.put(keyBytes(key), rowWithChecksum(value, hash));
-      },
-      delete: (key) => {
-        batch.delete(keyBytes(key));
-      },
+      put: (key, value, hash) => batch.put(keyBytes(key), rowWithChecksum(value, hash)),
+      delete: (key) => batch.delete(keyBytes(key)),
       write: async (place) => {
         putInternal(appliedKey, appliedValue(place));
         putInternal(hashKey, bytesOf(place.hash));

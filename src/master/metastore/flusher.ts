@@ -136,9 +136,7 @@ export class Flusher {
     if (first === undefined) return;
     this.#lastFlushMs = this.#options.clock.monotonicMs();
     this.#inFlight = this.#write(first).then(
-      (digest) => {
-        this.#written(first, digest);
-      },
+      (digest) => this.#written(first, digest),
       (thrown: unknown) => {
         this.#inFlight = undefined;
         this.fail(toWeirError(thrown, `Cannot write the state to "${this.#database.path}"`));

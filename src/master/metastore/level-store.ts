@@ -13,6 +13,7 @@
 import assert from "node:assert/strict";
 import { rm } from "node:fs/promises";
 import { resolve as resolvePath } from "node:path";
+import pMap from "p-map";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -98,9 +99,7 @@ function databaseOptionsOf(
 }
 
 class LevelMetastore implements Metastore {
-  readonly #directory: string;
   readonly #options: MetastoreOptions & { readonly cacheBytes: number };
-  readonly #logger: Logger;
   readonly #maxOverlayBytes: number;
   #name: string;
   #database: Database;
@@ -125,16 +124,15 @@ class LevelMetastore implements Metastore {
   ) {
     const { clock, logger, onFailure } = options;
     const { flushIntervalMs = 500, flushBytes = 4 * 1024 * 1024 } = options;
-    this.#directory = options.directory;
     this.#options = options;
-    this.#logger = logger;
     this.#maxOverlayBytes = options.maxOverlayBytes ?? 64 * 1024 * 1024;
     this.#name = name;
     this.#database = database;
     this.#overlay = new Overlay(database.place);
     this.#rows = new RowTable(options.cacheBytes);
     const onFlushed = (generation: Generation, evictable: readonly string[]) => {
-      this.#flushed(generation, evictable);
+      for (const key of evictable) this.#rows.delete(key);
+      this.#pins.flushed(generation);
     };
     this.#flusher = new Flusher(
       { clock, logger, onFailure, onFlushed, flushIntervalMs, flushBytes },
@@ -144,9 +142,7 @@ class LevelMetastore implements Metastore {
     database.onDamage = this.#fail;
   }
 
-  readonly #fail = (error: WeirError): void => {
-    this.#flusher.fail(error);
-  };
+  readonly #fail = (error: WeirError): void => this.#flusher.fail(error);
 
   get flushedIndex(): number {
     return this.#flusher.index;
@@ -230,23 +226,17 @@ class LevelMetastore implements Metastore {
   }
 
   put(key: string, value: Uint8Array): void {
-    const cell = this.#cellOf(key);
-    const { weight } = cell;
-    this.#overlay.begin(cell);
-    cell.set(undefined, value);
-    this.#changed(cell, weight);
+    this.#set(this.#cellOf(key), undefined, value);
   }
 
   write<T>(schema: Schema<T>, key: string, value: T): void {
-    const cell = this.#cellOf(key);
+    this.#set(this.#cellOf(key), schema, value);
+  }
+
+  #set(cell: Cell, schema: Schema<unknown> | undefined, value: unknown): void {
     const { weight } = cell;
     this.#overlay.begin(cell);
     cell.set(schema, value);
-    this.#changed(cell, weight);
-  }
-
-  /** Accounts for a changed cell, given its previous weight. */
-  #changed(cell: Cell, weight: number): void {
     const grownBytes = cell.weight - weight;
     this.#overlay.grew(grownBytes);
     if (grownBytes > 0) this.#rows.grew(grownBytes);
@@ -265,11 +255,7 @@ class LevelMetastore implements Metastore {
 
   delete(key: string): void {
     const cell = this.#cellOf(key);
-    if (cell.isAbsent) return;
-    const { weight } = cell;
-    this.#overlay.begin(cell);
-    cell.set(undefined, null);
-    this.#changed(cell, weight);
+    if (!cell.isAbsent) this.#set(cell, undefined, null);
   }
 
   savepoint(): { rollback(): void; commit(): void } {
@@ -285,20 +271,15 @@ class LevelMetastore implements Metastore {
   async load(ranges: readonly ScanRange[]): Promise<void> {
     this.#assertOpen();
     const known = await scanNearbyRanges(ranges, (range, limit) => this.iterate(range, limit));
-    let next = 0;
-    const lane = async () => {
-      while (next < ranges.length) {
-        const range = ranges[next++]!;
-        await this.#pins.pin(range, async () => known.get(range) ?? (await this.#rowsOf(range)));
-      }
-    };
-    await Promise.all(Array.from({ length: Math.min(loadConcurrency, ranges.length) }, lane));
+    const pin = (range: ScanRange) =>
+      this.#pins.pin(range, async () => known.get(range) ?? (await this.#rowsOf(range)));
+    await pMap(ranges, pin, { concurrency: loadConcurrency });
   }
 
   async #rowsOf(range: ScanRange): Promise<readonly KeyValue[]> {
     const { since, limit } = range;
     if (since !== undefined) {
-      const rows = await this.#withTheRowBefore(range, since, limit);
+      const rows = await this.#withPrecedingRow(range, since, limit);
       if (rows !== undefined) return rows;
     }
     if (limit !== undefined) return this.iterate(range, limit);
@@ -310,7 +291,7 @@ class LevelMetastore implements Metastore {
    * Returns a range's on-disk rows, preceded by the last live row in [since, from). Reads
    * backwards, and returns undefined if the range has more than `max` rows.
    */
-  async #withTheRowBefore(
+  async #withPrecedingRow(
     { from, to }: KeyRange,
     since: string,
     max = Number.MAX_SAFE_INTEGER,
@@ -359,7 +340,7 @@ class LevelMetastore implements Metastore {
     if (range.since !== undefined) {
       const { since, from, to } = range;
       // Start both reads before awaiting, so that they see the same state.
-      const before = this.#withTheRowBefore({ from, to: from }, since);
+      const before = this.#withPrecedingRow({ from, to: from }, since);
       const after = this.iterate({ from, to }, limit);
       return [...(await before)!, ...(await after)];
     }
@@ -369,11 +350,6 @@ class LevelMetastore implements Metastore {
     const changes = changesIn(this.#overlay.generations(), this.#newest, range, limit);
     const cursor = this.#database.open(range, limit + changes.length + 2);
     return readAll(cursor, new Merge(changes, limit));
-  }
-
-  #flushed(generation: Generation, evictable: readonly string[]): void {
-    for (const key of evictable) this.#rows.delete(key);
-    this.#pins.flushed(generation);
   }
 
   async flush(): Promise<{ index: number; term: number }> {
@@ -408,21 +384,24 @@ class LevelMetastore implements Metastore {
     return this.#installOnce({ index, term, hash }, { kind: "files", chunks });
   }
 
-  async #installOnce(wanted: ExpectedState, contents: Contents): Promise<void> {
+  async #installOnce(expected: ExpectedState, contents: Contents): Promise<void> {
     this.#assertOpen();
     assert(this.#installing === undefined, "two snapshots are being installed");
-    this.#installing = this.#install(wanted, contents).finally(() => {
+    this.#installing = this.#install(expected, contents).finally(() => {
       this.#installing = undefined;
       this.#flusher.resume();
     });
     await this.#installing;
   }
 
-  async #install(wanted: ExpectedState, contents: Contents): Promise<void> {
+  async #install(expected: ExpectedState, contents: Contents): Promise<void> {
     await this.#flusher.hold();
     const options = databaseOptionsOf(this.#options);
-    const next = await openNext(this.#directory, this.#name, options, { wanted, contents });
-    this.#switchDatabase(next, wanted);
+    const next = await openNext(this.#options.directory, this.#name, options, {
+      expected,
+      contents,
+    });
+    this.#switchDatabase(next, expected);
   }
 
   #switchDatabase(
@@ -441,7 +420,7 @@ class LevelMetastore implements Metastore {
       .close()
       .then(() => rm(replaced.path, { recursive: true, force: true }))
       .catch((thrown: unknown) => {
-        this.#logger.warn({ error: String(thrown) }, "cannot remove the replaced state");
+        this.#options.logger.warn({ error: String(thrown) }, "cannot remove the replaced state");
       })
       .finally(() => this.#retiring.delete(gone));
     this.#retiring.add(gone);

@@ -81,7 +81,7 @@ const scratchHash: RowHash = { low: 0, high: 0 };
 /** Returns the message for a corrupt row, escaping the binary parts of its key. */
 export function corruptRowMessage(key: string): string {
   const escaped = (char: string) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`;
-  return `the row "${key.replace(/[^!-~]/g, escaped)}" is not what was written`;
+  return `the row "${key.replace(/[^!-~]/g, escaped)}" has a checksum mismatch`;
 }
 
 function stringOf(key: Uint8Array): string {
@@ -151,16 +151,16 @@ export class StoredRows {
   }
 
   open({ from, to }: KeyRange, options: CursorOptions): Cursor {
-    const { firstRows = rowsPerTurn, limit = Number.POSITIVE_INFINITY, ...ofLevel } = options;
-    const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...ofLevel });
+    const { firstRows = rowsPerTurn, limit = Number.POSITIVE_INFINITY, ...levelOptions } = options;
+    const iterator = this.#level.iterator({ gte: bytesOf(from), lt: bytesOf(to), ...levelOptions });
     let pageRows = firstRows;
-    let keptRows = 0;
+    let lastPageRows = 0;
     const read = async (max: number) => {
       if (max === 0) return [];
       const found = await iterator.nextv(max).catch((thrown: unknown) => {
         throw this.damaged(String(thrown), thrown);
       });
-      keptRows = found.length;
+      lastPageRows = found.length;
       return found;
     };
     return {
@@ -178,7 +178,7 @@ export class StoredRows {
         }
       },
       close: async () => {
-        await read(keptRows < heavyPageRows ? 0 : 1).finally(() => iterator.close());
+        await read(lastPageRows < heavyPageRows ? 0 : 1).finally(() => iterator.close());
       },
     };
   }

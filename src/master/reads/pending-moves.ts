@@ -8,8 +8,7 @@ import { decode } from "../../lib/codec/schema.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { ufsMoveRange, writebackOpKey } from "../state/core/keys.ts";
 import { storedId, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { isMove } from "../state/writeback/move-index.ts";
-import { mountsOf, movesPath } from "../state/core/queries.ts";
+import { isMove, mountsOf, movesPath } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { keysOf } from "./listings.ts";
 

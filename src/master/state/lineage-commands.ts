@@ -12,19 +12,20 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Of } from "../../rpc/protocol/commands.ts";
 import { validateJob } from "../../rpc/protocol/job-validation.ts";
 import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
-import { retireInode, setHolders } from "./content/block-files.ts";
-import { setContent } from "./content/content.ts";
+import { requireHolders, retireInode, setHolders } from "./content/block-files.ts";
+import { setContent, withoutLineage } from "./content/content.ts";
 import {
+  allocateId,
   type Context,
   createInode,
-  requireDirectory,
-  requireInode,
-  requireMutable,
-  requireWritable,
   patchInode,
   patchInternal,
   refuse,
-  allocateId,
+  requireDirectory,
+  requireInode,
+  requireMutable,
+  requireValid,
+  requireWritable,
 } from "./core/context.ts";
 import { validationErrorOf, reachOf } from "./content/extents.ts";
 import { lineageKey } from "./core/keys.ts";
@@ -36,10 +37,9 @@ import { persistFile } from "./writeback/queue.ts";
 import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./core/queries.ts";
 import { requireStorableName } from "./writeback/ufs-limits.ts";
 import { finishStaging, stagingOf } from "./writeback/staging.ts";
-import { withoutLineage } from "./without-lineage.ts";
 
 /** Number of attempts retained in a lineage's history. */
-const keptAttempts = 8;
+const maxAttemptHistory = 8;
 /** Maximum number of inputs, and of outputs, per lineage. */
 export const maxLineageFiles = 1000;
 
@@ -61,8 +61,7 @@ export function recordLineage(context: Context, command: Of<"recordLineage">): C
     refuse("InvalidArgument", `a lineage has at most ${maxLineageFiles} inputs and outputs`);
   }
   if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
-  const validationError = validateJob(job);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(validateJob(job));
   for (const input of inputs) requireReproducible(context, input);
   const id = allocateId(context, "Lineage") as LineageId;
   const created = outputs.map((output) => {
@@ -166,7 +165,9 @@ function ended(
   lineage: Lineage & { readonly running: NonNullable<Lineage["running"]> },
   outcome: Pick<LineageAttempt, "durationMs" | "exitCode" | "error" | "log">,
 ): Lineage {
-  const attempts = [...lineage.attempts, { ...lineage.running, ...outcome }].slice(-keptAttempts);
+  const attempts = [...lineage.attempts, { ...lineage.running, ...outcome }].slice(
+    -maxAttemptHistory,
+  );
   const state = lineage.committed ? "done" : "recorded";
   return { ...lineage, state, running: undefined, attempts };
 }
@@ -255,17 +256,10 @@ function requireAllOutputs(
   ) {
     refuse("InvalidArgument", "there are outputs that the lineage does not have");
   }
-  if (workerOf(context.state, command.worker) === undefined) {
-    refuse("InvalidArgument", `no worker ${command.worker} is registered`);
-  }
+  requireHolders(context, [command.worker]);
   const { blockSizeBytes } = context;
   for (const { extents, size } of command.outputs) {
-    const validationError = validationErrorOf(extents, {
-      writeId: command.epoch,
-      size,
-      blockSizeBytes,
-    });
-    if (validationError !== undefined) refuse("InvalidArgument", validationError);
+    requireValid(validationErrorOf(extents, { writeId: command.epoch, size, blockSizeBytes }));
   }
   return byInode;
 }
@@ -292,10 +286,10 @@ export function invalidateLineage(
 ): CommandResult {
   requireSuperuser(context);
   const lineage = requireLineage(context, id);
-  const isOurs = new Set(outputs);
+  const outputIds = new Set(outputs);
   if (
-    !lineage.outputs.every(({ inode }) => isOurs.has(inode)) ||
-    isOurs.size !== lineage.outputs.length
+    !lineage.outputs.every(({ inode }) => outputIds.has(inode)) ||
+    outputIds.size !== lineage.outputs.length
   ) {
     refuse("InvalidArgument", "these are not the outputs of the lineage");
   }

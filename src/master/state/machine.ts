@@ -10,7 +10,7 @@
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command, EntryPayload, Request } from "../../rpc/protocol/commands.ts";
+import type { Command, EntryPayload, Of, Request } from "../../rpc/protocol/commands.ts";
 import { isLater } from "../../rpc/posix/relatime.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
 import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
@@ -262,20 +262,17 @@ const maxDetailLength = 1000;
 function execute(
   context: Context,
   command: Command,
-): { readonly result: CommandResult; readonly undo: boolean } & Pick<
-  Partial<Refusal>,
-  "afterwards"
-> {
+): { result: CommandResult; undo: boolean; afterwards?: Refusal["afterwards"] } {
   try {
     if (context.blockSizeBytes === 0 && command.kind !== "bootstrap") {
       throw new Refusal("Unavailable", "the cluster has not been bootstrapped yet");
     }
-    if (context.session !== 0 && leaderOnly.has(command.kind)) {
+    if (context.session !== 0 && command.kind in leaderHandlers) {
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
     }
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
     const before = isLimited ? context.usage.mark() : undefined;
-    const result = dispatch(context, command);
+    const result = dispatch(context, command.kind, command);
     if (before !== undefined) requireQuotas(context, before);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
@@ -292,238 +289,99 @@ function refused({ code, detail }: Pick<Refusal, "code" | "detail">): CommandRes
   return { ok: false, code, detail: `${cut}…` };
 }
 
-const leaderOnly: ReadonlySet<Command["kind"]> = new Set([
-  "openSession",
-  "touchSessions",
-  "closeSession",
-  "registerWorker",
-  "workerLost",
-  "holderGone",
-  "addHolder",
-  "startStaging",
-  "finishStaging",
-  "forgetStaging",
-  "loadPage",
-  "loadAttributes",
-  "expireUfsMetadata",
-  "ufsDone",
-  "ufsAttempt",
-  "ufsConflict",
-  "ufsFailed",
-  "filesRemoved",
-  "startAttempt",
-  "commitAttempt",
-  "failAttempt",
-  "resetLineage",
-  "fenceLease",
-  "reapGarbage",
-  "clearExtents",
-  "startCompaction",
-  "compactContent",
-  "endCompaction",
-  "startBlockFileGc",
-  "moveExtents",
-  "endBlockFileGc",
-  "reapTrash",
-  "stepTreeOp",
-  "expire",
-  "bootstrap",
-]);
+/** Commands that only the leader may propose. */
+const leaderHandlers = {
+  openSession,
+  touchSessions,
+  closeSession,
+  registerWorker,
+  workerLost,
+  holderGone,
+  addHolder,
+  startStaging,
+  finishStaging,
+  forgetStaging,
+  expireUfsMetadata,
+  loadPage,
+  loadAttributes,
+  ufsDone,
+  ufsAttempt,
+  ufsConflict,
+  ufsFailed,
+  filesRemoved,
+  startAttempt,
+  commitAttempt,
+  failAttempt,
+  resetLineage,
+  fenceLease,
+  reapGarbage,
+  clearExtents: clearExtentsStep,
+  startCompaction,
+  compactContent,
+  endCompaction,
+  startBlockFileGc,
+  moveExtents,
+  endBlockFileGc,
+  reapTrash,
+  stepTreeOp,
+  expire,
+  bootstrap,
+};
 
-function dispatch(context: Context, command: Command): CommandResult {
-  switch (command.kind) {
-    // Namespace
-    case "create":
-      return create(context, command);
-    case "link":
-      return link(context, command);
-    case "unlink":
-      return unlink(context, command);
-    case "rmdir":
-      return rmdir(context, command);
-    case "deleteTree":
-      return deleteTree(context, command);
-    case "lowerHeight":
-      return lowerHeight(context, command);
-    case "rename":
-      return rename(context, command);
+type Handlers = {
+  readonly [K in Command["kind"]]: (context: Context, command: Of<K>) => CommandResult;
+};
 
-    // Attributes
-    case "setAttributes":
-      return setAttributes(context, command);
-    case "startTreeOp":
-      return startTreeOp(context, command);
-    case "startDataJob":
-      return startDataJob(context, command);
-    case "cancelTreeOp":
-      return cancelTreeOp(context, command);
-    case "touchAtimes":
-      return touchAtimes(context, command);
-    case "setXattr":
-      return setXattr(context, command);
-    case "removeXattr":
-      return removeXattr(context, command);
+const handlers: Handlers = {
+  create,
+  link,
+  unlink,
+  rmdir,
+  deleteTree,
+  lowerHeight,
+  rename,
+  setAttributes,
+  startTreeOp,
+  startDataJob,
+  cancelTreeOp,
+  touchAtimes,
+  setXattr,
+  removeXattr,
+  setPathPolicy,
+  clearPathPolicy,
+  setTtlClock,
+  truncate,
+  punch,
+  lease,
+  commit,
+  revert,
+  endDraft,
+  releaseLease,
+  retain,
+  release,
+  persist,
+  lock,
+  unlock,
+  endLockWait,
+  retryWriteback,
+  dismissConflicts,
+  discardWriteback,
+  drainWorker,
+  forgetWorker,
+  mount,
+  unmount,
+  updateMount,
+  setDataPolicy,
+  deleteDataPolicy,
+  runDataPolicy,
+  recordLineage,
+  deleteLineage,
+  invalidateLineage,
+  resumeSession,
+  refuseCommand,
+  ...leaderHandlers,
+};
 
-    // Policies
-    case "setPathPolicy":
-      return setPathPolicy(context, command);
-    case "clearPathPolicy":
-      return clearPathPolicy(context, command);
-    case "setTtlClock":
-      return setTtlClock(context, command);
-
-    // Content
-    case "truncate":
-      return truncate(context, command);
-    case "punch":
-      return punch(context, command);
-    case "lease":
-      return lease(context, command);
-    case "commit":
-      return commit(context, command);
-    case "revert":
-      return revert(context, command);
-    case "endDraft":
-      return endDraft(context, command);
-    case "releaseLease":
-      return releaseLease(context, command);
-    case "retain":
-      return retain(context, command);
-    case "release":
-      return release(context, command);
-    case "persist":
-      return persist(context, command);
-    case "lock":
-      return lock(context, command);
-    case "unlock":
-      return unlock(context, command);
-    case "endLockWait":
-      return endLockWait(context, command);
-
-    // Write-back
-    case "retryWriteback":
-      return retryWriteback(context, command);
-    case "dismissConflicts":
-      return dismissConflicts(context, command);
-    case "discardWriteback":
-      return discardWriteback(context, command);
-
-    // Workers
-    case "drainWorker":
-      return drainWorker(context, command);
-    case "forgetWorker":
-      return forgetWorker(context, command);
-
-    // Mounts
-    case "mount":
-      return mount(context, command);
-    case "unmount":
-      return unmount(context, command);
-    case "updateMount":
-      return updateMount(context, command);
-    case "setDataPolicy":
-      return setDataPolicy(context, command);
-    case "deleteDataPolicy":
-      return deleteDataPolicy(context, command);
-    case "runDataPolicy":
-      return runDataPolicy(context, command);
-
-    // Lineage
-    case "recordLineage":
-      return recordLineage(context, command);
-    case "deleteLineage":
-      return deleteLineage(context, command);
-    case "invalidateLineage":
-      return invalidateLineage(context, command);
-
-    // Sessions
-    case "openSession":
-      return openSession(context, command);
-    case "touchSessions":
-      return touchSessions(context, command);
-    case "resumeSession":
-      return resumeSession(context, command);
-    case "closeSession":
-      return closeSession(context, command);
-
-    // Workers
-    case "registerWorker":
-      return registerWorker(context, command);
-    case "workerLost":
-      return workerLost(context, command);
-    case "holderGone":
-      return holderGone(context, command);
-    case "addHolder":
-      return addHolder(context, command);
-
-    // Staging
-    case "startStaging":
-      return startStaging(context, command);
-    case "finishStaging":
-      return finishStaging(context, command);
-    case "forgetStaging":
-      return forgetStaging(context, command);
-
-    // UFS
-    case "expireUfsMetadata":
-      return expireUfsMetadata(context);
-    case "loadPage":
-      return loadPage(context, command);
-    case "loadAttributes":
-      return loadAttributes(context, command);
-    case "ufsDone":
-      return ufsDone(context, command);
-    case "ufsAttempt":
-      return ufsAttempt(context, command);
-    case "ufsConflict":
-      return ufsConflict(context, command);
-    case "ufsFailed":
-      return ufsFailed(context, command);
-    case "filesRemoved":
-      return filesRemoved(context, command);
-
-    // Lineage, by the leader
-    case "startAttempt":
-      return startAttempt(context, command);
-    case "commitAttempt":
-      return commitAttempt(context, command);
-    case "failAttempt":
-      return failAttempt(context, command);
-    case "resetLineage":
-      return resetLineage(context, command);
-
-    // Mounts, by the leader
-    case "refuseCommand":
-      return refuseCommand(command);
-
-    // Background
-    case "fenceLease":
-      return fenceLease(context, command);
-    case "reapGarbage":
-      return reapGarbage(context, command);
-    case "clearExtents":
-      return clearExtentsStep(context, command);
-    case "startCompaction":
-      return startCompaction(context, command);
-    case "compactContent":
-      return compactContent(context, command);
-    case "endCompaction":
-      return endCompaction(context, command);
-    case "startBlockFileGc":
-      return startBlockFileGc(context, command);
-    case "moveExtents":
-      return moveExtents(context, command);
-    case "endBlockFileGc":
-      return endBlockFileGc(context, command);
-    case "reapTrash":
-      return reapTrash(context, command);
-    case "stepTreeOp":
-      return stepTreeOp(context, command);
-    case "expire":
-      return expire(context, command);
-
-    // Cluster
-    case "bootstrap":
-      return bootstrap(context, command);
-  }
+function dispatch<K extends Command["kind"]>(context: Context, kind: K, command: Of<K>) {
+  return handlers[kind](context, command);
 }

@@ -4,7 +4,7 @@
  *
  * Rows that are nearly always cached (ancestors, mounts, counters) and new rows are omitted.
  */
-import type { InodeId, WriteId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
 import type { PointReader, StateWriter } from "../metastore/types.ts";
@@ -36,11 +36,7 @@ import { maxLeasesSeen } from "./mounts/commands.ts";
 import { blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
-
-interface BlockFileName {
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
-}
+import type { BlockFileName } from "./content/block-files.ts";
 
 function keyOf({ inode, writeId }: BlockFileName): string {
   return blockFileKey(inode, writeId);
@@ -158,7 +154,7 @@ export class PrefetchPlan {
         const garbage = parseGarbageKey(key);
         if (garbage?.writeId !== wholeInode) continue;
         const { inode } = garbage;
-        for (const [rowKey] of state.scan(blockFilesToReap(inode, false))) {
+        for (const [rowKey] of state.scan(blockFilesToReap(inode))) {
           this.#blockFiles.push({ inode, writeId: writeIdOfBlockFile(rowKey) });
         }
       }

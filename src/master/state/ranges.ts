@@ -172,7 +172,7 @@ class RangeCollector {
 
   #inode(id: InodeId): void {
     const isWhole = this.#inodes.has(id) || this.#reaped.has(id);
-    this.ranges.push(isWhole ? blockFileRange(id) : blockFilesToReap(id, false));
+    this.ranges.push(isWhole ? blockFileRange(id) : blockFilesToReap(id));
     this.#extents(id, rangesOfAll);
     const hasXattrs = inodeOf(this.#reader, id)?.xattrCount !== undefined;
     if (hasXattrs || this.#marked.has(id)) this.ranges.push(xattrRange(id));

@@ -4,14 +4,14 @@
  * `holderGone` permanently removes a holder that lost its data, and `addHolder` adds one.
  *
  * A draining worker still serves reads but does not count towards replication, and can be stopped
- * once it holds nothing. A forgotten worker keeps its row, because ids are never reused.
+ * once it holds nothing. A removed worker keeps its row, because ids are never reused.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Of } from "../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
 import { setHolders } from "./content/block-files.ts";
-import { type Context, refuse, allocateId } from "./core/context.ts";
+import { allocateId, type Context, refuse, requireAtMost } from "./core/context.ts";
 import { workerKey, workerUuidKey } from "./core/keys.ts";
 import { storedId, type Worker, worker } from "./core/model.ts";
 import { requireSuperuser } from "./access/permissions.ts";
@@ -31,12 +31,7 @@ const maxUuidLength = 255;
 export function registerWorker(context: Context, command: Of<"registerWorker">): CommandResult {
   const { uuid, host, address, tiers } = command;
   if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
-  if (uuid.length > maxUuidLength) {
-    refuse(
-      "InvalidArgument",
-      `the uuid has ${uuid.length} characters, expected at most ${maxUuidLength}`,
-    );
-  }
+  requireAtMost(uuid.length, maxUuidLength, "UUID characters");
   const known = workerByUuid(context.state, uuid);
   const id = known?.id ?? (allocateId(context, "Worker") as WorkerId);
   context.state.write(storedId, workerUuidKey(uuid), id);
@@ -111,7 +106,7 @@ export function holderGone(context: Context, command: Of<"holderGone">): Command
   if (workerOf(context.state, gone) === undefined) {
     refuse("NotFound", `no worker ${gone} is registered`);
   }
-  requireBatchLimit(blockFiles);
+  requireAtMost(blockFiles.length, maxHolderBatch, "block files");
   for (const { inode, writeId } of blockFiles) {
     const record = blockFileOf(context.state, inode, writeId);
     if (record === undefined || !record.holders.includes(gone)) continue;
@@ -131,8 +126,8 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);
-  if (!acceptsNewReplicas(context.state, id)) refuse("Stale", `worker ${id} is lost, or drained`);
-  requireBatchLimit(blockFiles);
+  if (!acceptsNewReplicas(context.state, id)) refuse("Stale", `worker ${id} is lost or draining`);
+  requireAtMost(blockFiles.length, maxHolderBatch, "block files");
   let count = 0;
   for (const { inode, writeId, size } of blockFiles) {
     const record = blockFileOf(context.state, inode, writeId);
@@ -149,9 +144,4 @@ export function addHolder(context: Context, command: Of<"addHolder">): CommandRe
     count++;
   }
   return { ok: true, id: count };
-}
-
-function requireBatchLimit(blockFiles: readonly unknown[]): void {
-  if (blockFiles.length <= maxHolderBatch) return;
-  refuse("InvalidArgument", `${blockFiles.length} block files, expected at most ${maxHolderBatch}`);
 }

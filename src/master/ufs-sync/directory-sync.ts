@@ -20,12 +20,11 @@ import { hasDiverged } from "../state/writeback/hard-links.ts";
 import { arrivalKey } from "../state/core/keys.ts";
 import {
   isCacheDirectory,
-  isPrimaryLink,
   isRefreshable,
   isSameKind,
   survivesUfsRemoval,
 } from "../state/mounts/load-commands.ts";
-import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
+import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";

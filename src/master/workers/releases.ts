@@ -21,7 +21,7 @@ export class Releases {
   /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
-      if (event.kind !== "dutiesEnded") continue;
+      if (event.kind !== "holdersReleased") continue;
       const { inode, writeId, holders } = event;
       for (const holder of holders) this.#add(holder, { inode, writeId });
     }

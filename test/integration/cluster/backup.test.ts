@@ -135,7 +135,7 @@ describe("A backup", function () {
     const args = ["backup", "restore", path, "--data-dir", target];
     const refused = await weir(cluster.configPath, ...args, "--name", "master-1");
     assert.equal(refused.status, 3);
-    assert.match(refused.stderr, /it holds "journal", expected an empty directory/);
+    assert.match(refused.stderr, /it contains "journal", expected an empty directory/);
     assert.equal(await readFile(join(target, "journal"), "utf8"), "precious");
     await rm(join(target, "journal"));
     const unknown = await weir(cluster.configPath, ...args, "--name", "master-9");

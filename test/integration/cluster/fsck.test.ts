@@ -83,7 +83,10 @@ describe("weir fsck", function () {
       /^Cannot check ".*" from "master-1": give a source or --from, not both/,
     );
     const neither = await weir(cluster.configPath, "fsck", directory);
-    assert.match(neither.stderr, /^Cannot check ".*": it holds no "state", expected a backup/);
+    assert.match(
+      neither.stderr,
+      /^Cannot check ".*": it has no "state" directory, expected a backup/,
+    );
     const missing = await weir(cluster.configPath, "fsck", join(directory, "missing"));
     assert.match(missing.stderr, /^Cannot check ".*missing": /);
   });

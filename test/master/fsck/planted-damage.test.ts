@@ -14,7 +14,6 @@ import type {
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { decode, encode, type Schema } from "../../../src/lib/codec/schema.ts";
 import type { Found } from "../../../src/master/fsck/finding.ts";
-import { checkRows } from "../../../src/master/fsck/run-check.ts";
 import * as keys from "../../../src/master/state/core/keys.ts";
 import * as model from "../../../src/master/state/core/model.ts";
 import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/posix/acl.ts";
@@ -22,6 +21,7 @@ import type { CheckName } from "../../../src/rpc/protocol/fsck-items.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { noUsage } from "../../../src/master/state/quotas/usage.ts";
 import { Machine } from "../state/machine-fixture.ts";
+import { checkRows } from "../../support/check-rows.ts";
 
 type Rows = Map<string, Uint8Array>;
 

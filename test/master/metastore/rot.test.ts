@@ -5,9 +5,7 @@ import { Level } from "level";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { Cell } from "../../../src/master/metastore/cache/cell.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
-import { RowTable } from "../../../src/master/metastore/cache/row-table.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 const common = { clock: systemClock, logger: silentLogger };
@@ -123,18 +121,4 @@ describe("a metastore with bit rot", () => {
       await snapshot.close();
       await metastore.close();
     }));
-});
-
-describe("the table of rows", () => {
-  it("accounts for row growth", () => {
-    const table = new RowTable(100_000);
-    table.set(new Cell("grows"));
-    table.grew(200_000);
-    table.set(new Cell("next"));
-    table.grew(200_000);
-    table.set(new Cell("another"));
-    table.grew(200_000);
-    table.set(new Cell("last"));
-    assert.equal(table.get("grows"), undefined);
-  });
 });

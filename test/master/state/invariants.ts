@@ -34,7 +34,6 @@ import {
   writeIdOfBlockFile,
   xattrRange,
 } from "../../../src/master/state/core/keys.ts";
-import { checkRows } from "../../../src/master/fsck/run-check.ts";
 import * as model from "../../../src/master/state/core/model.ts";
 import {
   aclOf,
@@ -66,6 +65,7 @@ import {
 import { pathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { ownPolicy } from "../../../src/master/state/policies/path-policies.ts";
 import type { InspectableState } from "./inspectable-state.ts";
+import { checkRows } from "../../support/check-rows.ts";
 
 export function checkInvariants(state: InspectableState): void {
   const inodes = state.entries("inode/").map(([key, value]) => decode(model.inode, value, key));

@@ -33,25 +33,17 @@ export class Savepoints {
     const { weight } = active;
     const cellCount = active.cells.length;
     return {
-      commit: () => {
-        this.#end();
-      },
+      commit: () => this.#end(),
       rollback: () => {
-        this.#restoreTo(mark);
+        for (const before of this.#undo.splice(mark).reverse()) {
+          before.cell.restore(before);
+          before.cell.generation = before.generation;
+        }
         active.weight = weight;
         active.truncate(cellCount);
         this.#end();
       },
     };
-  }
-
-  #restoreTo(mark: number): void {
-    for (let i = this.#undo.length - 1; i >= mark; i--) {
-      const before = this.#undo[i]!;
-      before.cell.restore(before);
-      before.cell.generation = before.generation;
-    }
-    this.#undo.length = mark;
   }
 
   #end(): void {

@@ -110,14 +110,7 @@ export class SortedKeys {
 
   /** Returns the index of the last piece that starts at or before `key`. */
   #pieceOf(key: string): number {
-    const pieces = this.#pieces;
-    let [low, high] = [0, pieces.length - 1];
-    while (low < high) {
-      const middle = (low + high + 1) >>> 1;
-      if (pieces[middle]!.low <= key) low = middle;
-      else high = middle - 1;
-    }
-    return low;
+    return bisect(this.#pieces.length, (at) => this.#pieces[at]!.low <= key) - 1;
   }
 
   /** Sorts the piece that would contain `key` and returns its index. */

@@ -32,7 +32,7 @@ export async function findCorruption(
     return other === undefined ? undefined : `"${other}" exists but "CURRENT" is missing`;
   }
   const manifest = (await readFile(join(directory, "CURRENT"), "latin1")).trimEnd();
-  if (!names.includes(manifest)) return `"CURRENT" names "${manifest}", which is not there`;
+  if (!names.includes(manifest)) return `"CURRENT" names "${manifest}", which is missing`;
   const log = readLog(await readFile(join(directory, manifest)));
   const live = liveIn(log.appends);
   const offset = damageIn(log);
@@ -90,7 +90,7 @@ function damageInLogs(logs: readonly Log[]): string | undefined {
         return `"${name}" has a record that is not a write batch`;
       const sequence = append.readBigUInt64LE(0);
       if (next !== undefined && sequence !== next) {
-        return `"${name}" continues at sequence ${String(sequence)}, expected ${String(next)}`;
+        return `"${name}" continues at sequence ${sequence}, expected ${next}`;
       }
       next = sequence + BigInt(append.readUInt32LE(8));
     }
@@ -110,7 +110,7 @@ function damageIn({ broken }: LogContent): number | undefined {
 }
 
 export function at(name: string, offset: number): string {
-  return `"${name}" is damaged at byte ${String(offset)}`;
+  return `"${name}" is damaged at byte ${offset}`;
 }
 
 export function unreadable(name: string, thrown: unknown): string {

@@ -71,7 +71,7 @@ export class VerifiedTables {
 }
 
 function identityOf({ size, mtimeNs, ino }: TableStats): string {
-  return `${String(size)} ${String(mtimeNs)} ${String(ino)}`;
+  return `${size} ${mtimeNs} ${ino}`;
 }
 
 function checksumLine(body: string): string {

@@ -200,7 +200,7 @@ async function openFilesLimit(): Promise<number> {
 function tooManyFiles(directory: string): WeirError {
   return new WeirError(
     "Unavailable",
-    `Cannot take a snapshot of "${directory}": each of its files has to be open; ` +
+    `Cannot take a snapshot of "${directory}": too many open files; ` +
       "raise the limit of open files (ulimit -Hn, LimitNOFILE of systemd)",
   );
 }

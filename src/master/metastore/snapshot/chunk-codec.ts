@@ -69,7 +69,7 @@ export function encodeChunk(rows: readonly KeyValue[]): Uint8Array {
 export function decodeChunk(bytes: Uint8Array): readonly KeyValue[] {
   const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   if (chunk.length < headerBytes || chunk.readUInt32BE(0) !== crc32(chunk.subarray(4))) {
-    throw new WeirError("Corrupt", "Cannot read a chunk of a snapshot: its crc is wrong");
+    throw new WeirError("Corrupt", "Cannot read a chunk of a snapshot: CRC mismatch");
   }
   const count = chunk.readUInt32BE(4);
   const rows: KeyValue[] = [];

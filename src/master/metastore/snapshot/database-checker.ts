@@ -22,10 +22,10 @@ async function check(): Promise<CheckerReply> {
       clock: undefined,
     });
     await database.assertChecksum().finally(() => database.close());
-    return { isSound: true };
+    return { ok: true };
   } catch (thrown) {
     const { code, message } = toWeirError(thrown, operation);
-    return { isSound: false, code, message };
+    return { ok: false, code, message };
   }
 }
 

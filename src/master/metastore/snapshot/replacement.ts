@@ -39,7 +39,7 @@ export type Contents =
   | { readonly kind: "files"; readonly chunks: AsyncIterable<Uint8Array> };
 
 interface Snapshot {
-  readonly wanted: ExpectedState;
+  readonly expected: ExpectedState;
   readonly contents: Contents;
 }
 
@@ -49,8 +49,8 @@ export interface CheckerData {
   readonly release: string;
 }
 export type CheckerReply =
-  | { readonly isSound: true }
-  | { readonly isSound: false; readonly code: ErrorCode; readonly message: string };
+  | { readonly ok: true }
+  | { readonly ok: false; readonly code: ErrorCode; readonly message: string };
 
 /**
  * Opens the active database.
@@ -98,19 +98,19 @@ export async function openNext(
 async function createDatabase(
   path: string,
   options: DatabaseOptions,
-  { wanted, contents }: Snapshot,
+  { expected, contents }: Snapshot,
 ) {
-  if (contents.kind === "files") await copy(path, contents.chunks, wanted);
+  if (contents.kind === "files") await copy(path, contents.chunks, expected);
   const database = await Database.open(path, options);
   try {
-    const { index, term } = wanted;
+    const { index, term } = expected;
     const sum =
       contents.kind === "rows"
         ? await fill(database, contents.chunks)
         : new StateHash(database.place.hash);
     const hash = sum.digest();
-    if (wanted.hash !== undefined && hash !== wanted.hash) {
-      const detail = `its rows sum to ${hash}, expected ${wanted.hash}`;
+    if (expected.hash !== undefined && hash !== expected.hash) {
+      const detail = `its state hash is ${hash}, expected ${expected.hash}`;
       throw new WeirError("Corrupt", `Cannot install a snapshot of index ${index}: ${detail}`);
     }
     await database.batch().write({ index, term, hash });
@@ -148,14 +148,14 @@ function checkInThread(path: string): Promise<void> {
     workerData,
   });
   const failed = (reason: string): CheckerReply => {
-    return { isSound: false, code: "Unavailable", message: `Cannot check "${path}": ${reason}` };
+    return { ok: false, code: "Unavailable", message: `Cannot check "${path}": ${reason}` };
   };
-  let reply = failed("its thread has ended");
+  let reply = failed("the worker thread exited");
   thread.once("message", (message: CheckerReply) => (reply = message));
   thread.once("error", (thrown: unknown) => (reply = failed(String(thrown))));
   return new Promise((resolve, reject) => {
     thread.once("exit", () => {
-      if (reply.isSound) resolve();
+      if (reply.ok) resolve();
       else reject(new WeirError(reply.code, reply.message));
     });
   });

@@ -113,11 +113,11 @@ function isWhole({ from, to }: KeyRange): boolean {
   return from === everything.from && to === everything.to;
 }
 
-function assertChecksum(path: string, sum: string, wanted: string): void {
-  if (sum === wanted) return;
+function assertChecksum(path: string, sum: string, expected: string): void {
+  if (sum === expected) return;
   throw new WeirError(
     "Corrupt",
-    `Cannot export the state in "${path}": its rows sum to ${sum}, expected ${wanted}; what the disk holds is not ` +
-      "what was written. Replace this master: weir cluster replace NAME",
+    `Cannot export the state in "${path}": its state hash is ${sum}, expected ${expected}; ` +
+      "the data on disk is corrupt. Replace this master: weir cluster replace NAME",
   );
 }

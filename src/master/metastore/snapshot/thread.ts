@@ -94,7 +94,7 @@ export class SnapshotThread implements SnapshotReader {
     worker.on("error", (thrown: unknown) => this.#fail(String(thrown), thrown));
     this.#exited = new Promise((resolve) => {
       worker.once("exit", () => {
-        this.#fail("its thread has ended");
+        this.#fail("the worker thread exited");
         resolve();
       });
     });

@@ -46,8 +46,9 @@ export function requireWriteIn(context: Context, directory: Inode): void {
   requireChangeable(context, directory, permission.write | permission.execute);
 }
 
-function requireChangeable(context: Context, directory: Inode, wanted: number): void {
-  if (context.caller === undefined || may(context.state, context.caller, directory, wanted)) return;
+function requireChangeable(context: Context, directory: Inode, requested: number): void {
+  if (context.caller === undefined || may(context.state, context.caller, directory, requested))
+    return;
   refuse(
     "PermissionDenied",
     `${describeCaller(context)} may not write in directory ${directory.id}`,
@@ -159,7 +160,7 @@ export function requireLinkable(context: Context, inode: Inode): void {
 }
 
 /** Requested attribute changes. */
-interface AttributesWanted {
+interface AttributeChanges {
   readonly mode?: number | undefined;
   readonly uid?: number | undefined;
   readonly gid?: number | undefined;
@@ -169,7 +170,7 @@ interface AttributesWanted {
 export function requireMayChown(
   context: Context,
   inode: Inode,
-  { uid, gid }: AttributesWanted,
+  { uid, gid }: AttributeChanges,
 ): void {
   const { caller } = context;
   if (caller === undefined) return;
@@ -184,8 +185,8 @@ export function requireMayChown(
 }
 
 /** Returns the mode that results from a permitted attribute change. */
-export function modeAfter(context: Context, inode: Inode, wanted: AttributesWanted): number {
-  const { mode, uid, gid } = wanted;
+export function modeAfter(context: Context, inode: Inode, requested: AttributeChanges): number {
+  const { mode, uid, gid } = requested;
   if (mode !== undefined) return chmodMode(context.caller, mode & 0o7777, gid ?? inode.gid);
   const isChown = uid !== undefined || gid !== undefined;
   // As on Linux, chown clears setuid and setgid even for the superuser.

@@ -49,8 +49,8 @@ export function setXattr(context: Context, command: Of<"setXattr">): CommandResu
   const inode = requireChangeable(context, command);
   const { name, value, how } = command;
   if (value.length > maxXattrValueBytes) {
-    const wanted = `expected at most ${maxXattrValueBytes}`;
-    refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${wanted}`);
+    const expected = `expected at most ${maxXattrValueBytes}`;
+    refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${expected}`);
   }
   const exists = xattrOf(context.state, inode.id, name) !== undefined;
   if (exists && how === "create") refuse("AlreadyExists", `it has an attribute "${name}" already`);

@@ -14,17 +14,22 @@ interface XattrRefusal {
   readonly detail: string;
 }
 
+interface XattrAccess {
+  readonly name: string;
+  readonly isWrite: boolean;
+}
+
 /** Returns why access is denied, or undefined. Hidden attributes are reported as missing. */
 export function xattrRefusal(
   reader: PointReader,
   caller: Caller | undefined,
   inode: Inode,
-  wanted: { readonly name: string; readonly isWrite: boolean },
+  access: XattrAccess,
 ): XattrRefusal | undefined {
-  const { name, isWrite } = wanted;
+  const { name, isWrite } = access;
   switch (namespaceOf(name)) {
     case "user":
-      return userRefusal(reader, caller, inode, wanted);
+      return userRefusal(reader, caller, inode, access);
     case "trusted":
       if (caller === undefined) return undefined;
       return isWrite ? { code: "NotPermitted", detail: superuserOnly } : absent(name);
@@ -32,7 +37,7 @@ export function xattrRefusal(
       if (caller === undefined || !isWrite) return undefined;
       return { code: "NotPermitted", detail: superuserOnly };
     case "acl":
-      return aclRefusal(caller, inode, wanted);
+      return aclRefusal(caller, inode, access);
     case undefined:
       return name === "user." || name === "trusted." || name === "security."
         ? { code: "InvalidArgument", detail: `"${name}" has nothing after its namespace` }
@@ -50,7 +55,7 @@ function userRefusal(
   reader: PointReader,
   caller: Caller | undefined,
   inode: Inode,
-  { name, isWrite }: { readonly name: string; readonly isWrite: boolean },
+  { name, isWrite }: XattrAccess,
 ): XattrRefusal | undefined {
   if (inode.kind !== "file" && inode.kind !== "directory") {
     // The mode of a special file controls access to its target, not the right to store data.
@@ -72,7 +77,7 @@ function userRefusal(
 function aclRefusal(
   caller: Caller | undefined,
   inode: Inode,
-  { name, isWrite }: { readonly name: string; readonly isWrite: boolean },
+  { name, isWrite }: XattrAccess,
 ): XattrRefusal | undefined {
   if (inode.kind === "symlink") {
     return { code: "NotSupported", detail: "a symbolic link has no access control list" };

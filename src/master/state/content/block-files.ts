@@ -90,7 +90,7 @@ export function markStaged(context: Context, name: BlockFileName, staged: Staged
   const before = blockFileOf(context.state, inode, writeId)!;
   deleteIndexRows(context, name, before);
   context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, holders: [], staged });
-  context.notes.events.push({ kind: "dutiesEnded", inode, writeId, holders: before.holders });
+  context.notes.events.push({ kind: "holdersReleased", inode, writeId, holders: before.holders });
 }
 
 function isUnderReplicated({ holders, wanted = 1, staged }: BlockFile): boolean {
@@ -198,6 +198,6 @@ export function dropBlockFile(context: Context, inode: InodeId, writeId: WriteId
   const record = blockFileOf(context.state, inode, writeId);
   if (record === undefined) return;
   deleteIndexRows(context, { inode, writeId }, record);
-  context.notes.events.push({ kind: "dutiesEnded", inode, writeId, holders: record.holders });
+  context.notes.events.push({ kind: "holdersReleased", inode, writeId, holders: record.holders });
   context.state.delete(blockFileKey(inode, writeId));
 }

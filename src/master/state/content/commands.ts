@@ -14,12 +14,13 @@ import {
 import { changeContent } from "./content.ts";
 import {
   type Context,
-  requireInode,
-  requireWritable,
-  requireWritableMount,
   patchInode,
   patchInternal,
   refuse,
+  requireInode,
+  requireValid,
+  requireWritable,
+  requireWritableMount,
 } from "../core/context.ts";
 import { beginDraft, noteCommit } from "../writeback/drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
@@ -75,8 +76,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
     refuse("VersionConflict", `it has version ${inode.version}, expected ${command.baseVersion}`);
   }
   const { blockSizeBytes } = context;
-  const validationError = validationErrorOf(extents, { writeId, size, blockSizeBytes });
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(validationErrorOf(extents, { writeId, size, blockSizeBytes }));
   requireTime(command.mtime);
   let unreferencedBytes = 0;
   if (extents.length > 0) {
@@ -88,11 +88,7 @@ export function commit(context: Context, command: Of<"commit">): CommandResult {
     unreferencedBytes = Math.max(0, grown - bytesOf(extents));
   }
   if (extents.length > 0 || size !== inode.size) {
-    const { isWhole } = changeContent(context, inode, {
-      added: extents,
-      size,
-      unnamedBytes: unreferencedBytes,
-    });
+    const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
     dropSetId(context, inode);
     if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
     preserveReportedTime(context, inode, command.seenAt);
@@ -132,21 +128,22 @@ function dropSetId(context: Context, inode: Inode): void {
   const mode = modeAfterWrite(context, inode);
   if (mode === inode.mode) return;
   const changed = patchInode(context, inode.id, { mode });
-  queueAttributes(context, changed, {
-    mode,
-    uid: undefined,
-    gid: undefined,
-    mtime: undefined,
-  });
+  queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
 }
 
-/** Sets the size and returns the status. The lease holder skips the permission check. */
-export function truncate(context: Context, command: Of<"truncate">): CommandResult {
-  const inode = requireInode(context, command.inode);
+/** Returns a file that the caller may change. The lease holder skips the permission check. */
+function requireModifiableFile(context: Context, id: Inode["id"]): Inode {
+  const inode = requireInode(context, id);
   requireFile(inode);
   requireWritable(context, inode);
   if (inode.lease?.session !== context.session) requireWrite(context, inode);
   requireNoOtherLease(context, inode);
+  return inode;
+}
+
+/** Sets the size and returns the status. */
+export function truncate(context: Context, command: Of<"truncate">): CommandResult {
+  const inode = requireModifiableFile(context, command.inode);
   const { size } = command;
   // Truncating to 0 also discards content that a job or a restore has yet to supply.
   const isReplaced =
@@ -171,11 +168,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
 
 /** Punches a hole and returns the status. The version changes only if the range held data. */
 export function punch(context: Context, command: Of<"punch">): CommandResult {
-  const inode = requireInode(context, command.inode);
-  requireFile(inode);
-  requireWritable(context, inode);
-  if (inode.lease?.session !== context.session) requireWrite(context, inode);
-  requireNoOtherLease(context, inode);
+  const inode = requireModifiableFile(context, command.inode);
   const range = holeIn(inode, command);
   if (range.from >= range.to) return statusResult(context, inode.id);
   requirePunchable(context, inode, range);

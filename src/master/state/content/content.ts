@@ -45,7 +45,6 @@ import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
-import { withoutLineage } from "../without-lineage.ts";
 
 /** Number of extents in each changed range that do not count towards `replaceLimit`. */
 const rowsPerRange = 3;
@@ -94,12 +93,12 @@ function affectedExtents(context: Context, inode: Inode, change: ContentChange):
  * Creates the next version of a file: the sorted `added` extents replace the data they overlap, and
  * the file is cut to `size`. This detaches the file from its lineage and makes it dirty. If too
  * many extents are replaced, only a prefix is applied, the size stays and `isWhole` is false.
- * `unnamedBytes` counts bytes written to the block file but overwritten before the commit.
+ * `unreferencedBytes` were written to the block file but overwritten before the commit.
  */
 export function changeContent(
   context: Context,
   inode: Inode,
-  change: ContentChange & { readonly unnamedBytes?: number },
+  change: ContentChange & { readonly unreferencedBytes?: number },
 ): { readonly isWhole: boolean } {
   requireStorableSize(context.state, inode, change.size);
   requireOutsideTail(inode, change.added);
@@ -114,11 +113,7 @@ export function changeContent(
   const ends = new Map<number, Extent>();
   for (const { extent, pieces } of cut(extents, removed)) {
     for (const piece of pieces) ends.set(endOf(piece), piece);
-    if (pieces[0] === extent) continue;
-    const stays = pieces[0]?.fileOffset === extent.fileOffset;
-    if (!stays) rows.delete(extent);
-    for (const [i, piece] of pieces.entries())
-      rows.put(piece, stays && i === 0 ? extent : undefined);
+    rows.replace(extent, pieces);
   }
   for (const extent of joined(added)) {
     const before = ends.get(extent.fileOffset);
@@ -133,7 +128,7 @@ export function changeContent(
   const compaction = compactionAfter(context, inode, { removed, extentCount, size });
   const lost = inode.extentCount === 0 ? 0 : taken + (isTailLong ? inode.size - size : 0);
   const source = sourceAfter(inode, { size, extentCount });
-  const deadBytes = lost + (change.unnamedBytes ?? 0);
+  const deadBytes = lost + (change.unreferencedBytes ?? 0);
   patchInode(context, inode.id, {
     form: "extents",
     // A spread in first position would make V8 create a new hidden class each time.
@@ -167,6 +162,15 @@ export function keepForJobs(
   const former = formerObject(inode);
   const isJobOutput = former !== undefined && inode.lineageId !== undefined;
   return { former, producedVersion: isJobOutput ? inode.version : inode.producedVersion };
+}
+
+/**
+ * Returns the inode fields that detach a file from the job that produced it. Job outputs are
+ * MUST_CACHE only because they can be recomputed, so the write type is reset to the default.
+ */
+export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "writeType"> {
+  const writeType = file.lineageId === undefined ? file.writeType : undefined;
+  return { lineageId: undefined, writeType };
 }
 
 /** Returns the UFS object that recorded jobs can still read after the file changes. */

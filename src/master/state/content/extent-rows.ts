@@ -126,6 +126,15 @@ export class ExtentRows {
     this.#add(extent.writeId, 1);
   }
 
+  /** Replaces an extent with the pieces that `cut` left of it. */
+  replace(extent: Extent, pieces: readonly Extent[]): void {
+    if (pieces[0] === extent) return;
+    const keepsKey = pieces[0]?.fileOffset === extent.fileOffset;
+    if (!keepsKey) this.delete(extent);
+    for (const [i, piece] of pieces.entries())
+      this.put(piece, keepsKey && i === 0 ? extent : undefined);
+  }
+
   delete(extent: Extent): void {
     this.#context.state.delete(extentKey(this.#inode, extent.fileOffset));
     this.#add(extent.writeId, -1);

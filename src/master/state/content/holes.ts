@@ -4,7 +4,7 @@
  * visible parts of the object into explicit extents.
  */
 import { compactionAfter } from "./compaction.ts";
-import { keepForJobs, withFewerHoles } from "./content.ts";
+import { keepForJobs, withFewerHoles, withoutLineage } from "./content.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
@@ -19,7 +19,6 @@ import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { visibleSource } from "../core/queries.ts";
-import { withoutLineage } from "../without-lineage.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;
@@ -56,16 +55,7 @@ export function punchRange(
     extents = [...withSource(extents, source, { from: 0, to: inode.size, blockSizeBytes })];
     for (const extent of extents) if (!stored.has(extent)) rows.put(extent);
   }
-  for (const { extent, pieces } of cut(extents, [hole])) {
-    const [first, ...others] = pieces;
-    if (first === extent) continue;
-    if (first?.fileOffset === extent.fileOffset) rows.put(first, extent);
-    else {
-      rows.delete(extent);
-      if (first !== undefined) rows.put(first);
-    }
-    for (const piece of others) rows.put(piece);
-  }
+  for (const { extent, pieces } of cut(extents, [hole])) rows.replace(extent, pieces);
   rows.settle();
   const extentCount = rows.count;
   patchInode(context, inode.id, {

@@ -7,7 +7,7 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { retireBlockFile, retireInode } from "./block-files.ts";
 import { type Context, requireWritable, patchInternal, refuse } from "../core/context.ts";
 import { leaseKey, recallKey } from "../core/keys.ts";
@@ -37,19 +37,11 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   return writeId;
 }
 
-/** Returns the initial lease of a new file. The caller must also call `noteFirstLease`. */
+/** Returns the initial lease of a new file. The caller must also store its `leaseKey`. */
 export function firstLease(context: Context): NonNullable<Inode["lease"]> {
   const { session } = context;
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   return { session, writeId: context.position as number as WriteId };
-}
-
-export function noteFirstLease(
-  context: Context,
-  id: InodeId,
-  lease: NonNullable<Inode["lease"]>,
-): void {
-  context.state.put(leaseKey(lease.session, id), presence);
 }
 
 /** Fails with `LeaseConflict`, and recalls the lease, if another open session holds it. */
@@ -74,10 +66,7 @@ function recall(context: Context, id: InodeId): void {
  * Revokes a recalled lease that was not released in time. Does nothing if the lease has changed, or
  * if the log entry's work budget is spent; in that case the leader tries again.
  */
-export function fenceLease(
-  context: Context,
-  command: Extract<Command, { kind: "fenceLease" }>,
-): CommandResult {
+export function fenceLease(context: Context, command: Of<"fenceLease">): CommandResult {
   if (isEntryFull(context)) return { ok: true };
   const lease = inodeOf(context.state, command.inode)?.lease;
   if (lease?.writeId === command.writeId && lease.recalledAtMs !== undefined) {

@@ -66,7 +66,7 @@ export type StateEvent =
   | { readonly kind: "holderGone"; readonly worker: WorkerId }
   /** The block file's holders are released, because it is in the UFS or unreferenced. */
   | {
-      readonly kind: "dutiesEnded";
+      readonly kind: "holdersReleased";
       readonly inode: InodeId;
       readonly writeId: WriteId;
       readonly holders: readonly WorkerId[];
@@ -161,16 +161,6 @@ export class ChangeNotes {
   readonly events: StateEvent[] = [];
   readonly changes = new NotedChanges();
 
-  /** Records that an inode's status changed. */
-  inode(id: InodeId): void {
-    this.changes.inode(id);
-  }
-
-  /** Records that an entry for `child` was added to or removed from `parent`. */
-  link(parent: InodeId, child: InodeId): void {
-    this.changes.link(parent, child);
-  }
-
   /** Returns a savepoint for `undo`. */
   mark(): NotesMark {
     return this.changes.mark(this.events.length);
@@ -208,6 +198,16 @@ export function refuse(
   throw new Refusal(code, detail, afterwards);
 }
 
+/** Rejects a command with more than `max` items. `items` is a plural noun for the message. */
+export function requireAtMost(count: number, max: number, items: string): void {
+  if (count > max) refuse("InvalidArgument", `got ${count} ${items}, expected at most ${max}`);
+}
+
+/** Rejects a command with `InvalidArgument` if a validator returned an error message. */
+export function requireValid(error: string | undefined): void {
+  if (error !== undefined) refuse("InvalidArgument", error);
+}
+
 export interface Context {
   readonly state: StateWriter;
   /** Log index of the entry. */
@@ -235,12 +235,6 @@ export function allocateId(context: Context, name: CounterName): number {
   return id;
 }
 
-/** Stores an inode and reports it to the change feed. */
-function putInode(context: Context, value: Inode): void {
-  context.state.write(inode, inodeKey(value.id), value);
-  context.notes.inode(value.id);
-}
-
 /** Updates fields of an existing inode and returns the new record. */
 export function patchInode(context: Context, id: InodeId, patch: Partial<Inode>): Inode {
   return patchKnown(context, inodeOf(context.state, id)!, patch);
@@ -249,7 +243,8 @@ export function patchInode(context: Context, id: InodeId, patch: Partial<Inode>)
 /** Like `patchInode`, for a caller that has just read the inode. */
 export function patchKnown(context: Context, current: Inode, patch: Partial<Inode>): Inode {
   const changed = inode.with(current, patch);
-  putInode(context, changed);
+  context.state.write(inode, inodeKey(changed.id), changed);
+  context.notes.changes.inode(changed.id);
   if (
     changed.size !== current.size ||
     changed.persistence !== current.persistence ||
@@ -294,12 +289,6 @@ export function patchInternal(
 ): void {
   const changed = inode.with(inodeOf(context.state, id)!, patch);
   context.state.write(inode, inodeKey(id), changed);
-}
-
-/** Sets the flags that show which keys the inode's own policy has. */
-export function patchPolicies(context: Context, id: InodeId, policies: number | undefined): void {
-  context.state.write(inode, inodeKey(id), inode.with(inodeOf(context.state, id)!, { policies }));
-  context.notes.inode(id);
 }
 
 /** Updates the global policy counts when a policy changes. */
@@ -384,7 +373,7 @@ export function createInode(
   };
   const created = inode.with(empty, patch);
   context.state.add(inode, inodeKey(id), created);
-  context.notes.inode(id);
+  context.notes.changes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) + 1);
   if (created.link !== undefined) context.usage.created(created, created.link.parent);
   return created;
@@ -398,7 +387,7 @@ export function deleteInode(context: Context, id: InodeId): void {
     countPolicy(context, policy, undefined);
   }
   context.state.delete(inodeKey(id));
-  context.notes.inode(id);
+  context.notes.changes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) - 1);
 }
 
@@ -412,6 +401,13 @@ export function requireDirectory(context: Context, id: InodeId): Inode {
   const found = requireInode(context, id);
   if (found.kind !== "directory") refuse("NotDirectory", `inode ${id} is a ${found.kind}`);
   return found;
+}
+
+/** Fails with `NotFound` if the directory cannot be reached from the root. */
+export function requireInTree(context: Context, directory: InodeId): void {
+  if (context.depths.of(directory) === undefined) {
+    refuse("NotFound", `directory ${directory} was removed`);
+  }
 }
 
 /** Refuses changes to an immutable inode, and below a mount that is read-only or gone. */

@@ -138,6 +138,15 @@ export function primaryLinkOf(reader: PointReader, id: InodeId): Link | undefine
   return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
 }
 
+/**
+ * Returns whether this is the primary link, whose UFS object defines the content. Other hard links
+ * are separate UFS objects with their own fingerprints.
+ */
+export function isPrimaryLink(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
+  const first = primaryLinkOf(reader, id);
+  return first?.parent === parent && first.name === name;
+}
+
 /** Returns the bytes in holes of a file and of its UFS object; undefined if none are known. */
 export function holesOf({ holes, source }: Inode): number | undefined {
   return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
@@ -244,14 +253,14 @@ export type Found =
       readonly pending?: Inode;
     };
 
-/** Returns whether the caller (undefined for the superuser) has all `wanted` permission bits. */
+/** Returns whether the caller (undefined for the superuser) has all `required` permission bits. */
 export function may(
   reader: PointReader,
   caller: Caller | undefined,
   inode: Inode,
-  wanted: number,
+  required: number,
 ): boolean {
-  return mayAccess(caller, inode, wanted, aclOf(reader, inode));
+  return mayAccess(caller, inode, required, aclOf(reader, inode));
 }
 
 /**
@@ -269,11 +278,7 @@ export function lookup(reader: PointReader, parent: InodeId, name: string, calle
   }
   if (name === "." || name === "..") {
     const up = name === "." ? parent : (primaryLinkOf(reader, parent)?.parent ?? parent);
-    return {
-      found: true,
-      inode: inodeOf(reader, up)!,
-      parent: primaryLinkOf(reader, up)?.parent,
-    };
+    return { found: true, inode: inodeOf(reader, up)!, parent: primaryLinkOf(reader, up)?.parent };
   }
   const child = edgeOf(reader, parent, name);
   if (child === undefined) {
@@ -296,6 +301,12 @@ export function* ancestorsOf(reader: PointReader, directory: InodeId): Iterable<
     yield at;
     at = primaryLinkOf(reader, at)?.parent;
   }
+}
+
+/** Returns whether `directory` is `root` or one of its descendants. */
+export function isInSubtree(reader: PointReader, directory: InodeId, root: InodeId): boolean {
+  for (const ancestor of ancestorsOf(reader, directory)) if (ancestor === root) return true;
+  return false;
 }
 
 /** Whether `directory` can be reached from the root. */
@@ -445,8 +456,8 @@ export function referencedSourceId({ source }: Pick<Inode, "source">): WriteId |
   return source?.named ?? source?.writeId;
 }
 
-export function liveHoldersOf(reader: PointReader, usage: BlockFile): WorkerId[] {
-  return usage.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
+export function liveHoldersOf(reader: PointReader, record: BlockFile): WorkerId[] {
+  return record.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
 }
 
 /** Returns whether the worker is live and not draining, and so accepts new dirty replicas. */
@@ -456,9 +467,11 @@ export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
 }
 
 /** Returns whether a block file that is in use has neither a live holder nor a staging object. */
-export function isBlockFileLost(reader: PointReader, usage: BlockFile): boolean {
+export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean {
   return (
-    usage.references > 0 && usage.staged === undefined && liveHoldersOf(reader, usage).length === 0
+    record.references > 0 &&
+    record.staged === undefined &&
+    liveHoldersOf(reader, record).length === 0
   );
 }
 
@@ -564,10 +577,24 @@ export function writebackOpOf(reader: PointReader, id: WritebackOpId): Writeback
   return undefined;
 }
 
+/** Returns the inode's latest upload, mkdir or symlink operation, if it is still queued. */
+export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | undefined {
+  if (inode.persistOp === undefined) return undefined;
+  return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp));
+}
+
 /** Returns the error of the inode's failed write-back, if any. */
 export function writebackErrorOf(reader: PointReader, inode: Inode): string | undefined {
-  if (inode.persistOp === undefined) return undefined;
-  return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp))?.failed?.error;
+  return persistOpOf(reader, inode)?.failed?.error;
+}
+
+/**
+ * Returns whether the operation renames something or removes a directory. A master must know these
+ * operations before it can serve as the leader. They are indexed (`ufsMoveKey`), so that it need
+ * not read the rest of the queue, which may hold millions of uploads.
+ */
+export function isMove(op: WritebackOp): boolean {
+  return op.moves || op.action.kind === "rename";
 }
 
 /** The paths below the mount that an operation reads or changes. */

@@ -15,15 +15,18 @@ import {
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import {
+  allocateId,
   type Context,
   createInode,
-  requireDirectory,
-  requireWritable,
   patchInode,
   patchMount,
   Refusal,
   refuse,
-  allocateId,
+  requireAtMost,
+  requireDirectory,
+  requireInTree,
+  requireValid,
+  requireWritable,
 } from "../core/context.ts";
 import { requireDepthToCreate } from "../namespace/heights.ts";
 import {
@@ -56,15 +59,15 @@ import {
 import { statusResult } from "../namespace/commands.ts";
 import { requireSuperuser } from "../access/permissions.ts";
 import {
-  ancestorsOf,
   clusterOf,
   edgeOf,
   inodeOf,
+  isInSubtree,
   mountOf,
   mountsOf,
   pathOf,
-  writebackOpOf,
   ufsPathOf,
+  writebackOpOf,
 } from "../core/queries.ts";
 import {
   validateLayers,
@@ -126,18 +129,15 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
   const parent = requireDirectory(context, command.parent);
   requireValidName(command.name);
   const spec = ufsSpecOfCommand(command);
-  const validationError = validateLayers(spec);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
-  if (context.depths.of(parent.id) === undefined) {
-    refuse("NotFound", `directory ${parent.id} was removed`);
-  }
+  requireValid(validateLayers(spec));
+  requireInTree(context, parent.id);
   const name: Link = { parent: parent.id, name: command.name };
   const covered = cover(context, name);
   if (covered === undefined) {
     requireKnown(context, parent, command.name);
     requireDepthToCreate(context, name);
+    requireWritable(context, parent);
   }
-  if (covered === undefined) requireWritable(context, parent);
   if (command.overlap !== true) requireNoOverlap(context, spec);
   const id = allocateId(context, "Mount") as MountId;
   const above = covered === undefined ? parent : inodeOf(context.state, covered)!;
@@ -171,12 +171,12 @@ export function mount(context: Context, command: Of<"mount">): CommandResult {
 const superuser = { uid: 0, gid: 0 };
 
 /** Rejects a UFS that overlaps another mount or layer, unless both are read-only. */
-function requireNoOverlap(context: Context, wanted: UfsSpec, itself?: MountId): void {
+function requireNoOverlap(context: Context, spec: UfsSpec, itself?: MountId): void {
   const reason = "neither would see the other's changes; make both read-only, or use --overlap";
-  const within = overlapWithin(wanted);
+  const within = overlapWithin(spec);
   if (within !== undefined) refuse("Busy", `${within} another layer: ${reason}`);
   for (const other of mountsOf(context.state)) {
-    const overlap = other.id === itself ? undefined : overlapOf(wanted, other);
+    const overlap = other.id === itself ? undefined : overlapOf(spec, other);
     if (overlap === undefined) continue;
     const path = pathOf(context.state, other.root) ?? "/";
     refuse("Busy", `${overlap} mounted at "${path}": ${reason}`);
@@ -192,8 +192,7 @@ export function updateMount(context: Context, command: Of<"updateMount">): Comma
     refuse("InvalidArgument", `"${mount.uri}" is not a union mount and has no layers`);
   }
   const spec = ufsSpecAfter(mount, command);
-  const validationError = validateLayers(spec);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(validateLayers(spec));
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
   if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);
@@ -246,7 +245,7 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
  * Rejects a command on behalf of the leader, which has checked it against the UFS. Logging the
  * rejection ensures that a retry gets the same result. The error code is not validated.
  */
-export function refuseCommand({ code, detail }: Of<"refuseCommand">): never {
+export function refuseCommand(_: Context, { code, detail }: Of<"refuseCommand">): never {
   throw new Refusal(code, detail);
 }
 
@@ -279,10 +278,8 @@ export function unmount(context: Context, command: Of<"unmount">): CommandResult
   const mount = mountOf(context.state, root.mountId)!;
   if (command.force === undefined) requireAllPersisted(context, mount, root);
   for (const other of mountsOf(context.state)) {
-    if (other.id === mount.id) continue;
-    for (const ancestor of ancestorsOf(context.state, other.root)) {
-      if (ancestor === root.id) refuse("Busy", `"${other.uri}" is mounted below`);
-    }
+    if (other.id === mount.id || !isInSubtree(context.state, other.root, root.id)) continue;
+    refuse("Busy", `"${other.uri}" is mounted below`);
   }
   if (command.force !== undefined) {
     discardOps(context, mount.id, command.force);
@@ -325,12 +322,7 @@ function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inod
 
 /** Discards the given write-back operations of a mount. */
 function discardOps(context: Context, mount: MountId, ops: readonly WritebackOpId[]): void {
-  if (ops.length > forcedDiscardLimit) {
-    refuse(
-      "InvalidArgument",
-      `${ops.length} changes at once, expected at most ${forcedDiscardLimit}`,
-    );
-  }
+  requireAtMost(ops.length, forcedDiscardLimit, "operations");
   for (const id of new Set(ops)) {
     const op = writebackOpOf(context.state, id);
     if (op?.mountId === mount) forgetOp(context, op);

@@ -29,3 +29,8 @@ export function mayBeSameObject(
   const [known, now] = [partsOf(before), partsOf(after)];
   return known.every((part, i) => part === now[i] || (hasNewTime && i === mtimePart));
 }
+
+/** Returns the layer name that prefixes a union fingerprint (ufs/union/union.ts). */
+export function layerOf(fingerprint: string): string {
+  return fingerprint.slice(0, Math.max(0, fingerprint.indexOf(":")));
+}

@@ -5,12 +5,7 @@
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
-import {
-  validateUfsAddress,
-  validateWriteLayer,
-  isInside,
-  normalizedUfsLocation,
-} from "./ufs-address.ts";
+import { validateUfsAddress, validateWriteLayer, normalizedUfsLocation } from "./ufs-address.ts";
 
 /** The UFS settings of a mount. */
 export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
@@ -21,15 +16,9 @@ type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 const maxLayers = 16;
 
 /** Returns the UFS settings of a `mount` command. */
-export function ufsSpecOfCommand({
-  uri,
-  readOnly,
-  options,
-  layers,
-  writeLayer,
-}: Of<"mount">): UfsSpec {
-  if (layers === undefined) return { uri, readOnly, options };
-  return { uri: uriOfLayers(layers), readOnly, options, layers, writeLayer };
+export function ufsSpecOfCommand(command: Of<"mount">): UfsSpec {
+  const spec = ufsSpecOf(command);
+  return spec.layers === undefined ? spec : { ...spec, uri: uriOfLayers(spec.layers) };
 }
 
 /** Extracts the UFS settings from a mount. */
@@ -69,13 +58,8 @@ function optionsAfter(
 }
 
 /** Returns an error message if the UFS settings are invalid. */
-export function validateLayers({
-  uri,
-  readOnly,
-  options,
-  layers,
-  writeLayer,
-}: UfsSpec): string | undefined {
+export function validateLayers(spec: UfsSpec): string | undefined {
+  const { uri, readOnly, options, layers, writeLayer } = spec;
   if (layers === undefined)
     return validateUfsAddress(uri) ?? (readOnly ? undefined : validateWriteLayer(uri));
   if (layers.length < 2 || layers.length > maxLayers) {
@@ -158,12 +142,11 @@ export function overlapWithin(spec: UfsSpec): string | undefined {
 
 function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
   if (one.readOnly && other.readOnly) return undefined;
-  const [place, otherPlace] = [one, other].map(({ uri, options }) =>
-    normalizedUfsLocation(uri, options),
-  ) as [string, string];
+  const place = normalizedUfsLocation(one.uri, one.options);
+  const otherPlace = normalizedUfsLocation(other.uri, other.options);
   if (place === otherPlace) {
     return one.uri === other.uri ? `"${one.uri}" is` : `"${one.uri}" is "${other.uri}",`;
   }
-  if (isInside(place, otherPlace)) return `"${one.uri}" is inside "${other.uri}",`;
-  return isInside(otherPlace, place) ? `"${one.uri}" contains "${other.uri}",` : undefined;
+  if (place.startsWith(otherPlace)) return `"${one.uri}" is inside "${other.uri}",`;
+  return otherPlace.startsWith(place) ? `"${one.uri}" contains "${other.uri}",` : undefined;
 }

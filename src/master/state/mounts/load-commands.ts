@@ -7,7 +7,7 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { adoptBase, baseOf, releaseName } from "../writeback/base-versions.ts";
 import {
@@ -32,16 +32,21 @@ import {
 import { requireDepthToLoad } from "../namespace/heights.ts";
 import type { Inode, Link, Mount } from "../core/model.ts";
 import { placeholdersFor } from "./pending-attributes.ts";
-import { edgeOf, primaryLinkOf, inodeOf, isReachable, linksOf, mountOf } from "../core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isPrimaryLink,
+  isReachable,
+  linksOf,
+  mountOf,
+  primaryLinkOf,
+} from "../core/queries.ts";
 import { ufsMayHold, queueHardLink } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { withoutLineage } from "../without-lineage.ts";
+import { withoutLineage } from "../content/content.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
-export function loadPage(
-  context: Context,
-  command: Extract<Command, { kind: "loadPage" }>,
-): CommandResult {
+export function loadPage(context: Context, command: Of<"loadPage">): CommandResult {
   const directory = requireDirectory(context, command.directory);
   const mount = mountOf(context.state, directory.mountId);
   if (mount === undefined || !isReachable(context.state, directory.id)) {
@@ -77,22 +82,30 @@ function parentOf(reader: PointReader, { id }: Inode): Inode {
   return inodeOf(reader, primaryLinkOf(reader, id)!.parent)!;
 }
 
-interface Place {
+interface ListedDirectory {
   readonly directory: Inode;
   readonly mount: Mount;
 }
 
 /** Returns whether a queued operation will remove the name from the UFS. */
-function hasTombstone({ state }: Context, { directory, mount }: Place, name: string): boolean {
+function hasTombstone(
+  { state }: Context,
+  { directory, mount }: ListedDirectory,
+  name: string,
+): boolean {
   return mount.pendingOps > 0 && state.get(tombstoneKey(directory.id, name)) !== undefined;
 }
 
 /** Returns whether a queued operation will add the name to the UFS. */
-function hasArrival({ state }: Context, { directory, mount }: Place, name: string): boolean {
+function hasArrival(
+  { state }: Context,
+  { directory, mount }: ListedDirectory,
+  name: string,
+): boolean {
   return mount.pendingOps > 0 && state.get(arrivalKey(directory.id, name)) !== undefined;
 }
 
-function mergeEntry(context: Context, at: Place, entry: UfsEntry): void {
+function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): void {
   const { directory } = at;
   if (hasTombstone(context, at, entry.name)) return;
   const existing = edgeOf(context.state, directory.id, entry.name);
@@ -126,15 +139,6 @@ export function isCacheDirectory(inode: Inode): boolean {
 /** Returns whether the entry has the inode's kind and symlink target, both of which are fixed. */
 export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
   return inode.kind === entry.kind && (inode.kind !== "symlink" || inode.target === entry.target);
-}
-
-/**
- * Returns whether this is the primary link, whose UFS object defines the content. Other hard links
- * are separate UFS objects with their own fingerprints.
- */
-export function isPrimaryLink(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
-  const first = primaryLinkOf(reader, id);
-  return first?.parent === parent && first.name === name;
 }
 
 /** Creates the inode for a newly discovered UFS entry. */
@@ -210,12 +214,7 @@ function adoptContent(
     size,
     mtime,
     ctime: context.wallTime,
-    source: {
-      writeId: context.position as number as WriteId,
-      fingerprint,
-      size,
-      holes,
-    },
+    source: { writeId: context.position as number as WriteId, fingerprint, size, holes },
     version: inode.version + 1,
     persistedVersion: inode.version + 1,
     // The new content is not the output of the file's job.
@@ -237,7 +236,7 @@ export function isRefreshable(inode: Inode): boolean {
 /** Removes a name if it still refers to `inode` and no data would be lost. Returns true if so. */
 function removeIfClean(
   context: Context,
-  at: Place,
+  at: ListedDirectory,
   name: string,
   { inode, isReplaced }: { readonly inode: InodeId; readonly isReplaced: boolean },
 ): boolean {
@@ -302,7 +301,7 @@ function isObjectStore({
   uri,
   layers,
   writeLayer,
-}: Parameters<typeof survivesUfsRemoval>[1]): boolean {
+}: Pick<Mount, "uri" | "layers" | "writeLayer">): boolean {
   const written = layers?.find(({ name }) => name === writeLayer)?.uri ?? uri;
   return written.startsWith("s3:");
 }

@@ -4,27 +4,32 @@ import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
 
-/** A name that a command depends on. With `itself`, it also depends on that entry's children. */
+/** A name that a command depends on. `needsChildren` adds the entries below it. */
 interface Dependency {
   readonly parent: InodeId;
   readonly name: string;
-  readonly itself: boolean;
+  readonly needsChildren: boolean;
 }
 
-function decisiveNames(command: Command): readonly Dependency[] {
+function dependenciesOf(command: Command): readonly Dependency[] {
   if (command.kind === "create" || command.kind === "link" || command.kind === "unlink") {
-    return [{ ...command, itself: false }];
+    return [{ ...command, needsChildren: false }];
   }
   if (command.kind === "deleteTree" || command.kind === "unmount")
-    return [{ ...command, itself: false }];
-  if (command.kind === "rmdir" || command.kind === "mount") return [{ ...command, itself: true }];
+    return [{ ...command, needsChildren: false }];
+  if (command.kind === "rmdir" || command.kind === "mount")
+    return [{ ...command, needsChildren: true }];
   if (command.kind === "recordLineage")
-    return command.outputs.map((each) => ({ ...each, itself: false }));
+    return command.outputs.map((each) => ({ ...each, needsChildren: false }));
   if (command.kind !== "rename") return [];
   return [
-    { parent: command.sourceParent, name: command.sourceName, itself: false },
+    { parent: command.sourceParent, name: command.sourceName, needsChildren: false },
     // An exchange does not require an empty target.
-    { parent: command.targetParent, name: command.targetName, itself: command.exchange !== true },
+    {
+      parent: command.targetParent,
+      name: command.targetName,
+      needsChildren: command.exchange !== true,
+    },
   ];
 }
 
@@ -46,25 +51,25 @@ export function directoriesToLoad(
       ? [parent]
       : none;
   }
-  const wanted = new Set<InodeId>();
-  for (const { parent, name, itself } of decisiveNames(command)) {
+  const directories = new Set<InodeId>();
+  for (const { parent, name, needsChildren } of dependenciesOf(command)) {
     const isOpen = isUnloaded(reader, parent);
-    if (!isOpen && !itself) continue;
+    if (!isOpen && !needsChildren) continue;
     const found = edgeOf(reader, parent, name);
     if (found === undefined && isOpen) {
-      if (!isAbsent(parent, name)) wanted.add(parent);
-    } else if (found !== undefined && itself && isUnloaded(reader, found.child)) {
-      wanted.add(found.child);
+      if (!isAbsent(parent, name)) directories.add(parent);
+    } else if (found !== undefined && needsChildren && isUnloaded(reader, found.child)) {
+      directories.add(found.child);
     }
   }
-  return [...wanted];
+  return [...directories];
 }
 
 const none: readonly InodeId[] = [];
 
 /** Returns the unloaded names that `command` depends on, so they can be looked up individually. */
 export function unknownNames(reader: PointReader, command: Command): readonly UnloadedName[] {
-  return decisiveNames(command)
+  return dependenciesOf(command)
     .filter((entry) => isUnloaded(reader, entry.parent) && !hasName(reader, entry))
     .map(({ parent, name }) => ({ directory: parent, name }));
 }

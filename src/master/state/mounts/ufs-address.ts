@@ -2,6 +2,14 @@
 
 const maxLength = 4096;
 
+const remoteSchemes = new Map<string, [authority: string, form: string, credentials: string]>([
+  ["s3", ["bucket", "s3://BUCKET/PREFIX", "accessKey and secretKey"]],
+  ["http", ["host", "http(s)://HOST/PATH", "user and password"]],
+  ["https", ["host", "http(s)://HOST/PATH", "user and password"]],
+  ["webhdfs", ["host", "webhdfs://HOST:PORT/PATH", "user or delegation"]],
+  ["swebhdfs", ["host", "swebhdfs://HOST:PORT/PATH", "user or delegation"]],
+]);
+
 /** Returns an error message if the URI is invalid. */
 export function validateUfsAddress(uri: string): string | undefined {
   const expected =
@@ -17,25 +25,12 @@ export function validateUfsAddress(uri: string): string | undefined {
     if (authority !== "") return "the path is relative or names a host, expected file:///DIRECTORY";
     return path === "" ? "it names no directory, expected file:///DIRECTORY" : undefined;
   }
-  if (scheme === "s3") {
-    if (authority.includes("@")) {
-      return "the address contains credentials; use the options accessKey and secretKey";
-    }
-    return authority === "" ? "it names no bucket, expected s3://BUCKET/PREFIX" : undefined;
-  }
-  if (scheme === "http" || scheme === "https") {
-    if (authority.includes("@")) {
-      return "the address contains credentials; use the options user and password";
-    }
-    return authority === "" ? "it names no host, expected http(s)://HOST/PATH" : undefined;
-  }
-  if (scheme === "webhdfs" || scheme === "swebhdfs") {
-    if (authority.includes("@")) {
-      return "the address contains credentials; use the options user or delegation";
-    }
-    return authority === "" ? `it names no host, expected ${scheme}://HOST:PORT/PATH` : undefined;
-  }
-  return `the scheme "${scheme}" is not supported, ${expected}`;
+  const remote = remoteSchemes.get(scheme);
+  if (remote === undefined) return `the scheme "${scheme}" is not supported, ${expected}`;
+  const [part, form, options] = remote;
+  if (authority.includes("@"))
+    return `the address contains credentials; use the options ${options}`;
+  return authority === "" ? `it names no ${part}, expected ${form}` : undefined;
 }
 
 /** Returns an error message if the URI's scheme does not support writes. */
@@ -58,11 +53,6 @@ export function normalizedUfsLocation(
   if (scheme === "file") return `file:/${normalizePath(unescaped(path))}`;
   const endpoint = (options["endpoint"] ?? "").toLowerCase().replace(/\/$/, "");
   return `${scheme}:${endpoint}|${authority}/${normalizePath(path)}`;
-}
-
-/** Returns whether the first normalized location equals or is inside the second. */
-export function isInside(location: string, other: string): boolean {
-  return location.startsWith(other);
 }
 
 /** Resolves "." and "..", and ends every path component with "/". */

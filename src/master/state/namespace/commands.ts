@@ -6,16 +6,17 @@ import { setGroupId } from "../../../rpc/posix/access.ts";
 import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
 import { exchange } from "./exchange.ts";
-import { firstLease, grantLease, noteFirstLease } from "../content/leases.ts";
+import { firstLease, grantLease } from "../content/leases.ts";
 import {
   type Context,
   createInode,
-  requireDirectory,
-  requireInode,
-  requireWritable,
   patchInode,
   patchKnown,
   refuse,
+  requireDirectory,
+  requireInode,
+  requireInTree,
+  requireWritable,
 } from "../core/context.ts";
 import { holdInode } from "../content/block-files.ts";
 import { beginDraft, prepareReplacement } from "../writeback/drafts.ts";
@@ -36,8 +37,8 @@ import {
   requireValidName,
 } from "./links.ts";
 import { requireDepthToCreate, requireDepthToMove } from "./heights.ts";
-import { writebackOpKey } from "../core/keys.ts";
-import { type Inode, type Link, writebackOp } from "../core/model.ts";
+import { leaseKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, presence, writebackOp } from "../core/model.ts";
 import {
   modeAfter,
   requireLinkable,
@@ -53,7 +54,15 @@ import {
 } from "../access/permissions.ts";
 import { requirePrivate } from "../mounts/private-mounts.ts";
 import { defaultsBelow, leasedStatusOf } from "../policies/path-policies.ts";
-import { edgeOf, ancestorsOf, primaryLinkOf, inodeOf, linksOf, statusOf } from "../core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isInSubtree,
+  isPrimaryLink,
+  linksOf,
+  primaryLinkOf,
+  statusOf,
+} from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import {
   persistByWriteType,
@@ -82,12 +91,6 @@ export function requireWritableDirectory(context: Context, id: InodeId): Inode {
   requireWritable(context, directory);
   requireSearch(context, directory);
   return directory;
-}
-
-function requireInTree(context: Context, directory: InodeId): void {
-  if (context.depths.of(directory) === undefined) {
-    refuse("NotFound", `directory ${directory} was removed`);
-  }
 }
 
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
@@ -163,7 +166,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
     created = patchKnown(context, created, putNewRights(context, created.id, rights));
   }
   addEdge(context, created, link);
-  if (lease !== undefined) noteFirstLease(context, created.id, lease);
+  if (lease !== undefined) context.state.put(leaseKey(lease.session, created.id), presence);
   if (lease !== undefined && command.draft === true) created = beginDraft(context, created.id);
   const writeId = lease?.writeId;
   // A leased file is incomplete. It is persisted when the lease ends.
@@ -300,10 +303,9 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
     refuse("AlreadyExists", `"${to.name}" exists already`);
   }
   if (targetEdge?.child === source.id) return statusResult(context, source.id);
-  if (source.kind === "directory" && from.parent !== to.parent) {
-    for (const ancestor of ancestorsOf(context.state, targetParent.id)) {
-      if (ancestor === source.id) refuse("InvalidArgument", "the target is inside the source");
-    }
+  const changesParent = source.kind === "directory" && from.parent !== to.parent;
+  if (changesParent && isInSubtree(context.state, to.parent, source.id)) {
+    refuse("InvalidArgument", "the target is inside the source");
   }
   requireDepthToMove(context, source, from, to);
   requireStorableName(context.state, source, to);
@@ -322,7 +324,7 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   }
   source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
-  const unwritten = isPrimary(context, source, from)
+  const unwritten = isPrimaryLink(context.state, source, from)
     ? undefined
     : failedLinkWrite(context, source, from);
   const isMoved = ufsMayHold(source) && unwritten === undefined;
@@ -347,11 +349,6 @@ export function rename(context: Context, command: Of<"rename">): CommandResult {
   return statusResult(context, source.id);
 }
 
-function isPrimary(context: Context, inode: Inode, { parent, name }: Link): boolean {
-  const first = primaryLinkOf(context.state, inode.id);
-  return first?.parent === parent && first.name === name;
-}
-
 function requireReplaceable(source: Inode, target: Inode, name: string): void {
   if (target.kind !== "directory") {
     if (source.kind === "directory") refuse("NotDirectory", `"${name}" is a ${target.kind}`);
@@ -365,13 +362,7 @@ function requireReplaceable(source: Inode, target: Inode, name: string): void {
 /** Maximum uid or gid. chown(2) treats 2^32 - 1 as "unchanged". */
 const greatestId = 2 ** 32 - 2;
 
-function requireIds({
-  uid,
-  gid,
-}: {
-  readonly uid?: number | undefined;
-  readonly gid?: number | undefined;
-}): void {
+function requireIds({ uid, gid }: Of<"create" | "setAttributes">): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
     refuse("InvalidArgument", `user or group ${id}, expected at most ${greatestId}`);
@@ -438,8 +429,8 @@ function mayDifferInUfs(
   const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));
   if (queued?.action.kind !== "setAttributes") return true;
   const { mode, uid, gid } = queued.action;
-  const isQueued = (wanted: number | undefined, is: number | undefined) =>
-    wanted === undefined || wanted === is;
+  const isQueued = (requested: number | undefined, is: number | undefined) =>
+    requested === undefined || requested === is;
   return !isQueued(given.mode, mode) || !isQueued(given.uid, uid) || !isQueued(given.gid, gid);
 }
 

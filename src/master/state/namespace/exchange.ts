@@ -5,12 +5,12 @@ import { requireDepthToMove } from "./heights.ts";
 import { exchangeLinks } from "./links.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { requireMovable } from "../access/permissions.ts";
-import { ancestorsOf } from "../core/queries.ts";
+import { isInSubtree } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
 
 /** A directory entry with its inode and parent. */
-interface Named {
+interface Entry {
   readonly directory: Inode;
   readonly inode: Inode;
   readonly link: Link;
@@ -20,13 +20,10 @@ interface Named {
  * Swaps two entries. `rename` has already checked that they are on one mount and that `second` is
  * not inside `first`; this function checks the reverse direction.
  */
-export function exchange(context: Context, first: Named, second: Named): void {
+export function exchange(context: Context, first: Entry, second: Entry): void {
   if (second.inode.mountPoint) refuse("Busy", "the target is a mount point");
-  if (second.inode.kind === "directory" && first.link.parent !== second.link.parent) {
-    for (const ancestor of ancestorsOf(context.state, first.directory.id)) {
-      if (ancestor === second.inode.id)
-        refuse("InvalidArgument", "the source is inside the target");
-    }
+  if (isInSubtree(context.state, first.directory.id, second.inode.id)) {
+    refuse("InvalidArgument", "the source is inside the target");
   }
   requireDepthToMove(context, second.inode, second.link, first.link);
   requireStorableName(context.state, second.inode, first.link);
@@ -40,7 +37,7 @@ export function exchange(context: Context, first: Named, second: Named): void {
   exchangeLinks(context, first, second);
 }
 
-function moveOf(from: Named, to: Named): Parameters<typeof requireMovable>[1] {
+function moveOf(from: Entry, to: Entry): Parameters<typeof requireMovable>[1] {
   return {
     sourceParent: from.directory,
     source: from.inode,

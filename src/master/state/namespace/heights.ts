@@ -9,8 +9,14 @@
  */
 import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
-import { type Context, requireDirectory, patchInternal, refuse } from "../core/context.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
+import {
+  type Context,
+  patchInternal,
+  refuse,
+  requireAtMost,
+  requireDirectory,
+} from "../core/context.ts";
 import { depthOfName, maxDepth, maxMovedDepth } from "./depths.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { requireSearch } from "../access/permissions.ts";
@@ -71,16 +77,11 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
 /** Recomputes a directory's subtree height. Fails unless `below` lists all its subdirectories. */
 export function lowerHeight(
   context: Context,
-  { directory, below }: Extract<Command, { kind: "lowerHeight" }>,
+  { directory, below }: Of<"lowerHeight">,
 ): CommandResult {
   const inode = requireDirectory(context, directory);
   requireSearch(context, inode);
-  if (below.length > maxLoweredDirectories) {
-    refuse(
-      "InvalidArgument",
-      `${below.length} directories, expected ${maxLoweredDirectories} at most`,
-    );
-  }
+  requireAtMost(below.length, maxLoweredDirectories, "directories");
   const named = new Set(below);
   if (named.size !== inode.nlink - 2) refuse("Stale", "its subdirectories have changed");
   let height = 0;

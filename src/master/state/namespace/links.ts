@@ -23,7 +23,14 @@ import {
 import { raiseAncestorHeights } from "./heights.ts";
 import { edgeKey, parentKey } from "../core/keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "../core/model.ts";
-import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  isPrimaryLink,
+  linksOf,
+  mountOf,
+  primaryLinkOf,
+} from "../core/queries.ts";
 import {
   forgetFailed,
   queueDelete,
@@ -150,7 +157,7 @@ export function addEdge(context: Context, child: Inode, link: Link): void {
   putEdge(context, child, link);
   countChild(context, link.parent, child, 1);
   raiseAncestorHeights(context, child, link);
-  context.notes.link(link.parent, child.id);
+  context.notes.changes.link(link.parent, child.id);
 }
 
 function putEdge({ state }: Context, { id, kind }: Inode, { parent, name }: Link): void {
@@ -163,7 +170,7 @@ export function removeLink(context: Context, child: Inode, link: Link, nlink?: n
   const rest = linksOf(context.state, child.id).filter((each) => !isSameLink(each, link));
   setLinks(context, child.id, rest, nlink);
   countChild(context, link.parent, child, -1);
-  context.notes.link(link.parent, child.id);
+  context.notes.changes.link(link.parent, child.id);
 }
 
 /** Makes `link` the primary link, whose UFS object holds the file's content. */
@@ -198,8 +205,8 @@ export function moveLink(
     countChild(context, to.parent, child, 1);
   }
   raiseAncestorHeights(context, child, to);
-  context.notes.link(from.parent, child.id);
-  if (from.parent !== to.parent) context.notes.link(to.parent, child.id);
+  context.notes.changes.link(from.parent, child.id);
+  if (from.parent !== to.parent) context.notes.changes.link(to.parent, child.id);
 }
 
 /** Swaps the inodes of two entries, preserving each inode's link order. */
@@ -218,8 +225,8 @@ export function exchangeLinks(
     setLinks(context, id, moved, nlink);
     countChild(context, from.parent, child, -1);
     countChild(context, to.parent, child, 1);
-    context.notes.link(from.parent, id);
-    if (from.parent !== to.parent) context.notes.link(to.parent, id);
+    context.notes.changes.link(from.parent, id);
+    if (from.parent !== to.parent) context.notes.changes.link(to.parent, id);
   }
   raiseAncestorHeights(context, first.inode, second.link);
   raiseAncestorHeights(context, second.inode, first.link);
@@ -231,7 +238,8 @@ export function exchangeLinks(
  */
 export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (ufsMayHold(child)) {
-    const successor = successorOf(context, child, link);
+    const isPrimary = isPrimaryLink(context.state, child, link);
+    const successor = isPrimary ? linksOf(context.state, child.id)[1] : undefined;
     if (successor === undefined) queueDelete(context, child, link, "file");
     else {
       // The rename supplies the object, so the link's failed upload is no longer needed.
@@ -241,12 +249,6 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
     }
   }
   forgetFileLink(context, child, link);
-}
-
-/** Returns the link that becomes primary when `link` is removed, if any. */
-function successorOf(context: Context, child: Inode, link: Link): Link | undefined {
-  const [first, second] = linksOf(context.state, child.id);
-  return first !== undefined && isSameLink(first, link) ? second : undefined;
 }
 
 /** Unlinks a file without changing the UFS. */

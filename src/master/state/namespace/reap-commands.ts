@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import { releaseName } from "../writeback/base-versions.ts";
 import { clearExtents } from "../content/truncation.ts";
@@ -36,7 +36,7 @@ import {
 import { forgetLocks } from "../sessions/locks.ts";
 import { forgetDirectory, forgetFileLink } from "./links.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
-import { ancestorsOf, edgeOf, inodeOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, isInSubtree } from "../core/queries.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { queueForgetAside } from "../writeback/queue.ts";
 import { dropXattrs } from "../access/xattrs.ts";
@@ -45,10 +45,7 @@ import { dropXattrs } from "../access/xattrs.ts";
 const reapedRows = 2000;
 
 /** Reclaims garbage up to the row limit. Skips unknown keys and requeues retained inodes. */
-export function reapGarbage(
-  context: Context,
-  command: Extract<Command, { kind: "reapGarbage" }>,
-): CommandResult {
+export function reapGarbage(context: Context, command: Of<"reapGarbage">): CommandResult {
   let left = reapedRows;
   const retained = new Set(command.retained);
   for (const key of command.keys) {
@@ -90,7 +87,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     }
     return { rows: 1, isGone: false };
   }
-  const blockFiles = context.state.scan(blockFilesToReap(inode.id, false));
+  const blockFiles = context.state.scan(blockFilesToReap(inode.id));
   const isGone = blockFiles.length <= clearStepLimit;
   if (!isGone) {
     clearExtents(context, inode);
@@ -126,21 +123,17 @@ function hollowOut(context: Context, { id }: Inode): void {
 }
 
 /** Returns the scan of a reclaimed inode's block files. One extra row shows whether more remain. */
-export function blockFilesToReap(inode: InodeId, isWhole: boolean): ScanRange {
-  const range = blockFileRange(inode);
-  return isWhole ? range : { ...range, limit: clearStepLimit + 1 };
+export function blockFilesToReap(inode: InodeId): ScanRange {
+  return { ...blockFileRange(inode), limit: clearStepLimit + 1 };
 }
 
 /**
  * Removes entries from the trash or a directory in it. Files are unlinked, empty directories are
  * deleted, and other directories move to the top of the trash.
  */
-export function reapTrash(
-  context: Context,
-  command: Extract<Command, { kind: "reapTrash" }>,
-): CommandResult {
+export function reapTrash(context: Context, command: Of<"reapTrash">): CommandResult {
   const directory = requireDirectory(context, command.directory);
-  if (!isInTrash(context, directory.id)) {
+  if (!isInSubtree(context.state, directory.id, trashInodeId)) {
     refuse("InvalidArgument", `directory ${directory.id} is not in the trash`);
   }
   for (const name of command.names) {
@@ -150,13 +143,6 @@ export function reapTrash(
     releaseName(context, link);
   }
   return { ok: true };
-}
-
-function isInTrash(context: Context, directory: InodeId): boolean {
-  for (const ancestor of ancestorsOf(context.state, directory)) {
-    if (ancestor === trashInodeId) return true;
-  }
-  return false;
 }
 
 function removeEntry(context: Context, child: Inode, link: Link): void {

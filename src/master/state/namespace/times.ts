@@ -7,16 +7,15 @@ import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
 import { isLater, needsAtimeUpdate, minus } from "../../../rpc/posix/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { type Context, patchInode, refuse } from "../core/context.ts";
-import type { Inode } from "../core/model.ts";
+import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 
 /** Upper bound on the delay between a write and its commit. */
-const seenMs = 60_000;
+const maxCommitDelayMs = 60_000;
 
 /** Returns the earliest time to which a commit at `wallTime` may backdate its writes. */
 export function earliestSeen(wallTime: Timestamp): Timestamp {
-  return minus(wallTime, seenMs);
+  return minus(wallTime, maxCommitDelayMs);
 }
 
 /** Returns the timestamps that `setAttributes` requests. Undefined means unchanged. */
@@ -44,21 +43,15 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
  * already checked, and a false report can only advance an access time to the present.
  */
 export function touchAtimes(context: Context, { reads }: Of<"touchAtimes">): CommandResult {
-  if (reads.length > maxAtimes) {
-    refuse("InvalidArgument", `${reads.length} reads were reported, expected at most ${maxAtimes}`);
-  }
+  requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;
   for (const { inode, agoMs } of reads) {
     const node = inodeOf(context.state, inode);
-    if (node === undefined || !isWritable(context, node)) continue;
+    if (node === undefined || mountOf(context.state, node.mountId)?.readOnly !== false) continue;
     const atime = minus(context.wallTime, agoMs);
     if (!isLater(atime, node.atime) || !needsAtimeUpdate(node, atime)) continue;
     patchInode(context, inode, { atime });
     moved++;
   }
   return { ok: true, id: moved };
-}
-
-function isWritable(context: Context, inode: Inode): boolean {
-  return mountOf(context.state, inode.mountId)?.readOnly === false;
 }

@@ -8,7 +8,14 @@ import {
   type PolicyKey,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
-import { type Context, countPolicy, requireInode, patchPolicies, refuse } from "../core/context.ts";
+import {
+  type Context,
+  countPolicy,
+  patchInode,
+  refuse,
+  requireInode,
+  requireValid,
+} from "../core/context.ts";
 import { policyRowKey } from "../core/keys.ts";
 import { lifetimeIn } from "./lifetimes.ts";
 import type { Inode } from "../core/model.ts";
@@ -26,14 +33,13 @@ export const maxReplicas = 8;
 /** Merges the given keys into the inode's policy and returns its status. */
 export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): CommandResult {
   const inode = requireOwnedInode(context, command.inode);
-  const { policy: wanted } = command;
-  if (wanted.ttl?.action === "delete") requireSuperuser(context);
-  if (wanted.ttl !== undefined) requireTtlOverridable(context, inode);
-  if (policyKeys.some((key) => superuserKeys.has(key) && wanted[key] !== undefined)) {
+  const { policy: requested } = command;
+  if (requested.ttl?.action === "delete") requireSuperuser(context);
+  if (requested.ttl !== undefined) requireTtlOverridable(context, inode);
+  if (policyKeys.some((key) => superuserKeys.has(key) && requested[key] !== undefined)) {
     requireSuperuser(context);
   }
-  const validationError = validationErrorOf(inode, command.policy);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(validationErrorOf(inode, command.policy));
   const policy: Record<string, unknown> = { ...(ownPolicy(context.state, inode) ?? noPolicy) };
   for (const key of policyKeys) {
     if (command.policy[key] !== undefined) policy[key] = command.policy[key];
@@ -77,7 +83,7 @@ function putPolicy(context: Context, inode: Inode, policy: PathPolicy): void {
   const policies = bitsOf(policy);
   if (policies === undefined) context.state.delete(policyRowKey(inode.id));
   else context.state.write(pathPolicy, policyRowKey(inode.id), policy);
-  patchPolicies(context, inode.id, policies);
+  patchInode(context, inode.id, { policies });
   if (policy.syncIntervalMs !== undefined) noteIntervals(context);
   countPolicy(context, before, policies === undefined ? undefined : policy);
   context.notes.events.push({ kind: "policyChanged", inode: inode.id });
@@ -92,7 +98,7 @@ function validationErrorOf(inode: Inode, policy: PathPolicy): string | undefined
   }
   const { replication, writeReplicas, syncIntervalMs, owner, ttl, quota } = policy;
   if (quota !== undefined && quota.bytes === undefined && quota.inodes === undefined) {
-    return "the quota limits nothing, expected bytes or inodes";
+    return "the quota is empty, expected a limit on bytes or inodes";
   }
   if (replication !== undefined) {
     const { min, max } = replication;

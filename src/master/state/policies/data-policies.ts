@@ -9,11 +9,16 @@
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
-import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { type Context, requireDirectory, refuse, allocateId } from "../core/context.ts";
+import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import {
+  allocateId,
+  type Context,
+  refuse,
+  requireDirectory,
+  requireValid,
+} from "../core/context.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
-import { type DataPolicy, dataPolicy, dataPolicyIds } from "../core/model.ts";
-import { validateMigrationLayers } from "./migration-layers.ts";
+import { type DataPolicy, dataPolicy, dataPolicyIds, type Mount } from "../core/model.ts";
 import { requireSuperuser } from "../access/permissions.ts";
 import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
@@ -28,10 +33,10 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
   requireSuperuser(context);
   const { name, inode, migration, everyMs } = command;
   if (!/^[A-Za-z0-9._-]+$/.test(name) || name.length > longestName) {
-    const wanted = `1 to ${longestName} letters, digits, dots, hyphens or underscores`;
+    const expected = `1 to ${longestName} letters, digits, dots, hyphens or underscores`;
     refuse(
       "InvalidArgument",
-      `"${name.slice(0, longestName)}" is not a valid name, expected ${wanted}`,
+      `"${name.slice(0, longestName)}" is not a valid name, expected ${expected}`,
     );
   }
   if (everyMs !== undefined && everyMs < shortestEveryMs) {
@@ -42,8 +47,7 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
   }
   if (migration.bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   const root = requireDirectory(context, inode);
-  const validationError = validateMigrationLayers(mountOf(context.state, root.mountId), migration);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(validateMigrationLayers(mountOf(context.state, root.mountId), migration));
   const known = policyOfName(context, name);
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
   if (known === undefined && ids.length >= maxDataPolicies) {
@@ -56,10 +60,10 @@ export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): C
   put(context, id, {
     ...{ name, root: root.id, migration, everyMs },
     nextRunAt: everyMs === undefined ? undefined : later(context.wallTime, everyMs),
-    running: known?.of.running,
+    running: known?.policy.running,
     // Reset the copy progress, because the new rule may match files that the old one skipped.
     ...{ copiedUpTo: undefined, newInodesFrom: undefined },
-    runs: known?.of.runs ?? [],
+    runs: known?.policy.runs ?? [],
   });
   return { ok: true, id };
 }
@@ -75,10 +79,10 @@ function later(time: Timestamp, ms: number): Timestamp {
 function policyOfName(
   context: Context,
   name: string,
-): { readonly id: DataPolicyId; readonly of: DataPolicy } | undefined {
+): { readonly id: DataPolicyId; readonly policy: DataPolicy } | undefined {
   for (const id of context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? []) {
     const policy = dataPolicyOf(context.state, id)!;
-    if (policy.name === name) return { id, of: policy };
+    if (policy.name === name) return { id, policy };
   }
   return undefined;
 }
@@ -90,8 +94,8 @@ function requirePolicy(context: Context, name: string) {
 
 export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy">): CommandResult {
   requireSuperuser(context);
-  const { id, of } = requirePolicy(context, command.name);
-  if (of.running !== undefined) stopTreeOp(context, of.running);
+  const { id, policy } = requirePolicy(context, command.name);
+  if (policy.running !== undefined) stopTreeOp(context, policy.running);
   context.state.delete(dataPolicyKey(id));
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey)!;
   context.state.write(
@@ -107,31 +111,50 @@ export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): C
   requireSuperuser(context);
   const { isTrial, bytesPerSecond } = command;
   if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
-  const { id, of } = requirePolicy(context, command.name);
-  if (of.running !== undefined) refuse("Busy", `it is already running as operation ${of.running}`);
-  const root = inodeOf(context.state, of.root);
+  const { id, policy } = requirePolicy(context, command.name);
+  if (policy.running !== undefined)
+    refuse("Busy", `it is already running as operation ${policy.running}`);
+  const root = inodeOf(context.state, policy.root);
   if (root === undefined) refuse("NotFound", "its directory is gone");
-  const validationError = validateMigrationLayers(
-    mountOf(context.state, root.mountId),
-    of.migration,
-  );
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
-  const migration = bytesPerSecond ? { ...of.migration, bytesPerSecond } : of.migration;
+  requireValid(validateMigrationLayers(mountOf(context.state, root.mountId), policy.migration));
+  const migration = bytesPerSecond ? { ...policy.migration, bytesPerSecond } : policy.migration;
   const age = migration.olderThanMs;
   const before = age === undefined ? undefined : later(context.wallTime, -age);
   const work = {
     ...({ kind: "migrate", policy: id, migration, isTrial } as const),
     ...(migration.keep
-      ? { after: of.copiedUpTo, newInodesFrom: of.newInodesFrom }
+      ? { after: policy.copiedUpTo, newInodesFrom: policy.newInodesFrom }
       : { after: undefined }),
     ...{ before, nextMadeFrom: nextId(context.state, "Inode") as InodeId },
   };
-  const treeOp = beginTreeOp(context, { root: of.root, isTree: true, work });
+  const treeOp = beginTreeOp(context, { root: policy.root, isTree: true, work });
   put(context, id, {
-    ...of,
+    ...policy,
     running: treeOp,
     nextRunAt:
-      of.everyMs === undefined || isTrial ? of.nextRunAt : later(context.wallTime, of.everyMs),
+      policy.everyMs === undefined || isTrial
+        ? policy.nextRunAt
+        : later(context.wallTime, policy.everyMs),
   });
   return { ok: true, id: treeOp };
+}
+
+/** Returns an error message if the migration's source or target layer is invalid for the mount. */
+function validateMigrationLayers(
+  mount: Mount | undefined,
+  { from, to, keep }: Migration,
+): string | undefined {
+  const layers = mount?.layers;
+  if (mount === undefined || layers === undefined) {
+    return "it is not on a union mount, expected a mount with layers";
+  }
+  const names = layers.map(({ name }) => name).join(", ");
+  for (const layerName of [from, to]) {
+    const layer = layers.find(({ name }) => name === layerName);
+    if (layer === undefined)
+      return `the mount has no layer "${layerName}", expected one of ${names}`;
+    const isWritten = layerName === to || !keep;
+    if (isWritten && (layer.readOnly || mount.readOnly)) return `layer "${layerName}" is read-only`;
+  }
+  return from === to ? `"${from}" is both the source and the target layer` : undefined;
 }

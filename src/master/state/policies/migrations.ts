@@ -13,23 +13,18 @@ import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/posix/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../core/context.ts";
-import { layerOf } from "./migration-layers.ts";
 import type { Inode } from "../core/model.ts";
 import { ancestorsOf, inodeOf } from "../core/queries.ts";
 import type { TreeProgress } from "../tree-ops/progress.ts";
 import { queueMigration } from "../writeback/queue.ts";
+import { layerOf } from "../mounts/fingerprints.ts";
 
 type Migrate = Extract<TreeWork, { kind: "migrate" }>;
 
 /** Queues a file's migration if it is eligible. The leader has already matched its name. */
 export function migrateFile(
   context: Context,
-  options: {
-    readonly treeOp: TreeOpId;
-    readonly work: Migrate;
-    readonly child: Inode;
-    readonly progress: TreeProgress;
-  },
+  options: { treeOp: TreeOpId; work: Migrate; child: Inode; progress: TreeProgress },
 ): void {
   const { treeOp, work, child, progress } = options;
   if (isDeferred(child, work)) progress.defer(changedAt(child));

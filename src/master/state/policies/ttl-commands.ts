@@ -11,7 +11,13 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../../rpc/protocol/leader-commands.ts";
-import { type Context, requireDirectory, requireWritableMount, refuse } from "../core/context.ts";
+import {
+  type Context,
+  refuse,
+  requireAtMost,
+  requireDirectory,
+  requireWritableMount,
+} from "../core/context.ts";
 import { isMarkedImmutable } from "./immutable.ts";
 import { ttlClockKey } from "../core/keys.ts";
 import { dropFileLink } from "../namespace/links.ts";
@@ -26,9 +32,7 @@ import { isClockTrusted } from "./ttl.ts";
 /** Removes the named files and empty directories that have expired. Returns the count in `id`. */
 export function expire(context: Context, command: Of<"expire">): CommandResult {
   const { names } = command;
-  if (names.length > maxExpired) {
-    refuse("InvalidArgument", `${names.length} names, expected at most ${maxExpired}`);
-  }
+  requireAtMost(names.length, maxExpired, "names");
   const directory = requireDirectory(context, command.directory);
   requireWritableMount(context, directory);
   if (!isReachable(context.state, directory.id)) {

@@ -9,7 +9,7 @@ import { type Context, refuse } from "../core/context.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { bitOf, ownPolicy } from "../policies/path-policies.ts";
-import { primaryLinkOf, inodeOf, pathOf } from "../core/queries.ts";
+import { ancestorsOf, inodeOf, pathOf } from "../core/queries.ts";
 import { noUsage } from "./usage.ts";
 import type { LedgerMark } from "./usage-ledger.ts";
 
@@ -27,10 +27,10 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
 /** Fails with `QuotaExceeded` if the changes since the mark exceed a quota. */
 export function requireQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
-    const validationError = excess(quota, total, change);
-    if (validationError === undefined) continue;
+    const violation = excess(quota, total, change);
+    if (violation === undefined) continue;
     const path = pathOf(context.state, directory) ?? "";
-    refuse("QuotaExceeded", `the quota of "${path}" is ${validationError}`);
+    refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);
   }
 }
 
@@ -61,11 +61,7 @@ export function tightestQuotas(
 ): { readonly bytes: Capacity | undefined; readonly inodes: Capacity | undefined } {
   let bytes: Capacity | undefined;
   let inodes: Capacity | undefined;
-  for (
-    let at: InodeId | undefined = inode;
-    at !== undefined;
-    at = primaryLinkOf(reader, at)?.parent
-  ) {
+  for (const at of ancestorsOf(reader, inode)) {
     const inode = inodeOf(reader, at);
     if (inode === undefined || ((inode.policies ?? 0) & bitOf("quota")) === 0) continue;
     const { quota } = ownPolicy(reader, inode)!;

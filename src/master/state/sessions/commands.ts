@@ -83,18 +83,10 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
     if (isEntryFull(context)) left = 0;
     else abandonDraft(context, inodeAtEnd(key));
   });
-  take(lockerRange(id), (key) => {
-    endLocksOf(context, id, inodeAtEnd(key));
-  });
-  take(retainedRange(id), (key) => {
-    releaseHold(context, id, inodeAtEnd(key));
-  });
-  take(responsesRange(id), (key) => {
-    context.state.delete(key);
-  });
-  take(resultRange(id), (key) => {
-    context.state.delete(key);
-  });
+  take(lockerRange(id), (key) => endLocksOf(context, id, inodeAtEnd(key)));
+  take(retainedRange(id), (key) => releaseHold(context, id, inodeAtEnd(key)));
+  take(responsesRange(id), (key) => context.state.delete(key));
+  take(resultRange(id), (key) => context.state.delete(key));
   if (left === 0) {
     // Reread the session, because releasing locks may have changed its waits.
     putSession(context, id, { ...sessionOf(context.state, id)!, closing: true });

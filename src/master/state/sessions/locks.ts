@@ -24,7 +24,7 @@ import {
   withoutRange,
 } from "../../../rpc/posix/locks.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, requireInode, refuse } from "../core/context.ts";
+import { type Context, refuse, requireAtMost, requireInode } from "../core/context.ts";
 import { lockerKey, lockKey, sessionKey } from "../core/keys.ts";
 import { requireFile } from "../content/leases.ts";
 import {
@@ -41,7 +41,7 @@ export const maxHeld = 1024;
 const maxWaiting = 1024;
 const longestOwner = 64;
 /** Maximum number of owners visited by deadlock detection. */
-const maxOwnersAsked = 100;
+const maxOwnersVisited = 100;
 
 const none: Locks = { held: [], waiting: [] };
 
@@ -97,12 +97,7 @@ function requireLockable(
 ): void {
   requireFile(inode);
   if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
-  if (owner.length > longestOwner) {
-    refuse(
-      "InvalidArgument",
-      `an owner of ${owner.length} bytes, expected ${longestOwner} at most`,
-    );
-  }
+  requireAtMost(owner.length, longestOwner, "bytes of lock owner id");
   if (from >= to) refuse("InvalidArgument", `the range from ${from} to ${to} is empty`);
   const { caller, state } = context;
   const mayOpen =
@@ -114,10 +109,14 @@ function requireLockable(
 }
 
 /**
- * Searches the wait-for graph breadth-first for a cycle through the owner of `wanted`. As in Linux,
+ * Searches the wait-for graph breadth-first for a cycle through the owner of `requested`. As in Linux,
  * an owner counts as waiting if any of its threads is.
  */
-function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly FileLock[]): boolean {
+function wouldDeadlock(
+  state: PointReader,
+  requested: FileLock,
+  held: readonly FileLock[],
+): boolean {
   const owners = new Map<string, FileLock>();
   const visited = new Set<FileLock>();
   const files = new Map<InodeId, WaitsOfFile>();
@@ -127,11 +126,11 @@ function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly File
     const name = nameOfOwner(each);
     if (!owners.has(name)) owners.set(name, each);
   };
-  for (const each of held) if (conflictsWithLock(each, wanted)) visit(each);
+  for (const each of held) if (conflictsWithLock(each, requested)) visit(each);
   let asked = 0;
   // The loop also visits owners that are added during iteration.
   for (const [name, { session, owner }] of owners) {
-    if (asked++ === maxOwnersAsked) break;
+    if (asked++ === maxOwnersVisited) break;
     const waits = sessions.get(session) ?? waitsOfSession(state, session);
     sessions.set(session, waits);
     for (const inode of waits.get(owner) ?? []) {
@@ -140,7 +139,7 @@ function wouldDeadlock(state: PointReader, wanted: FileLock, held: readonly File
       const awaited = there.byOwner.get(name) ?? [];
       for (const each of there.held) {
         if (visited.has(each) || !awaited.some((own) => conflictsWithLock(each, own))) continue;
-        if (isSameOwner(each, wanted)) return true;
+        if (isSameOwner(each, requested)) return true;
         visit(each);
       }
     }
@@ -234,10 +233,15 @@ export function forgetLocks(context: Context, inode: InodeId): void {
  * Grants locks to unblocked waiters and stores the result. `freed` lists the released or downgraded
  * locks; only waiters that conflicted with them need a full check.
  */
-function settle(context: Context, inode: InodeId, wanted: Locks, freed: readonly FileLock[]): void {
-  const held = new HeldLocks(wanted.held);
+function settle(
+  context: Context,
+  inode: InodeId,
+  requested: Locks,
+  freed: readonly FileLock[],
+): void {
+  const held = new HeldLocks(requested.held);
   const free = [...freed];
-  let { waiting } = wanted;
+  let { waiting } = requested;
   // Some waiters may have been blocked only by the lock limit.
   let isFull = isNearlyFull(locksOf(context.state, inode).held.length);
   // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters.
@@ -246,7 +250,7 @@ function settle(context: Context, inode: InodeId, wanted: Locks, freed: readonly
     isFull ||= isNearlyFull(held.size);
     waiting = waiting.filter(({ position, lock: own }) => {
       if (!isFull && !conflictsWithFreed(own, free, from)) return true;
-      const had = held.isHeldUp(own) ? undefined : held.add(own);
+      const had = held.isBlocked(own) ? undefined : held.add(own);
       if (had === undefined) return true;
       free.push(...had);
       context.notes.changes.endedWaits.push(position);
@@ -288,7 +292,7 @@ class HeldLocks {
   }
 
   /** Returns whether any held lock conflicts with `lock`. */
-  isHeldUp(lock: FileLock): boolean {
+  isBlocked(lock: FileLock): boolean {
     for (const each of lock.isExclusive ? this.#all : this.#exclusive) {
       if (conflictsWithLock(each, lock)) return true;
     }
@@ -338,8 +342,8 @@ function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
 
 /** Updates the sessions' `waits` for byte-range waits that began or ended. */
 function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Locks): void {
-  const ended = waitsBeside(after, before);
-  const begun = waitsBeside(before, after);
+  const ended = waitsMissingFrom(after, before);
+  const begun = waitsMissingFrom(before, after);
   for (const session of new Set([...ended.keys(), ...begun.keys()])) {
     const known = sessionOf(state, session);
     if (known === undefined) continue;
@@ -356,7 +360,7 @@ function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Loc
 }
 
 /** Returns, per session, the owners with byte-range waits in `one` but not in `other`. */
-function waitsBeside(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
+function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
   const known = new Set(other.waiting.map(({ position }) => position));
   const owners = new Map<SessionId, string[]>();
   for (const { position, lock: awaited } of one.waiting) {

@@ -140,10 +140,7 @@ function prune(state: StateWriter, session: Session, id: SessionId, prunedBelow:
 export function cacheResponse(
   state: StateWriter,
   request: Request,
-  {
-    position,
-    results,
-  }: { readonly position: Position; readonly results: readonly CommandResult[] },
+  { position, results }: CachedResponse,
 ): void {
   const { session: id, sequence } = request;
   if (id === 0) return;

@@ -18,7 +18,14 @@ import type { Of } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
-import { type Context, requireInode, Refusal, refuse } from "../core/context.ts";
+import {
+  type Context,
+  Refusal,
+  refuse,
+  requireAtMost,
+  requireInode,
+  requireValid,
+} from "../core/context.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
 import { migrateFile } from "../policies/migrations.ts";
 import { type Inode, type TreeOp, treeDirectory } from "../core/model.ts";
@@ -27,7 +34,7 @@ import { maxReplicas } from "../policies/commands.ts";
 import { edgeOf, inodeOf, acceptsNewReplicas, may, treeOpOf, workersOf } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp, TreeProgress } from "./progress.ts";
 import { stepRemoval } from "./removal.ts";
-import { maxWritebackOps } from "../writeback/queue.ts";
+import { isEntryFull } from "../writeback/queue.ts";
 
 /** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
 export function startTreeOp(context: Context, command: Of<"startTreeOp">): CommandResult {
@@ -36,8 +43,7 @@ export function startTreeOp(context: Context, command: Of<"startTreeOp">): Comma
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
     refuse("InvalidArgument", "no mode, owner or group was given");
   }
-  const validationError = change.mode && validateModeChange(change.mode);
-  if (validationError !== undefined) refuse("InvalidArgument", validationError);
+  requireValid(change.mode && validateModeChange(change.mode));
   changeOne(context, root, change);
   const isTree = root.kind === "directory";
   const work = { kind: "change", change } as const;
@@ -92,22 +98,17 @@ export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): Com
 /** Applies one step. Returns the number of unfinished directories in `id`. */
 export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): CommandResult {
   const { treeOp: id, directory, after, names, upTo, scanned, last } = command;
-  if (Math.max(names.length, scanned) > maxTreeStep) {
-    refuse(
-      "InvalidArgument",
-      `${names.length} of ${scanned} names, expected at most ${maxTreeStep}`,
-    );
-  }
+  requireAtMost(Math.max(names.length, scanned), maxTreeStep, "names");
   const treeOp = treeOpOf(context.state, id);
   if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
   const { work } = treeOp;
   if (work.kind === "remove") return stepRemoval(context, command, treeOp, work);
   const key = treeDirectoryKey(id, directory);
   const cursor = context.state.read(treeDirectory, key);
-  const isOfData = work.kind === "data" && command.error === undefined;
-  const isFilePhase = isOfData && command.files !== undefined;
+  const isDataStep = work.kind === "data" && command.error === undefined;
+  const isFilePhase = isDataStep && command.files !== undefined;
   const isOver =
-    treeOp.state === "running" && cursor?.isFilePhase === true && isOfData && !isFilePhase;
+    treeOp.state === "running" && cursor?.isFilePhase === true && isDataStep && !isFilePhase;
   const { ahead } = command.files ?? {};
   const isAhead = ahead !== undefined && ahead.was !== (cursor?.aheadBytes ?? 0);
   if (cursor === undefined || cursor.after !== after || isOver || isAhead) {
@@ -121,7 +122,7 @@ export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): Command
     treeOp.state === "running"
       ? applyStep(context, command, { ...treeOp, work }, progress)
       : "isGone";
-  if (outcome === "all" && last && isOfData && !isFilePhase) {
+  if (outcome === "all" && last && isDataStep && !isFilePhase) {
     context.state.write(treeDirectory, key, { after: undefined, isFilePhase: true });
   } else if (outcome === "isGone" || (outcome === "all" && last)) {
     context.state.delete(key);
@@ -156,7 +157,7 @@ function applyStep(
   const asCaller = { ...context, caller };
   for (const [i, name] of names.entries()) {
     // Stop early if needed: each file can queue an operation for up to a thousand hard links.
-    if (i > 0 && work.kind === "change" && context.notes.events.length >= maxWritebackOps / 2) {
+    if (i > 0 && work.kind === "change" && isEntryFull(context)) {
       progress.scanned += i;
       return { upTo: names[i - 1]! };
     }

@@ -74,11 +74,11 @@ function reserveSlot(context: Context): void {
   if (inFlight >= maxRunningTreeOps) {
     refuse("Busy", `${inFlight} tree operations are already running; retry later`);
   }
-  const forgotten = over.slice(0, Math.max(0, over.length + 1 - rememberedTreeOps));
-  if (forgotten.length === 0) return;
-  for (const id of forgotten) context.state.delete(treeOpKey(id));
-  const kept = ids.filter((id) => !forgotten.includes(id));
-  context.state.write(treeOpIds, treeOpIdsKey, kept);
+  const pruned = over.slice(0, Math.max(0, over.length + 1 - rememberedTreeOps));
+  if (pruned.length === 0) return;
+  for (const id of pruned) context.state.delete(treeOpKey(id));
+  const remaining = ids.filter((id) => !pruned.includes(id));
+  context.state.write(treeOpIds, treeOpIdsKey, remaining);
 }
 
 function putTreeOp(context: Context, id: TreeOpId, value: TreeOp): void {
@@ -126,13 +126,8 @@ export class TreeProgress {
   readonly #context: Context;
   readonly #id: TreeOpId;
   readonly #before: TreeOp;
-  #failures: TreeOp["failures"][number][];
-  readonly #samples: string[];
-  #failed: number;
-  #matched: number;
-  #matchedBytes: number;
-  #leftSince: Timestamp | undefined;
-  #movedBytes: number | undefined;
+  /** A working copy of the record. The public counters below override its fields. */
+  readonly #now: { -readonly [K in keyof TreeOp]: TreeOp[K] };
   done: number;
   scanned: number;
   openDirectories: number;
@@ -142,13 +137,7 @@ export class TreeProgress {
     this.#context = context;
     this.#id = id;
     this.#before = before;
-    this.#failures = [...before.failures];
-    this.#samples = [...before.samples];
-    this.#failed = before.failed;
-    this.#matched = before.matched;
-    this.#matchedBytes = before.matchedBytes;
-    this.#leftSince = before.skippedSince;
-    this.#movedBytes = before.movedBytes;
+    this.#now = { ...before };
     this.done = before.done;
     this.scanned = before.scanned;
     this.openDirectories = before.openDirectories;
@@ -164,73 +153,64 @@ export class TreeProgress {
 
   /** Counts a file that was selected for migration. */
   match(inode: InodeId, sizeBytes: number): void {
-    this.#matched++;
-    this.#matchedBytes = saturatingAdd(this.#matchedBytes, sizeBytes);
-    if (this.#samples.length < shownPaths) {
-      this.#samples.push(pathOf(this.#context.state, inode) ?? "");
+    this.#now.matched++;
+    this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, sizeBytes);
+    if (this.#now.samples.length < shownPaths) {
+      this.#now.samples = [...this.#now.samples, pathOf(this.#context.state, inode) ?? ""];
     }
   }
 
   /** Counts a completed migration. */
   arrive(sizeBytes: number): void {
     this.done++;
-    this.#movedBytes = saturatingAdd(this.#movedBytes ?? 0, sizeBytes);
+    this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, sizeBytes);
   }
 
   /** Adds the results of a batch of files in a data job. */
   addResults(files: FilesDone): void {
     const { matched, matchedBytes, done, movedBytes, failed, failures } = files;
-    this.#matched += matched;
-    this.#matchedBytes = saturatingAdd(this.#matchedBytes, matchedBytes);
-    this.#movedBytes = saturatingAdd(this.#movedBytes ?? 0, movedBytes);
+    this.#now.matched += matched;
+    this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, matchedBytes);
+    this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, movedBytes);
     this.done += done;
     const reported = failures.slice(0, maxFailures);
     for (const { inode, code, detail } of reported) this.fail(inode, code, detail);
-    this.#failed += Math.max(0, failed - reported.length);
+    this.#now.failed += Math.max(0, failed - reported.length);
   }
 
   /** Records the change time of a file deferred to the next run. */
   defer(changed: Timestamp): void {
-    const first = this.#leftSince;
-    if (first === undefined || isLater(first, changed)) this.#leftSince = changed;
+    const first = this.#now.skippedSince;
+    if (first === undefined || isLater(first, changed)) this.#now.skippedSince = changed;
   }
 
   fail(inode: InodeId, code: string, detail: string): void {
-    this.#failed++;
-    if (this.#failures.length >= shownPaths) return;
+    this.#now.failed++;
+    if (this.#now.failures.length >= shownPaths) return;
     const path = pathOf(this.#context.state, inode) ?? "";
-    this.#failures.push({ path, code, detail: detail.slice(0, longestDetail) });
+    this.#now.failures = [
+      ...this.#now.failures,
+      { path, code, detail: detail.slice(0, longestDetail) },
+    ];
   }
 
   get hasFailures(): boolean {
-    return this.#failed > 0;
+    return this.#now.failed > 0;
   }
 
   /** Clears the failures before another pass. */
   forgetFailures(): void {
-    this.#failed = 0;
-    this.#failures = [];
+    this.#now.failed = 0;
+    this.#now.failures = [];
   }
 
   /** Stores the progress, and reports completion to the data policy if there is one. */
   put(): void {
     const before = this.#before;
-    const left = this.openDirectories + this.pendingFiles;
-    const now: TreeOp = {
-      ...before,
-      state: before.state === "running" && left === 0 ? "done" : before.state,
-      openDirectories: this.openDirectories,
-      pendingFiles: this.pendingFiles,
-      done: this.done,
-      failed: this.#failed,
-      failures: this.#failures,
-      scanned: this.scanned,
-      matched: this.#matched,
-      matchedBytes: this.#matchedBytes,
-      samples: this.#samples,
-      skippedSince: this.#leftSince,
-      movedBytes: this.#movedBytes,
-    };
+    const { openDirectories, pendingFiles, done, scanned } = this;
+    const left = openDirectories + pendingFiles;
+    const state = before.state === "running" && left === 0 ? "done" : before.state;
+    const now: TreeOp = { ...this.#now, state, openDirectories, pendingFiles, done, scanned };
     putTreeOp(this.#context, this.#id, now);
     if (left === 0 && !isOver(before)) noteRunEnd(this.#context, this.#id, now);
   }

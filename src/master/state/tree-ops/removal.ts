@@ -20,7 +20,7 @@ import { dropFileLink, moveLink, requireEdge } from "../namespace/links.ts";
 import { type Inode, type Link, type TreeOp, trashInodeId } from "../core/model.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { requireRemovable, requireSearch } from "../access/permissions.ts";
-import { ancestorsOf, edgeOf, inodeOf, may, mountOf, mountsOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../core/queries.ts";
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
 
@@ -50,11 +50,8 @@ export function deleteTree(context: Context, command: Of<"deleteTree">): Command
 }
 
 function requireNoMountBelow({ state }: Context, directory: Inode): void {
-  for (const mount of mountsOf(state)) {
-    for (const ancestor of ancestorsOf(state, mount.root)) {
-      if (ancestor === directory.id) refuse("Busy", `"${mount.uri}" is mounted there`);
-    }
-  }
+  const mount = mountsOf(state).find(({ root }) => isInSubtree(state, root, directory.id));
+  if (mount !== undefined) refuse("Busy", `"${mount.uri}" is mounted there`);
 }
 
 /** Returns why the directory cannot be removed in one command, or undefined if it can. */
@@ -73,11 +70,9 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
 
 /** Returns whether the directory has only files, which the caller may remove whoever owns them. */
 function mayRemoveAll(context: Context, directory: Inode): boolean {
-  const { state, caller } = context;
   if (!directory.loaded || directory.nlink > 2) return false;
   const anyOwner = { uid: Number.NaN };
-  if (isDeniedBySticky(caller, directory, anyOwner)) return false;
-  return may(state, caller, directory, permission.read | permission.write | permission.execute);
+  return !isDeniedBySticky(context.caller, directory, anyOwner) && mayEmpty(context, directory);
 }
 
 /** Moves a directory out of the tree; it is reaped in the background. */
@@ -101,20 +96,20 @@ export function stepRemoval(
   const progress = new TreeProgress(context, id, treeOp);
   if (names.length === 0 && error === undefined) progress.forgetFailures();
   if (error !== undefined) progress.fail(directory, "Unavailable", error);
-  const isOfRoot = directory === work.parent;
+  const isRootStep = directory === work.parent;
   const found = inodeOf(context.state, directory);
   const asCaller = { ...context, caller: treeOp.caller };
-  const isOfTree = isOfRoot || isBelow(context, directory, treeOp.root);
-  if (isRunning && found !== undefined && isOfTree) {
+  const isInTree = isRootStep || isInSubtree(context.state, directory, treeOp.root);
+  if (isRunning && found !== undefined && isInTree) {
     for (const name of names) {
       const child = edgeOf(context.state, directory, name)?.child;
-      if (child === undefined || (isOfRoot && child !== treeOp.root)) continue;
-      const reportsFailure = last && (isOfRoot || mayEmpty(asCaller, found));
+      if (child === undefined || (isRootStep && child !== treeOp.root)) continue;
+      const reportsFailure = last && (isRootStep || mayEmpty(asCaller, found));
       removeEntry(asCaller, { directory: found, name, child, last, reportsFailure }, progress);
     }
   }
   const isGone = edgeOf(context.state, work.parent, work.name)?.child !== treeOp.root;
-  const isOver = !isRunning || isGone || (isOfRoot && last);
+  const isOver = !isRunning || isGone || (isRootStep && last);
   if (isOver && isRunning && !isGone && !progress.hasFailures) {
     progress.fail(treeOp.root, "NotEmpty", "new entries were created during the removal");
   }
@@ -126,12 +121,7 @@ export function stepRemoval(
   return { ok: true, id: progress.openDirectories };
 }
 
-function isBelow(context: Context, directory: InodeId, root: InodeId): boolean {
-  for (const ancestor of ancestorsOf(context.state, directory)) if (ancestor === root) return true;
-  return false;
-}
-
-interface Named {
+interface Entry {
   readonly directory: Inode;
   readonly name: string;
   readonly child: InodeId;
@@ -142,30 +132,30 @@ interface Named {
 }
 
 /** Removes an entry if possible. Skips directories that must be emptied first. */
-function removeEntry(context: Context, entry: Named, progress: TreeProgress): void {
+function removeEntry(context: Context, entry: Entry, progress: TreeProgress): void {
   const { directory, name, last, reportsFailure } = entry;
   const child = inodeOf(context.state, entry.child)!;
-  const isFull = child.kind === "directory" && (child.childCount > 0 || !child.loaded);
+  const mayHaveEntries = child.kind === "directory" && (child.childCount > 0 || !child.loaded);
   const link: Link = { parent: directory.id, name };
   try {
     if (child.mountPoint) refuse("Busy", "it is a mount point");
-    if (isFull && obstacleOf(context, child) !== undefined) {
+    if (mayHaveEntries && obstacleOf(context, child) !== undefined) {
       if (last) requireMayEmpty(context, child);
       return;
     }
     requireWritable(context, directory);
     requireSearch(context, directory);
     requireRemovable(context, directory, child);
-    if (isFull && child.nlink > 2) requireNoMountBelow(context, child);
+    if (mayHaveEntries && child.nlink > 2) requireNoMountBelow(context, child);
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
     if (reportsFailure) progress.fail(child.id, thrown.code, thrown.detail);
     return;
   }
-  if (isFull) moveToTrash(context, child, link);
+  if (mayHaveEntries) moveToTrash(context, child, link);
   else if (child.kind === "directory") dropDirectory(context, child, link);
   else dropFileLink(context, child, link);
-  progress.done += 1 + (isFull ? child.childCount : 0);
+  progress.done += 1 + (mayHaveEntries ? child.childCount : 0);
 }
 
 /** Fails with `PermissionDenied` if the caller may not remove the directory's entries. */

@@ -11,12 +11,8 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
-import {
-  type BaseVersion,
-  baseVersion,
-  type ObjectVersion,
-} from "../../../rpc/protocol/conflicts.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
+import { type BaseVersion, baseVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
@@ -31,7 +27,7 @@ const noDirectory = 0 as InodeId;
  * How many of the oldest, and of the newest, unacknowledged upload attempts are remembered. The
  * oldest matter because one may have succeeded just before a long outage.
  */
-const keptUploads = 8;
+const rememberedUploads = 8;
 
 export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
   return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
@@ -91,14 +87,14 @@ export function releaseName(context: Context, link: Link): void {
 /** Records an upload before it starts, so that any later leader recognises its object. */
 export function ufsAttempt(
   context: Context,
-  { op: id, size, mtime }: Extract<Command, { kind: "ufsAttempt" }>,
+  { op: id, size, mtime }: Of<"ufsAttempt">,
 ): CommandResult {
   const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
   const uploads = [...base.uploads, { size, mtime }];
-  if (uploads.length > 2 * keptUploads) uploads.splice(keptUploads, 1);
+  if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
   return { ok: true };
 }
@@ -107,11 +103,7 @@ export function ufsAttempt(
 export function advanceBase(
   context: Context,
   op: WritebackOp,
-  done: {
-    readonly fingerprint?: string | undefined;
-    readonly stored?: ObjectVersion | undefined;
-    readonly skipped?: boolean | undefined;
-  },
+  done: Pick<Of<"ufsDone">, "fingerprint" | "stored" | "skipped">,
 ): void {
   const { action } = op;
   const { fingerprint, stored, skipped = false } = done;

@@ -13,13 +13,12 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
-import { afterSkipped } from "./conflicts.ts";
+import { afterSkipped, putOp } from "./conflicts.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
-import { writebackOpKey } from "../core/keys.ts";
-import { type Inode, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
-import { keepRenameTargets, noteOldFingerprint, restoreFromUfs } from "./old-objects.ts";
+import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import { keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
 import {
   inodeOf,
   linksOf,
@@ -99,16 +98,11 @@ function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
 export function ufsFailed(context: Context, failed: Of<"ufsFailed">): CommandResult {
   const op = requireOp(context, failed);
   const { error, attempts, code } = failed;
-  putFailed(context, op, { error, attempts, sinceMs: context.clusterTimeMs, code });
+  putOp(context, { ...op, failed: { error, attempts, sinceMs: context.clusterTimeMs, code } });
   attributesEnded(context, op);
   const inode = persistedBy(context, op);
   if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
   return { ok: true };
-}
-
-function putFailed(context: Context, op: WritebackOp, failed: WritebackOp["failed"]): void {
-  context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), { ...op, failed });
-  context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
 /** Returns the inode whose latest persist is this operation, if any. */
@@ -134,7 +128,7 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
   const op = requireFailed(context, command);
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
-    putFailed(context, op, undefined);
+    putOp(context, { ...op, failed: undefined });
     return { ok: true };
   }
   const isLatest = persistedBy(context, op) !== undefined;
@@ -149,12 +143,12 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
         if (isLatest) persistFile(context, inode);
         break;
       }
-      writeAgain(context, inode, isAt(action.path));
+      requeueHardLinks(context, inode, isAt(action.path));
       break;
     case "mkdir":
     case "symlink":
       if (isLatest) queueCreate(context, inode);
-      else if (isHardLinkWrite(op)) writeAgain(context, inode, isAt(action.path));
+      else if (isHardLinkWrite(op)) requeueHardLinks(context, inode, isAt(action.path));
       break;
     case "migrate":
       // Migrations are not retried here. Their policy run counts them as failed.
@@ -172,13 +166,13 @@ export function retryWriteback(context: Context, command: Of<"retryWriteback">):
 }
 
 /** Requeues the write of the matching hard link, or of all hard links if it has been renamed. */
-function writeAgain(context: Context, inode: Inode, fits: (link: Link) => boolean): void {
+function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
-  const fitting = links.filter(fits);
+  const matching = links.filter(matches);
   // The failed link may have become the primary link. A file's object is then renamed into place,
   // but a symbolic link must still be written.
   const all = inode.kind === "symlink" ? links : links.slice(1);
-  for (const link of fitting.length > 0 ? fitting : all) queueHardLink(context, inode, link);
+  for (const link of matching.length > 0 ? matching : all) queueHardLink(context, inode, link);
 }
 
 /**
@@ -192,7 +186,7 @@ export function discardWriteback(context: Context, command: Of<"discardWriteback
   requireDiscardable(context, op);
   if (action.kind !== "rename") forgetOp(context, op);
   else if (refusedNameCodes.some((code) => code === failed?.code)) {
-    putFailed(context, { ...op, action: { ...action, maySubstitute: true } }, undefined);
+    putOp(context, { ...op, action: { ...action, maySubstitute: true }, failed: undefined });
   } else {
     refuse(
       "InvalidArgument",
@@ -240,7 +234,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       const { written = action } = done;
       if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
-      if (hasUfsPath(context, inode)) markPersisted(context, inode, written, fingerprint);
+      if (ufsPathOf(context.state, inode) !== undefined)
+        markPersisted(context, inode, written, fingerprint);
       else moveSource(context, inode, written.size, fingerprint);
       break;
     }
@@ -253,7 +248,7 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
     case "rename":
     case "setAttributes":
       if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
-        noteOldFingerprint(context, inode, fingerprint);
+        patchInternal(context, inode.id, { oldObject: { ...inode.oldObject!, fingerprint } });
       }
       // Forget the old version retained for jobs: this operation may have changed its fingerprint.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
@@ -272,11 +267,6 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
   restoreFromUfs(context, inode.id, now.pendingRestore);
   // Do not queue an upload for a discarded operation: a forced unmount must empty the queue.
   if (done.error === undefined) persistByWriteType(context, inode.id);
-}
-
-/** Returns whether the file still has a UFS path. */
-function hasUfsPath(context: Context, inode: Inode): boolean {
-  return ufsPathOf(context.state, inode) !== undefined;
 }
 
 /**

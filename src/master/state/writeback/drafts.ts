@@ -11,17 +11,17 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { Of } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, statusOf } from "../core/queries.ts";
+import { inodeOf, persistOpOf, statusOf } from "../core/queries.ts";
 import { persistByWriteType, ufsMayHold } from "./queue.ts";
 
-type EndDraft = Extract<Command, { kind: "endDraft" }>;
+type EndDraft = Of<"endDraft">;
 
 /** Starts a draft of a file that was just created or emptied, or takes over another session's. */
 export function beginDraft(context: Context, id: InodeId): Inode {
@@ -101,10 +101,9 @@ export function prepareReplacement(context: Context, source: Inode, target: Inod
     if (source.size > 0) removeDraft(context, id);
   }
   persistByWriteType(context, id);
-  const { mountId, persistOp } = inodeOf(context.state, id)!;
-  const op = persistOp && context.state.read(writebackOp, writebackOpKey(mountId, persistOp));
+  const op = persistOpOf(context.state, inodeOf(context.state, id)!);
   if (op?.action.kind === "persist" && op.action.version === version) {
-    context.state.write(writebackOp, writebackOpKey(mountId, op.id), {
+    context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), {
       ...op,
       precedesReplacement: true,
     });

@@ -17,12 +17,6 @@ export function oldObjectOf({ source, mtime, oldObject }: Inode): Inode["oldObje
   return source ? { fingerprint: source.fingerprint, size: source.size, mtime } : oldObject;
 }
 
-/** Records the fingerprint that a rename or a change of attributes gave to the old object. */
-export function noteOldFingerprint(context: Context, file: Inode, fingerprint: string): void {
-  if (file.oldObject === undefined) return;
-  patchInternal(context, file.id, { oldObject: { ...file.oldObject, fingerprint } });
-}
-
 /**
  * Returns the UFS object to restore after a failed overwrite. If the file has no object of its own
  * but was renamed over another file, returns the object of that replaced file.

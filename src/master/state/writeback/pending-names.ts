@@ -61,10 +61,7 @@ function relink(
   mount: MountId,
   id: WritebackOpId,
   role: Role,
-  neighbour: {
-    readonly before?: WritebackOpId | undefined;
-    readonly after?: WritebackOpId | undefined;
-  },
+  neighbour: Partial<WritebackOp["arrivalChain"]>,
 ): void {
   const key = writebackOpKey(mount, id);
   const op = context.state.read(writebackOp, key)!;

@@ -25,23 +25,25 @@ import {
   refuse,
   allocateId,
 } from "../core/context.ts";
-import { writebackOpKey } from "../core/keys.ts";
+import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import {
   type Inode,
   type Link,
+  storedId,
   type WritebackOp,
-  type WritebackOpAction,
   writebackOp,
+  type WritebackOpAction,
 } from "../core/model.ts";
 import { isUnfinished } from "./superseded.ts";
-import { addToMoveIndex, removeFromMoveIndex } from "./move-index.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
-  primaryLinkOf,
   inodeOf,
+  isMove,
   linksOf,
   mountOf,
   nextId,
+  persistOpOf,
+  primaryLinkOf,
   ufsPathOf,
   ufsPathOfLink,
 } from "../core/queries.ts";
@@ -70,22 +72,16 @@ interface Queued {
   readonly moves?: boolean;
 }
 
-export function queue(context: Context, wanted: Queued): WritebackOpId {
+export function queue(context: Context, request: Queued): WritebackOpId {
   const id = allocateId(context, "WritebackOp") as WritebackOpId;
-  const { mountId, action, directories } = wanted;
-  const tombstone =
-    wanted.tombstone === undefined
-      ? undefined
-      : { directory: wanted.tombstone.parent, name: wanted.tombstone.name };
-  const moves = wanted.moves ?? false;
-  const arrival =
-    wanted.arrival === undefined
-      ? undefined
-      : { directory: wanted.arrival.parent, name: wanted.arrival.name };
+  const { mountId, action, directories, moves = false } = request;
+  const entryOf = (link?: Link) => link && { directory: link.parent, name: link.name };
+  const tombstone = entryOf(request.tombstone);
+  const arrival = entryOf(request.arrival);
   const queuedMs = context.clusterTimeMs;
   const op = { id, mountId, action, directories, tombstone, moves, queuedMs, arrival };
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op));
-  addToMoveIndex(context, op);
+  if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
   // Flag the directory now. In a bucket it vanishes with its last object, and a listing taken
@@ -174,9 +170,7 @@ export function queueRename(
   if (replaced !== undefined) {
     patchInternal(context, replaced, { removeOp: op });
   }
-  const upload =
-    inode.persistOp &&
-    context.state.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp));
+  const upload = persistOpOf(context.state, inode);
   if (replaces !== undefined && upload?.precedesReplacement === true) {
     const replacements = [...(upload.replacements ?? []), op];
     context.state.write(writebackOp, writebackOpKey(inode.mountId, upload.id), {
@@ -191,7 +185,7 @@ function kindOfMove({ kind }: Inode): "file" | "directory" {
 }
 
 /** An inode and one of its links. */
-interface Named {
+interface Entry {
   readonly inode: Inode;
   readonly link: Link;
 }
@@ -201,13 +195,13 @@ interface Named {
  * one of the three names and the remaining renames finish the job. Both names have arrival rows
  * until the UFS matches the namespace.
  */
-export function queueExchange(context: Context, first: Named, second: Named): void {
+export function queueExchange(context: Context, first: Entry, second: Entry): void {
   const path = ufsPathOfLink(context.state, first.link);
   const other = ufsPathOfLink(context.state, second.link);
   const { mountId } = first.inode;
   if (path === undefined || other === undefined || !isWritable(context, mountId)) return;
   const between = exchangePath(path, nextId(context.state, "WritebackOp") as WritebackOpId);
-  const move = ({ inode }: Named, from: string, to: string, overrides: Partial<Queued>) => {
+  const move = ({ inode }: Entry, from: string, to: string, overrides: Partial<Queued>) => {
     queue(context, {
       mountId,
       action: { kind: "rename", from, to, inode: inode.id, of: kindOfMove(inode) },
@@ -307,16 +301,15 @@ export function queueHardLink(context: Context, inode: Inode, link: Link): void 
 }
 
 /** Drops the inode's failed persist, when a new persist or an unlink supersedes it. */
-export function forgetFailed(context: Context, { mountId, persistOp }: Inode): void {
-  if (persistOp === undefined) return;
-  const op = context.state.read(writebackOp, writebackOpKey(mountId, persistOp));
+export function forgetFailed(context: Context, inode: Inode): void {
+  const op = persistOpOf(context.state, inode);
   if (op?.failed !== undefined) dequeueOp(context, op);
 }
 
 /** Removes an operation from the queue, along with its tombstone and arrival. */
 export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
-  removeFromMoveIndex(context, op);
+  if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));
   const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
   patchMount(context, op.mountId, { pendingOps });
   leaveNames(context, op);
@@ -328,8 +321,7 @@ export function dequeueOp(context: Context, op: WritebackOp): void {
 /** Returns whether the file's current version is in the UFS or queued for upload. */
 function isPersistedOrQueued(context: Context, inode: Inode): boolean {
   if (inode.persistedVersion === inode.version) return true;
-  if (inode.persistOp === undefined) return false;
-  const op = context.state.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp));
+  const op = persistOpOf(context.state, inode);
   if (op?.action.kind !== "persist" || op.failed !== undefined) return false;
   return op.action.version === inode.version;
 }

@@ -8,12 +8,11 @@
  * 2. A block file with `staged` has that row, with the same path, and has no holders.
  * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
  */
-import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import { isStagingPath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Of } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { markStaged } from "../content/block-files.ts";
+import { type BlockFileName, markStaged } from "../content/block-files.ts";
 import { type Context, requireInode, requireWritableMount, refuse } from "../core/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
@@ -22,16 +21,13 @@ import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queri
 /** Returns the staging object that exists, or may exist, for a block file. */
 export function stagingOf(
   reader: PointReader,
-  { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
+  { inode, writeId }: BlockFileName,
 ): Staging | undefined {
   return reader.read(staging, stagingKey(inode, writeId));
 }
 
 /** Whether a block file uses its staging object, or a running job is producing it. */
-export function isStagingInUse(
-  reader: PointReader,
-  id: { readonly inode: InodeId; readonly writeId: WriteId },
-): boolean {
+export function isStagingInUse(reader: PointReader, id: BlockFileName): boolean {
   const isStaged = blockFileOf(reader, id.inode, id.writeId)?.staged !== undefined;
   return isStaged || blockFileUse(reader, id) === "writing";
 }

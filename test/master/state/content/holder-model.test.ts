@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
-import { checkRows } from "../../../../src/master/fsck/run-check.ts";
 import { blockFileOf, workerOf } from "../../../../src/master/state/core/queries.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
+import { checkRows } from "../../../support/check-rows.ts";
 
 const workers = ["one", "two", "three"] as const;
 const worker = fc.nat(2);

@@ -454,7 +454,7 @@ describe("the mount table", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, []));
       const force = Array.from({ length: 1001 }, (_, i) => i as WritebackOpId);
-      assert.match(machine.refused("InvalidArgument", { ...away, force }), /1001 changes at once/);
+      assert.match(machine.refused("InvalidArgument", { ...away, force }), /got 1001 operations/);
       const { results } = machine.apply(requestOf([{ ...away, force: [] }], { caller: user }));
       assert.equal((results[0]![0] as { code?: string }).code, "NotPermitted");
       machine.done({ ...mountCommand("in", "file:///b"), parent: machine.at("/m").id });

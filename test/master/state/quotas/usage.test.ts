@@ -248,8 +248,6 @@ describe("commands of one entry", () => {
   });
 });
 
-describe("usage of existing files", () => {});
-
 describe("a quota", () => {
   it("applies to a directory whose id was reused after a rollback", () => {
     const machine = Machine.make();

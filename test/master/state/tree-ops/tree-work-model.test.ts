@@ -5,12 +5,12 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId, TreeOpId } from "../../../../src/lib/ids.ts";
-import { layerOf } from "../../../../src/master/state/policies/migration-layers.ts";
 import { dataPolicyOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 import { migrationOf, union } from "../union-fixture.ts";
+import { layerOf } from "../../../../src/master/state/mounts/fingerprints.ts";
 
 const which = fc.nat(5);
 const policy = fc.constantFrom("p", "q");

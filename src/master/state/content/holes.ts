@@ -19,6 +19,7 @@ import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { visibleSource } from "../core/queries.ts";
+import { oldObjectOf } from "../writeback/old-objects.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;
@@ -58,10 +59,12 @@ export function punchRange(
   for (const { extent, pieces } of cut(extents, [hole])) rows.replace(extent, pieces);
   rows.settle();
   const extentCount = rows.count;
+  const remaining = sourceAfterPunch(inode, { isNamed: isShown, extentCount });
   patchInode(context, inode.id, {
     ...keepForJobs(context, inode),
     ...{ form: "extents", extentCount, holes: (inode.holes ?? 0) + taken },
-    source: withFewerHoles(sourceAfterPunch(inode, { isNamed: isShown, extentCount }), taken),
+    source: withFewerHoles(remaining, taken),
+    oldObject: remaining === undefined ? oldObjectOf(inode) : undefined,
     compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
     version: inode.version + 1,
@@ -69,6 +72,8 @@ export function punchRange(
     ...withoutLineage(inode),
     ...{ mtime: context.wallTime, ctime: context.wallTime },
   });
+  if (inode.form === "source")
+    context.notes.events.push({ kind: "persistedFileChanged", inode: inode.id });
   return { isWhole };
 }
 

@@ -101,4 +101,14 @@ describe("Holes in files", () => {
     assert.equal(punch(inode, 0, 290).holes, 290);
     assert.equal(machine.inode(inode).source, undefined);
   });
+
+  it("can be reverted when they cover a whole file whose rename is still queued", () => {
+    machine.done(pageOf(rootInodeId, [entryOf("x", { size: 250 })]));
+    const { id: inode, source } = machine.at("/x");
+    const parents = { sourceParent: rootInodeId, targetParent: rootInodeId, noReplace: false };
+    machine.done({ kind: "rename", ...parents, sourceName: "x", targetName: "y" });
+    punch(inode, 0, 250);
+    machine.done({ kind: "revert", inode });
+    assert.equal(machine.inode(inode).oldObject?.fingerprint, source!.fingerprint);
+  });
 });

@@ -2,7 +2,7 @@
  * The path-level client used by the CLI, the SDK and tests. File operations are methods;
  * administration is grouped in fields. Paths are absolute latin1 strings, one character per byte.
  */
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId, SessionId } from "../lib/ids.ts";
 import { permission } from "../rpc/posix/access.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
@@ -14,13 +14,14 @@ import { type ClientOptions, type Connection, connectionAs, openConnection } fro
 import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
 import { Writeback } from "./admin/writeback.ts";
-import { bytesOf, writeAll } from "./files/file-streams.ts";
+import { bytesOf, writeAndClose } from "./files/file-streams.ts";
 import type {
   AttributeChanges,
   DirectoryEntry,
   ListOptions,
   FileHandle,
   RenameOptions,
+  XattrMode,
 } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./admin/lineages.ts";
@@ -103,9 +104,7 @@ export class WeirClient {
     readonly session: SessionId;
     readonly clientName: string;
   }): Promise<void> {
-    const { config, masters } = this.#connection;
-    const options = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
-    await masters.call(masterApi.closeSession, params, options);
+    await this.#paths.read(masterApi.closeSession, params);
   }
 
   /** Commits pending writes, then closes the session and all connections. */
@@ -119,13 +118,7 @@ export class WeirClient {
   }
 
   async exists(path: string): Promise<boolean> {
-    try {
-      await this.stat(path);
-      return true;
-    } catch (error) {
-      if (hasCode(error, "NotFound", "NotDirectory")) return false;
-      throw error;
-    }
+    return (await this.stat(path).catch(undefinedOn("NotFound", "NotDirectory"))) !== undefined;
   }
 
   /** Yields a directory's entries in byte order. @throws WeirError `NotFound`, `NotDirectory` */
@@ -161,27 +154,22 @@ export class WeirClient {
     const names = splitPath(path);
     let status = await this.stat("/");
     for (const [place, name] of names.entries()) {
-      status = await this.#directory(status, name, place < names.length - 1 ? 0o755 : mode);
+      status = await this.#ensureDirectory(status, name, place < names.length - 1 ? 0o755 : mode);
       if (status.kind === "symlink") {
         status = await this.#paths.stat(`/${names.slice(0, place + 1).join("/")}`);
       }
     }
     if (status.kind === "directory") return status;
-    throw new WeirError("AlreadyExists", `Cannot create "${path}": a ${status.kind} has this name`);
+    throw new WeirError("AlreadyExists", `Cannot create "${path}": it exists as a ${status.kind}`);
   }
 
-  async #directory(above: FileStatus, name: string, mode: number): Promise<FileStatus> {
-    try {
-      return await this.inodes.lookup(above.inode, name);
-    } catch (error) {
-      if (!hasCode(error, "NotFound")) throw error;
-    }
-    try {
-      return await this.inodes.mkdir(above.inode, name, { mode, ...this.#paths.owner });
-    } catch (error) {
-      if (!hasCode(error, "AlreadyExists")) throw error;
-      return this.inodes.lookup(above.inode, name);
-    }
+  async #ensureDirectory(above: FileStatus, name: string, mode: number): Promise<FileStatus> {
+    const ownership = { mode, ...this.#paths.owner };
+    return (
+      (await this.inodes.lookup(above.inode, name).catch(undefinedOn("NotFound"))) ??
+      (await this.inodes.mkdir(above.inode, name, ownership).catch(undefinedOn("AlreadyExists"))) ??
+      (await this.inodes.lookup(above.inode, name))
+    );
   }
 
   /** Removes a file, link or empty directory, or a whole tree with `recursive`. */
@@ -245,7 +233,7 @@ export class WeirClient {
     path: string,
     name: string,
     value: Uint8Array,
-    how?: "set" | "create" | "replace",
+    how?: XattrMode,
   ): Promise<FileStatus> {
     return this.inodes.setXattr((await this.#paths.stat(path)).inode, name, value, how);
   }
@@ -294,7 +282,7 @@ export class WeirClient {
   ): Promise<FileStatus> {
     const { writeType, writeReplicas, append = false, mode = 0o644, exclusive = false } = options;
     if (path.endsWith("/")) {
-      throw new WeirError("IsDirectory", `Cannot write "${path}": the path is that of a directory`);
+      throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
     }
     const { parent, name } = await this.#paths.place(path);
     const createOptions = {
@@ -314,7 +302,7 @@ export class WeirClient {
         if (target.parent === parent && target.name === name) throw error;
         return this.inodes.create(target.parent, target.name, createOptions);
       });
-    await writeAll(handle, source, { append });
+    await writeAndClose(handle, source, { append });
     return handle.status;
   }
 
@@ -323,15 +311,13 @@ export class WeirClient {
    * @throws WeirError `NotFound`, `Cancelled`; a recursive sync only counts failed directories
    */
   sync(path: string, options: TreeSyncOptions = {}): Promise<TreeSyncProgress> {
-    const { masters, config } = this.#paths;
-    const deadlineMs = config.client.operationTimeoutMs;
-    return new TreeSync({ masters, deadlineMs }, options).run(splitPath(path));
+    return new TreeSync(this.#paths, options).run(splitPath(path));
   }
 }
 
 /** Enforces the POSIX rule that a path with a trailing slash names a directory. */
 function requireDirectoryAt(path: string, { kind }: FileStatus): void {
   if (kind === "directory" || !path.endsWith("/")) return;
-  const wanted = 'expected a directory, since the path ends in "/"';
-  throw new WeirError("NotDirectory", `Cannot use "${path}": it is a ${kind}, ${wanted}`);
+  const expected = 'expected a directory, since the path ends in "/"';
+  throw new WeirError("NotDirectory", `Cannot use "${path}": it is a ${kind}, ${expected}`);
 }

@@ -11,7 +11,7 @@ import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { MetadataCache } from "./metadata/cache.ts";
-import { attemptTimeoutMs } from "./timeouts.ts";
+import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
 
 export interface ClientOptions {

@@ -12,6 +12,7 @@ import type {
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
+import { type PathPlace } from "./path-names.ts";
 
 /** Owner, group and permission bits (0 to 0o7777) of a new inode. */
 export interface Ownership {
@@ -89,6 +90,26 @@ export interface CreateOptions extends Ownership {
   /** See `OpenOptions.followsCuts`. */
   readonly followsCuts?: boolean | undefined;
 }
+
+export interface LockOptions {
+  /** Wait for the lock instead of failing with `Locked`. */
+  readonly waits?: boolean;
+  /** Aborts the wait with `Cancelled`. */
+  readonly signal?: AbortSignal | undefined;
+  /** Runs after the lock is granted. If it fails, the owner's previous locks are restored. */
+  readonly follow?: ((status: FileStatus) => Promise<void>) | undefined;
+}
+
+export interface NodeOptions extends Ownership {
+  readonly kind: FileKind;
+  /** Device number: major · 2^32 + minor. */
+  readonly rdev?: number | undefined;
+  /** Target of a symbolic link. */
+  readonly target?: string | undefined;
+}
+
+export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;
+export type XattrMode = "set" | "create" | "replace";
 
 /** A file on this machine that contains exactly one version of a Weir file. */
 export interface LocalFile {
@@ -176,7 +197,7 @@ export interface FileHandle {
    * Returns the next data or hole offset like lseek(2), or undefined for ENXIO. Content in the UFS
    * counts as data, even if it was written as a hole.
    */
-  seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined>;
+  seek(offset: number, whence: "data" | "hole"): Promise<number | undefined>;
   /**
    * Publishes earlier writes to other clients and releases the write lease. An overwrite normally
    * replaces the UFS object only at `sync` or `close`. For a write-through file that this handle
@@ -219,27 +240,15 @@ export interface FileSystem {
    */
   list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry>;
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle>;
-  /** Creates a FIFO, socket, device (`rdev`: major · 2^32 + minor) or empty file. */
-  makeNode(
-    parent: InodeId,
-    name: string,
-    options: Ownership & { kind: FileKind; rdev?: number | undefined },
-  ): Promise<FileStatus>;
+  /** Creates a FIFO, socket, device or empty file. */
+  makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus>;
   mkdir(parent: InodeId, name: string, options: Ownership): Promise<FileStatus>;
-  symlink(
-    parent: InodeId,
-    name: string,
-    options: { target: string; uid: number; gid: number },
-  ): Promise<FileStatus>;
+  symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus>;
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus>;
   unlink(parent: InodeId, name: string): Promise<void>;
   rmdir(parent: InodeId, name: string): Promise<void>;
   /** Like rename(2): replaces an existing target, or swaps the two with `exchange`. */
-  rename(
-    source: { parent: InodeId; name: string },
-    target: { parent: InodeId; name: string },
-    options?: RenameOptions,
-  ): Promise<void>;
+  rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void>;
   setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus>;
   /** Returns an extended attribute by its full name. @throws WeirError `NoData` if not set */
   getXattr(inode: InodeId, name: string): Promise<Uint8Array>;
@@ -248,12 +257,7 @@ export interface FileSystem {
   /**
    * @throws WeirError `AlreadyExists` or `NoData`, per `how`; `NotSupported` for a bad namespace
    */
-  setXattr(
-    inode: InodeId,
-    name: string,
-    value: Uint8Array,
-    how?: "set" | "create" | "replace",
-  ): Promise<FileStatus>;
+  setXattr(inode: InodeId, name: string, value: Uint8Array, how?: XattrMode): Promise<FileStatus>;
   removeXattr(inode: InodeId, name: string): Promise<FileStatus>;
   truncate(inode: InodeId, size: number): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
@@ -262,19 +266,11 @@ export interface FileSystem {
    * open handles to that version. If the `follow` callback fails, the previous locks are restored.
    * @throws WeirError `Locked`; with `waits`, `Deadlock` or `Cancelled`; errors of `follow`
    */
-  lock(
-    inode: InodeId,
-    wanted: LockWanted,
-    options?: {
-      readonly waits?: boolean;
-      readonly signal?: AbortSignal | undefined;
-      readonly follow?: ((status: FileStatus) => Promise<void>) | undefined;
-    },
-  ): Promise<FileStatus>;
+  lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus>;
   /** Commits pending writes and unlocks the range. A no-op if the owner has no lock on the file. */
   unlock(inode: InodeId, range: LockRange): Promise<void>;
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
-  testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined>;
+  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined>;
   /** Records a symbolic link read for atime. File and directory reads are recorded implicitly. */
   wasRead(status: FileStatus): void;
   /** Returns whether this client created all versions in (from, to]. */

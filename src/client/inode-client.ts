@@ -4,7 +4,7 @@
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { Caller, FileKind, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./metadata/change-feed.ts";
 import type {
   AttributeChanges,
@@ -17,8 +17,12 @@ import type {
   ReadBytes,
   RenameOptions,
   Capacity,
+  LockOptions,
+  NodeOptions,
+  SymlinkOptions,
+  XattrMode,
 } from "./file-system.ts";
-import { FileLocks, type LockOptions } from "./files/file-locks.ts";
+import { FileLocks } from "./files/file-locks.ts";
 import { InodeCommands } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
 import type { Layouts } from "./read/layouts.ts";
@@ -101,11 +105,7 @@ export class InodeClient implements FileSystem {
     return this.#files.create(parent, name, options);
   }
 
-  async makeNode(
-    parent: InodeId,
-    name: string,
-    options: Ownership & { kind: FileKind; target?: string; rdev?: number | undefined },
-  ): Promise<FileStatus> {
+  async makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
     const making = { ...options, lease: false, exclusive: true };
     return (await this.#commands.create(parent, name, making)).status;
   }
@@ -114,11 +114,7 @@ export class InodeClient implements FileSystem {
     return this.makeNode(parent, name, { ...options, kind: "directory" });
   }
 
-  symlink(
-    parent: InodeId,
-    name: string,
-    options: { target: string; uid: number; gid: number },
-  ): Promise<FileStatus> {
+  symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
     return this.makeNode(parent, name, { ...options, mode: 0o777, kind: "symlink" });
   }
 
@@ -159,7 +155,7 @@ export class InodeClient implements FileSystem {
     inode: InodeId,
     name: string,
     value: Uint8Array,
-    how: "set" | "create" | "replace" = "set",
+    how: XattrMode = "set",
   ): Promise<FileStatus> {
     return this.#commands.setXattr(inode, name, value, how);
   }
@@ -177,16 +173,16 @@ export class InodeClient implements FileSystem {
     return this.#files.open(inode, options);
   }
 
-  lock(inode: InodeId, wanted: LockWanted, options?: LockOptions): Promise<FileStatus> {
-    return this.#locks.lock(inode, wanted, options);
+  lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus> {
+    return this.#locks.lock(inode, lock, options);
   }
 
   unlock(inode: InodeId, range: LockRange): Promise<void> {
     return this.#locks.unlock(inode, range);
   }
 
-  testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
-    return this.#locks.test(inode, wanted);
+  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+    return this.#locks.test(inode, lock);
   }
 
   wasRead(status: FileStatus): void {
@@ -244,7 +240,7 @@ export class InodeClient implements FileSystem {
     const { atimes, awakeClock, background, local } = this.#shared;
     await this.#files.close();
     // Access times alone do not justify opening a session.
-    if (this.#options.session.current !== undefined) await atimes.tell();
+    if (this.#options.session.current !== undefined) await atimes.flush();
     atimes.close();
     awakeClock.close();
     await Promise.all(background);

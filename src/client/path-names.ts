@@ -32,7 +32,7 @@ export function splitPath(path: string): string[] {
     if (name.length > longestName) {
       throw new WeirError(
         "NameTooLong",
-        `Cannot use "${path}" as a path: a name has ${String(name.length)} bytes, expected at most ${String(longestName)}`,
+        `Cannot use "${path}" as a path: a name has ${name.length} bytes, expected at most ${longestName}`,
       );
     }
   }

@@ -1,6 +1,6 @@
 /** Path resolution and master calls shared by all path-level operations. */
 import type { Config } from "../lib/config/config.ts";
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { rootInodeId } from "../lib/ids.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
@@ -39,10 +39,10 @@ export class Paths {
     this.owner = { uid, gid };
   }
 
-  /** Sends a read to the leader. */
-  read<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
+  /** Sends an idempotent request to the leader. */
+  read<Q, S>(method: Method<Q, S>, request: Q, signal?: AbortSignal): Promise<S> {
     const deadlineMs = this.config.client.operationTimeoutMs;
-    return this.masters.call(method, request, { deadlineMs, idempotent: true });
+    return this.masters.call(method, request, { deadlineMs, signal, idempotent: true });
   }
 
   /**
@@ -81,13 +81,11 @@ export class Paths {
       const cut = at.lastIndexOf("/");
       const [above, name] = [at.slice(0, cut + 1), at.slice(cut + 1)];
       const { inode: parent } = await this.stat(above);
-      const { kind, target } = await this.inodes.lookup(parent, name).catch((error: unknown) => {
-        if (hasCode(error, "NotFound")) return { kind: undefined, target: undefined };
-        throw error;
-      });
-      if (kind !== "symlink" || target === undefined) return { parent, name };
+      const status = await this.inodes.lookup(parent, name).catch(undefinedOn("NotFound"));
+      const target = status?.kind === "symlink" ? status.target : undefined;
+      if (target === undefined) return { parent, name };
       // Let the masters check the link: following is restricted in world-writable directories.
-      await this.stat(at).catch(ifMissing);
+      await this.stat(at).catch(undefinedOn("NotFound"));
       at = target.startsWith("/") ? target : above + target;
     }
     throw new WeirError(
@@ -127,8 +125,4 @@ export class Paths {
       for (const { entries } of open) await entries.return?.(undefined);
     }
   }
-}
-
-function ifMissing(error: unknown): void {
-  if (!hasCode(error, "NotFound")) throw error;
 }

@@ -65,8 +65,8 @@ interface SessionOptions {
 
 /** State shared by all callers of one session. */
 interface SharedSession {
-  open: OpenSession | undefined;
-  opening: Promise<OpenSession> | undefined;
+  open?: OpenSession | undefined;
+  opening?: Promise<OpenSession> | undefined;
   waiters: (() => void)[];
   closed: boolean;
   resumed?: SessionId;
@@ -75,28 +75,18 @@ interface SharedSession {
 
 export class Session {
   readonly #options: SessionOptions;
-  readonly #masters: MasterConnection;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  readonly #clientName: string;
   readonly #timeoutMs: number;
   readonly #shared: SharedSession;
 
   /** Pass `shared` to use the session of another instance. */
   constructor(options: SessionOptions, shared?: SharedSession) {
     this.#options = options;
-    this.#masters = options.masters;
     this.#clock = options.clock;
     this.#logger = options.logger;
-    this.#clientName = options.clientName;
     this.#timeoutMs = options.operationTimeoutMs;
-    this.#shared = shared ?? {
-      open: undefined,
-      opening: undefined,
-      waiters: [],
-      closed: false,
-      onExpired: [],
-    };
+    this.#shared = shared ?? { waiters: [], closed: false, onExpired: [] };
   }
 
   /** Returns a view of this session that uses another caller's connection. */
@@ -163,9 +153,7 @@ export class Session {
         if (this.#clock.monotonicMs() >= endMs) throw error;
       } finally {
         open.outstanding.delete(sequence);
-        const waiters = this.#shared.waiters;
-        this.#shared.waiters = [];
-        for (const wake of waiters) wake();
+        for (const wake of this.#shared.waiters.splice(0)) wake();
       }
     }
   }
@@ -192,7 +180,7 @@ export class Session {
     if (open === undefined) return;
     this.#shared.open = undefined;
     open.stopKeeping();
-    await this.#masters
+    await this.#options.masters
       .call(
         masterApi.closeSession,
         { session: open.id },
@@ -228,7 +216,7 @@ export class Session {
       };
       const deadlineMs = Math.max(1, endMs - this.#clock.monotonicMs());
       try {
-        const { position, results, postOpAttributes } = await this.#masters.call(
+        const { position, results, postOpAttributes } = await this.#options.masters.call(
           masterApi.mutate,
           request,
           { deadlineMs, idempotent: mayBeApplied },
@@ -265,7 +253,7 @@ export class Session {
   async #usable(): Promise<OpenSession> {
     for (;;) {
       if (this.#shared.closed) {
-        throw new WeirError("Unavailable", "Cannot change anything: the client is closed");
+        throw new WeirError("Unavailable", "Cannot send a command: the client is closed");
       }
       const open = this.#shared.open ?? (await this.#start());
       const [lowest] = open.outstanding;
@@ -289,9 +277,9 @@ export class Session {
   }
 
   async #openNew(): Promise<OpenSession> {
-    const { session, timeoutMs } = await this.#masters.call(
+    const { session, timeoutMs } = await this.#options.masters.call(
       masterApi.openSession,
-      { clientName: this.#clientName },
+      { clientName: this.#options.clientName },
       // Retrying is safe: an orphaned session expires.
       { deadlineMs: this.#timeoutMs, idempotent: true },
     );
@@ -327,7 +315,7 @@ export class Session {
 
   async #keepAlive(open: OpenSession): Promise<void> {
     try {
-      await this.#masters.call(
+      await this.#options.masters.call(
         masterApi.keepSession,
         { session: open.id },
         { deadlineMs: Math.min(this.#timeoutMs, open.timeoutMs / 3), idempotent: true },
@@ -351,6 +339,6 @@ export class Session {
 function expired(session: SessionId): WeirError {
   return new WeirError(
     "SessionExpired",
-    `Cannot continue: session ${String(session)}, under which the file was opened, has expired`,
+    `Cannot continue: session ${session}, under which the file was opened, has expired`,
   );
 }

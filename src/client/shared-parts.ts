@@ -9,23 +9,22 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { Atimes } from "./metadata/atimes.ts";
 import { AwakeClock } from "./awake-clock.ts";
-import { ReplicaChoice } from "./read/replica-choice.ts";
-import { distanceTo } from "./read/distance.ts";
+import { ReplicaChoice, distanceTo } from "./read/replica-choice.ts";
 import { Layouts, type RecoveryWait } from "./read/layouts.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
 import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./files/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
-import { attemptTimeoutMs } from "./timeouts.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
-import { SyncedVersions } from "./write/synced-versions.ts";
 import { Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
+import { type Lru, lru } from "../lib/collections/lru.ts";
 
 /** Reads try a worker last if its latest heartbeat is older than this. */
 const silentMs = 3000;
+const maxSyncedFiles = 10_000;
 
 export interface InodeClientOptions {
   readonly masters: MasterConnection;
@@ -52,7 +51,8 @@ export interface SharedParts {
   readonly spent: Set<WriteId>;
   readonly budget: ReadBudget;
   readonly writeBudget: WriteBudget;
-  readonly synced: SyncedVersions;
+  /** The last fully synced version of recent files, used to skip repeated fsyncs. */
+  readonly synced: Lru<InodeId, number>;
   readonly replicas: ReplicaChoice;
   readonly readBytes: { local: number; remote: number };
   readonly ownVersions: OwnVersions;
@@ -83,7 +83,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
   const lockOwners = new LockOwners();
   session.whenExpired((id) => {
     for (const inode of lockOwners.ended(id)) {
-      const text = `Cannot use inode ${String(inode)}: a lock on it was lost with session ${String(id)}, which expired`;
+      const text = `Cannot use inode ${inode}: a lock on it was lost with session ${id}, which expired`;
       files.get(inode)?.lose(new WeirError("SessionExpired", text));
     }
   });
@@ -102,10 +102,18 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     ownVersions: new OwnVersions(),
     budget: new ReadBudget(config.client.readAheadBytes),
     writeBudget: new WriteBudget(workers),
-    synced: new SyncedVersions(),
+    synced: lru<InodeId, number>(maxSyncedFiles),
     readBytes: { local: 0, remote: 0 },
     atimes: new Atimes(clock, (command) => session.mutate([command])),
     awakeClock: new AwakeClock(clock),
     isFeedLive: false,
   };
+}
+
+/** Upper limit of the attempt timeout. A healthy worker sends keep-alives twice a second. */
+const maxAttemptMs = 10_000;
+
+/** Returns the timeout of one attempt, leaving time to try other workers. */
+export function attemptTimeoutMs(operationTimeoutMs: number): number {
+  return Math.min(maxAttemptMs, operationTimeoutMs / 3);
 }

@@ -73,29 +73,22 @@ export class Workers {
     await this.refresh().catch(() => undefined);
     await Promise.all(
       ids.map(async (id) => {
-        const worker = this.#known.get(id);
-        try {
-          if (worker === undefined) throw new Error("unknown");
-          await this.connection(worker).call(workerApi.status, {}, { deadlineMs: probeTimeoutMs });
-        } catch {
-          this.distrust(id);
-        }
+        if ((await this.#probe(id)) === undefined) this.distrust(id);
       }),
     );
   }
 
-  /**
-   * Asks a worker whether it has just refused a write for lack of space; false without an answer.
-   */
+  /** Returns whether the worker reports that it has just refused a write for lack of space. */
   async isFull(id: WorkerId): Promise<boolean> {
+    return (await this.#probe(id))?.isFull === true;
+  }
+
+  /** Returns a worker's status, or undefined if it does not respond. */
+  async #probe(id: WorkerId) {
     const worker = this.#known.get(id);
-    if (worker === undefined) return false;
-    const asking = this.connection(worker).call(
-      workerApi.status,
-      {},
-      { deadlineMs: probeTimeoutMs },
-    );
-    return (await asking.catch(() => undefined))?.isFull === true;
+    const connection = worker && this.connection(worker);
+    const options = { deadlineMs: probeTimeoutMs };
+    return connection?.call(workerApi.status, {}, options).catch(() => undefined);
   }
 
   refresh(): Promise<void> {

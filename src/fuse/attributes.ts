@@ -19,6 +19,15 @@ export interface Attributes {
   readonly ctime: number;
 }
 
+/** The result of statfs(2). `inodes` counts both used and free ones. */
+export interface BlockCapacity {
+  readonly blockBytes: number;
+  readonly blocks: number;
+  readonly freeBlocks: number;
+  readonly inodes: number;
+  readonly freeInodes: number;
+}
+
 const typeBits: Readonly<Record<FileKind, number>> = {
   file: 0o100000,
   directory: 0o040000,

@@ -11,11 +11,12 @@ import type {
   OpenOptions,
   Capacity,
 } from "../client/file-system.ts";
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "./derived-files.ts";
+import { timestampAt } from "../rpc/posix/relatime.ts";
 
 const directoryName = ".weir";
 /** Control files use the highest inode numbers, which the namespace never reaches. */
@@ -62,12 +63,8 @@ export class ControlFiles extends DerivedFiles {
       );
     }
     if (parent !== rootInodeId || name !== directoryName) return this.below.lookup(parent, name);
-    try {
-      return await this.below.lookup(parent, name);
-    } catch (error) {
-      if (!hasCode(error, "NotFound")) throw error;
-      return statusOf(directoryInode);
-    }
+    const real = await this.below.lookup(parent, name).catch(undefinedOn("NotFound"));
+    return real ?? statusOf(directoryInode);
   }
 
   override async walk(names: readonly string[]): Promise<FileStatus> {
@@ -97,14 +94,14 @@ export class ControlFiles extends DerivedFiles {
     const { activity, more } = this.#options;
     if (inode === inodes.accesslog) {
       const log = activity.openLog();
-      return new ControlFileHandle(
+      return readOnlyHandle(
         inode,
         (target) => log.read(target),
         () => log.close(),
       );
     }
     const text = Buffer.from(activity.stats(more()));
-    return new ControlFileHandle(inode, async (target, offset) => {
+    return readOnlyHandle(inode, async (target, offset) => {
       const part = text.subarray(offset, offset + target.length);
       target.set(part);
       return part.length;
@@ -144,7 +141,7 @@ function readOnlyError(): WeirError {
 
 function statusOf(inode: InodeId): FileStatus {
   const isDirectory = inode === directoryInode;
-  const now = { sec: Math.floor(Date.now() / 1000), nsec: (Date.now() % 1000) * 1_000_000 };
+  const now = timestampAt(Date.now());
   return {
     inode,
     parent: isDirectory ? rootInodeId : undefined,
@@ -160,71 +157,27 @@ function statusOf(inode: InodeId): FileStatus {
   };
 }
 
-class ControlFileHandle implements FileHandle {
-  readonly status: FileStatus;
-  readonly readInto: FileHandle["readInto"];
-  readonly #onClose: () => void;
-
-  constructor(
-    inode: InodeId,
-    readInto: FileHandle["readInto"],
-    onClose: () => void = () => undefined,
-  ) {
-    this.status = statusOf(inode);
-    this.readInto = readInto;
-    this.#onClose = onClose;
-  }
-
-  get size(): number {
-    return this.status.size;
-  }
-
-  async read(offset: number, length: number): Promise<Uint8Array> {
-    const target = new Uint8Array(length);
-    return target.subarray(0, await this.readInto(target, offset));
-  }
-
-  readInPlace(): boolean {
-    return false;
-  }
-
-  async write(): Promise<void> {
-    throw readOnlyError();
-  }
-
-  async truncate(): Promise<void> {
-    throw readOnlyError();
-  }
-
-  async extend(): Promise<void> {
-    throw readOnlyError();
-  }
-
-  async punch(): Promise<void> {
-    throw readOnlyError();
-  }
-
-  async localFile(): Promise<undefined> {
-    return undefined;
-  }
-
-  async prepareRead(): Promise<void> {
-    // The content is already in memory.
-  }
-
-  async seek(): Promise<undefined> {
-    return undefined;
-  }
-
-  async flush(): Promise<void> {}
-
-  abandon(): Promise<void> {
-    return this.close();
-  }
-
-  async sync(): Promise<void> {}
-
-  async close(): Promise<void> {
-    this.#onClose();
-  }
+function readOnlyHandle(
+  inode: InodeId,
+  readInto: FileHandle["readInto"],
+  onClose?: () => void,
+): FileHandle {
+  const status = statusOf(inode);
+  const refuse = () => Promise.reject(readOnlyError());
+  const ignore = async () => undefined;
+  const close = async () => onClose?.();
+  return {
+    status,
+    size: status.size,
+    readInto,
+    read: async (offset, length) => {
+      const target = new Uint8Array(length);
+      return target.subarray(0, await readInto(target, offset));
+    },
+    readInPlace: () => false,
+    ...{ write: refuse, truncate: refuse, extend: refuse, punch: refuse },
+    ...{ localFile: ignore, prepareRead: ignore, seek: ignore, flush: ignore, sync: ignore },
+    abandon: close,
+    close,
+  };
 }

@@ -13,12 +13,15 @@ import type {
   ReadBytes,
   RenameOptions,
   Capacity,
+  LockOptions,
+  NodeOptions,
+  SymlinkOptions,
+  XattrMode,
 } from "../client/file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
-import type { Caller, FileKind, FileStatus } from "../rpc/protocol/namespace.ts";
-
-type Place = Parameters<FileSystem["rename"]>[0];
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import { type PathPlace } from "../client/path-names.ts";
 
 export abstract class DerivedFiles implements FileSystem {
   protected readonly below: FileSystem;
@@ -74,11 +77,7 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.create(this.inward(parent), name, this.owned(options)));
   }
 
-  async makeNode(
-    parent: InodeId,
-    name: string,
-    options: Ownership & { kind: FileKind; rdev?: number | undefined },
-  ): Promise<FileStatus> {
+  async makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
     return this.outward(await this.below.makeNode(this.inward(parent), name, this.owned(options)));
   }
 
@@ -86,11 +85,7 @@ export abstract class DerivedFiles implements FileSystem {
     return this.outward(await this.below.mkdir(this.inward(parent), name, this.owned(options)));
   }
 
-  async symlink(
-    parent: InodeId,
-    name: string,
-    options: { target: string; uid: number; gid: number },
-  ): Promise<FileStatus> {
+  async symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
     return this.outward(await this.below.symlink(this.inward(parent), name, this.owned(options)));
   }
 
@@ -106,8 +101,8 @@ export abstract class DerivedFiles implements FileSystem {
     await this.below.rmdir(this.inward(parent), name);
   }
 
-  async rename(source: Place, target: Place, options?: RenameOptions): Promise<void> {
-    const place = ({ parent, name }: Place) => ({ parent: this.inward(parent), name });
+  async rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void> {
+    const place = ({ parent, name }: PathPlace) => ({ parent: this.inward(parent), name });
     await this.below.rename(place(source), place(target), options);
   }
 
@@ -127,7 +122,7 @@ export abstract class DerivedFiles implements FileSystem {
     inode: InodeId,
     name: string,
     value: Uint8Array,
-    how?: "set" | "create" | "replace",
+    how?: XattrMode,
   ): Promise<FileStatus> {
     return this.outward(await this.below.setXattr(this.inward(inode), name, value, how));
   }
@@ -144,20 +139,16 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.open(this.inward(inode), options));
   }
 
-  async lock(
-    inode: InodeId,
-    wanted: LockWanted,
-    options?: { readonly waits?: boolean; readonly signal?: AbortSignal | undefined },
-  ): Promise<FileStatus> {
-    return this.outward(await this.below.lock(this.inward(inode), wanted, options));
+  async lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus> {
+    return this.outward(await this.below.lock(this.inward(inode), lock, options));
   }
 
   async unlock(inode: InodeId, range: LockRange): Promise<void> {
     await this.below.unlock(this.inward(inode), range);
   }
 
-  async testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
-    return this.below.testLock(this.inward(inode), wanted);
+  async testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+    return this.below.testLock(this.inward(inode), lock);
   }
 
   wasRead(status: FileStatus): void {

@@ -13,7 +13,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
-import type { Place } from "./operations.ts";
+import { type PathPlace } from "../client/path-names.ts";
 
 /** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
@@ -39,7 +39,7 @@ export class HiddenFiles {
     return Math.abs(count - this.#count) <= maxAtOnce && !this.#files.has(name);
   }
 
-  hide({ parent: directory, name }: Place, inode: InodeId): void {
+  hide({ parent: directory, name }: PathPlace, inode: InodeId): void {
     this.#files.set(name, { inode, directory, users: 1 });
     this.#count = Math.max(this.#count, Number.parseInt(pattern.exec(name)![1]!, 16));
   }
@@ -56,7 +56,7 @@ export class HiddenFiles {
   requireNoneIn(directory: InodeId): void {
     if ([...this.#files.values()].every((each) => each.directory !== directory)) return;
     const reason = "a file that was in it is still open";
-    throw new WeirError("NotEmpty", `Cannot remove inode ${String(directory)}: ${reason}`);
+    throw new WeirError("NotEmpty", `Cannot remove inode ${directory}: ${reason}`);
   }
 
   /** Runs `open` and returns its handle, which holds a reference to `name` if that is hidden. */

@@ -46,8 +46,8 @@ export async function checkFusermount(): Promise<void> {
 }
 
 /**
- * Makes `directory` ready to be mounted on: created when missing, and checked. `ifDead` decides
- * about the mount of a killed process: leave it there to be mounted over, remove it, or refuse.
+ * Creates and checks the mount point. `ifDead` selects what to do with a mount left by a killed
+ * process: mount over it, remove it, or fail.
  * Removing it exposes the local directory to running programs until the new mount is there.
  * @throws WeirError `NotEmpty`, `NotDirectory`, or `Busy` if a live file system is mounted there
  */

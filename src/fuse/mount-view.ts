@@ -8,12 +8,13 @@
 import type { AttributeChanges, FileHandle, FileSystem } from "../client/file-system.ts";
 import { processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
-import { toWeirError, WeirError } from "../lib/errors.ts";
+import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { isMember } from "../rpc/posix/access.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "./derived-files.ts";
 import { SavedState } from "./saved-state.ts";
+import { fromText } from "../client/path-names.ts";
 
 export interface View {
   /** The namespace inode that serves as the mount's root. */
@@ -51,8 +52,8 @@ export async function viewOf(
 
 function requireOwnIds(self: Caller, { uid, gid }: Pick<View, "uid" | "gid">): void {
   if (self.uid === 0) return;
-  if (uid !== undefined && uid !== self.uid) throw notPermitted(`uid=${String(uid)}`);
-  if (gid !== undefined && !isMember(self, gid)) throw notPermitted(`gid=${String(gid)}`);
+  if (uid !== undefined && uid !== self.uid) throw notPermitted(`uid=${uid}`);
+  if (gid !== undefined && !isMember(self, gid)) throw notPermitted(`gid=${gid}`);
 }
 
 function notPermitted(option: string): WeirError {
@@ -61,18 +62,13 @@ function notPermitted(option: string): WeirError {
 }
 
 async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
-  const names = Buffer.from(path)
-    .toString("latin1")
+  const names = fromText(path)
     .split("/")
     .filter((name) => name !== "");
-  let status: FileStatus;
-  try {
-    status = await files.walk(names);
-  } catch (error) {
-    const { code } = toWeirError(error, "");
-    if (code !== "NotFound") throw error;
+  const status = await files.walk(names).catch(undefinedOn("NotFound"));
+  if (status === undefined) {
     const text = `Cannot mount the directory "${path}": it does not exist; create it with \`weir fs mkdir ${path}\``;
-    throw new WeirError(code, text, { cause: error });
+    throw new WeirError("NotFound", text);
   }
   if (status.kind === "directory") return status.inode;
   throw new WeirError("NotDirectory", `Cannot mount "${path}": it is a ${status.kind}`);
@@ -157,7 +153,7 @@ export class MountView extends DerivedFiles {
       localFile: () => handle.localFile(),
       prepareRead: () => handle.prepareRead(),
       punch: (from, to) => handle.punch(from, to),
-      seek: (offset, wanted) => handle.seek(offset, wanted),
+      seek: (offset, whence) => handle.seek(offset, whence),
       flush: (isLastClose) => handle.flush(isLastClose),
       abandon: (options) => handle.abandon(options),
       sync: () => handle.sync(),

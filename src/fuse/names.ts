@@ -5,8 +5,10 @@
  * Input from the kernel is lossy: the binding has already replaced invalid bytes with U+FFFD.
  */
 import { WeirError } from "../lib/errors.ts";
+import { fromText } from "../client/path-names.ts";
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const ascii = /^\p{ASCII}*$/u;
 const escaped = /[\uF780-\uF7FF]/;
 /** Characters that must be escaped because `nameOf` would misread them. */
 const ambiguous = /[\uF780-\uF7FF\uFFFD]/;
@@ -14,7 +16,7 @@ const escapeBase = 0xf700;
 
 /** Converts a name (a latin1 string of bytes) to a string for the binding. */
 export function textOf(name: string): string {
-  if (isAscii(name)) return name;
+  if (ascii.test(name)) return name;
   const bytes = Buffer.from(name, "latin1");
   const text = decode(bytes);
   if (text !== undefined && !ambiguous.test(text)) return text;
@@ -37,28 +39,21 @@ export function textOf(name: string): string {
  * @throws WeirError `InvalidArgument` if the binding replaced invalid bytes
  */
 export function nameOf(text: string): string {
-  if (isAscii(text)) return text;
+  if (ascii.test(text)) return text;
   if (text.includes("\uFFFD")) {
     throw new WeirError(
       "InvalidArgument",
       `Cannot use the name "${text}": this mount accepts only valid UTF-8`,
     );
   }
-  if (!escaped.test(text)) return Buffer.from(text, "utf8").toString("latin1");
+  if (!escaped.test(text)) return fromText(text);
   let name = "";
   for (const character of text) {
     name += escaped.test(character)
       ? String.fromCharCode(character.charCodeAt(0) - escapeBase)
-      : Buffer.from(character, "utf8").toString("latin1");
+      : fromText(character);
   }
   return name;
-}
-
-function isAscii(text: string): boolean {
-  for (let i = 0; i < text.length; i++) {
-    if (text.charCodeAt(i) > 0x7f) return false;
-  }
-  return true;
 }
 
 function decode(bytes: Uint8Array): string | undefined {

@@ -11,7 +11,7 @@
  */
 import { readdirSync, readlinkSync } from "node:fs";
 import { createRequire } from "node:module";
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import { untilFree } from "../lib/os/guarded-file.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Activity } from "./activity.ts";
@@ -19,12 +19,16 @@ import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { errnoFor } from "./failures.ts";
 import { HiddenFiles } from "./hidden-files.ts";
 import { nameOf, textOf } from "./names.ts";
-import { type Attributes, attributesOf } from "./attributes.ts";
-import type { Place, PosixOperations } from "./operations.ts";
+import { attributesOf } from "./attributes.ts";
+import type { PosixOperations } from "./operations.ts";
 import { ReadOrder } from "./read-order.ts";
+import { type PathPlace } from "../client/path-names.ts";
+import { type Config } from "../lib/config/config.ts";
 
 /** A fuse-native callback. The first argument is a negative errno or the result. */
 type Reply = (result: number, ...values: unknown[]) => void;
+/** Resolves to the arguments of its reply. Any other result is reported as plain success. */
+type PathOperation = (...values: never[]) => Promise<Parameters<Reply> | FileStatus | void>;
 type Handler = (...values: never[]) => void;
 
 /** Replies with a negative errno or a byte count, and returns the binding's buffer. */
@@ -49,15 +53,7 @@ type FuseClass = new (
   options: Readonly<Record<string, unknown>>,
 ) => Fuse;
 
-export interface NativeMountOptions {
-  readonly mountPoint: string;
-  readonly allowOther: boolean;
-  readonly readOnly: boolean;
-  readonly noExec: boolean;
-  readonly source: string;
-  /** Lifetime of names in the kernel, in milliseconds. */
-  readonly kernelCacheMs: number;
-}
+type NativeMountOptions = Omit<Config["fuse"], "transport">;
 
 /** @throws WeirError `NotSupported`, with a hint, if the binding or libfuse is missing */
 function loadFuse(): FuseClass {
@@ -67,7 +63,7 @@ function loadFuse(): FuseClass {
     const { code } = cause as { code?: unknown };
     const hint =
       code === "MODULE_NOT_FOUND"
-        ? "the package fuse-native is not installed; run `npm install` again, its messages say why it was left out"
+        ? "the package fuse-native is not installed; run `npm install` again and check its output for the cause"
         : `its library cannot be loaded (${firstLine(cause)}); on Debian: apt-get install libfuse2`;
     throw new WeirError("NotSupported", `Cannot use FUSE: ${hint}`, { cause });
   }
@@ -80,21 +76,33 @@ export async function mountNative(
   { activity, logger }: { readonly activity: Activity; readonly logger: Logger },
 ): Promise<void> {
   const FuseNative = loadFuse();
-  const fuse = new FuseNative(
-    options.mountPoint,
-    counted(handlersOf(operations, logger), activity),
-    {
-      // Disable the binding's timeout, which would free a buffer that an operation is still using.
-      timeout: false,
-      defaultPermissions: true,
-      autoCache: true,
-      allowOther: options.allowOther,
-      // The binding separates options with commas.
-      fsname: options.source.replaceAll(",", ";"),
-      // The binding accepts no other libfuse options, so they are appended to this one.
-      subtype: ["weir", ...libfuseOptions(options)].join(","),
-    },
-  );
+  const handlers: Record<string, Handler> = {};
+  for (const [name, operation] of Object.entries(pathOperationsOf(operations))) {
+    handlers[name] = (...values) => {
+      const reply = values.pop() as unknown as Reply;
+      const startedMs = activity.nowMs();
+      const finish: Reply = (result, ...more) => {
+        const [errno, size] = [Math.min(result, 0), Math.max(result, 0)];
+        activity.done(name, { startedMs, errno, size }, () => ({}));
+        reply(result, ...more);
+      };
+      operation(...values).then(
+        (result) => (Array.isArray(result) ? finish(...result) : finish(0)),
+        (thrown: unknown) => finish(errnoFor(thrown, name, logger)),
+      );
+    };
+  }
+  const fuse = new FuseNative(options.mountPoint, handlers, {
+    // Disable the binding's timeout, which would free a buffer that an operation is still using.
+    timeout: false,
+    defaultPermissions: true,
+    autoCache: true,
+    allowOther: options.allowOther,
+    // The binding separates options with commas.
+    fsname: options.source.replaceAll(",", ";"),
+    // The binding accepts no other libfuse options, so they are appended to this one.
+    subtype: ["weir", ...libfuseOptions(options)].join(","),
+  });
   repairUtimens(fuse);
   repairXattrs(fuse);
   repairFgetattr(fuse);
@@ -134,26 +142,14 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
     "use_ino",
     // An open does not refresh the file size, so a cached size would cut reads short.
     "attr_timeout=0",
-    `entry_timeout=${String(kernelCacheMs / 1000)}`,
+    `entry_timeout=${kernelCacheMs / 1000}`,
     "negative_timeout=0",
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),
   ];
 }
 
-function handlersOf(operations: PosixOperations, logger: Logger): Record<string, Handler> {
-  /** Runs an operation and replies. `toArguments` converts the result for the callback. */
-  const run = <T>(
-    operation: string,
-    reply: Reply,
-    call: () => Promise<T>,
-    toArguments: (value: T) => [number, ...unknown[]] = () => [0],
-  ) => {
-    call().then(
-      (value) => reply(...toArguments(value)),
-      (thrown: unknown) => reply(errnoFor(thrown, operation, logger)),
-    );
-  };
+function pathOperationsOf(operations: PosixOperations): Record<string, PathOperation> {
   const hidden = new HiddenFiles();
   const order = new ReadOrder();
   const statusAt = (path: string): Promise<FileStatus> => {
@@ -161,7 +157,7 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     const inode = hidden.inodeOf(names.at(-1));
     return inode === undefined ? operations.walk(names) : operations.statusOfOpen(inode);
   };
-  const placeAt = async (path: string): Promise<Place> => {
+  const placeAt = async (path: string): Promise<PathPlace> => {
     const names = namesOf(path);
     const name = names.pop();
     if (name === undefined) {
@@ -170,283 +166,126 @@ function handlersOf(operations: PosixOperations, logger: Logger): Record<string,
     return { parent: (await operations.walk(names)).inode, name };
   };
 
+  const inodeAt = async (path: string) => (await statusAt(path)).inode;
+
   return {
-    getattr: (path: string, reply: Reply) => {
-      run(
-        "stat",
-        reply,
-        async () => attributesOf(await statusAt(path)),
-        (attributes) => [0, attributes],
-      );
-    },
+    getattr: async (path: string) => [0, attributesOf(await statusAt(path))],
     // Called before a read past the cached size. The path may now name another file.
-    fgetattr: (_path: string, handle: number, reply: Reply) => {
-      run(
-        "stat",
-        reply,
-        async () => attributesOf(await operations.statusOfOpen(operations.opened(handle).inode)),
-        (attributes) => [0, attributes],
-      );
+    fgetattr: async (_path: string, handle: number) => {
+      const status = await operations.statusOfOpen(operations.opened(handle).inode);
+      return [0, attributesOf(status)];
     },
-    readdir: (path: string, reply: Reply) => {
-      run(
-        "list",
-        reply,
-        async () => {
-          const directory = await statusAt(path);
-          const own = attributesOf(directory);
-          const parent = attributesOf({ ...directory, inode: directory.parent ?? directory.inode });
-          return { own, parent, entries: await operations.list(directory) };
-        },
-        ({ own, parent, entries }) => {
-          const names = [".", ".."];
-          const attributes: Attributes[] = [own, parent];
-          for (const entry of entries) {
-            names.push(textOf(entry.name));
-            attributes.push(entry.attributes);
-          }
-          return [0, names, attributes];
-        },
-      );
+    readdir: async (path: string) => {
+      const directory = await statusAt(path);
+      const parent = { ...directory, inode: directory.parent ?? directory.inode };
+      const names = [".", ".."];
+      const attributes = [attributesOf(directory), attributesOf(parent)];
+      for await (const { name, status } of operations.entries(directory.inode)) {
+        names.push(textOf(name));
+        attributes.push(attributesOf(status));
+      }
+      return [0, names, attributes];
     },
-    open: (path: string, flags: number, reply: Reply) => {
-      run(
-        "open",
-        reply,
-        async () => {
-          const names = namesOf(path);
-          const name = names.at(-1) ?? "";
-          const inode = hidden.inodeOf(name);
-          return hidden.open(name, () =>
-            inode === undefined
-              ? operations.openAt(names, flags).catch(retryOpenOn("NotFound"))
-              : operations.open(inode, flags),
-          );
-        },
-        (handle) => [0, handle],
-      );
+    open: async (path: string, flags: number) => {
+      const names = namesOf(path);
+      const name = names.at(-1) ?? "";
+      const inode = hidden.inodeOf(name);
+      const open = () =>
+        inode === undefined
+          ? operations.openAt(names, flags).catch(retryOpenOn("NotFound"))
+          : operations.open(inode, flags);
+      return [0, await hidden.open(name, open)];
     },
-    create: (path: string, mode: number, reply: Reply) => {
-      run(
-        "create",
-        reply,
-        async () =>
-          operations.create(await placeAt(path), mode).catch(retryOpenOn("AlreadyExists")),
-        (handle) => [0, handle],
-      );
+    create: async (path: string, mode: number) => {
+      const place = await placeAt(path);
+      return [0, await operations.create(place, mode).catch(retryOpenOn("AlreadyExists"))];
     },
-    read: (
-      path: string,
-      handle: number,
-      buffer: Buffer,
-      length: number,
-      offset: number,
-      reply: Reply,
-    ) => {
-      run(
-        "read",
-        reply,
-        async () => {
-          try {
-            return await order.read({ file: path, from: offset, to: offset + length }, () =>
-              operations.read(handle, buffer.subarray(0, length), offset),
-            );
-          } finally {
-            // libfuse frees the buffer on reply.
-            await untilFree(buffer);
-          }
-        },
-        (count) => [count],
-      );
+    read: async (path: string, handle: number, buffer: Buffer, length: number, offset: number) => {
+      const read = () => operations.read(handle, buffer.subarray(0, length), offset);
+      try {
+        return [await order.read({ file: path, from: offset, to: offset + length }, read)];
+      } finally {
+        // libfuse frees the buffer on reply.
+        await untilFree(buffer);
+      }
     },
-    write: (
-      path: string,
-      handle: number,
-      buffer: Buffer,
-      length: number,
-      offset: number,
-      reply: Reply,
-    ) => {
-      run(
-        "write",
-        reply,
-        async () =>
-          order.write({ file: path, from: offset, to: offset + length }, () =>
-            operations.write(handle, buffer.subarray(0, length), offset),
-          ),
-        () => [length],
-      );
+    write: async (path: string, handle: number, buffer: Buffer, length: number, offset: number) => {
+      const write = () => operations.write(handle, buffer.subarray(0, length), offset);
+      await order.write({ file: path, from: offset, to: offset + length }, write);
+      return [length];
     },
-    flush: (_path: string, handle: number, reply: Reply) => {
-      run("flush", reply, async () => operations.flush(handle));
-    },
+    flush: async (_path: string, handle: number) => operations.flush(handle),
     // The binding's documentation has these arguments in the wrong order.
-    fsync: (_path: string, _dataOnly: number, handle: number, reply: Reply) => {
-      run("sync", reply, async () => operations.sync(handle));
-    },
-    release: (_path: string, handle: number, reply: Reply) => {
+    fsync: async (_path: string, _dataOnly: number, handle: number) => operations.sync(handle),
+    release: async (_path: string, handle: number) => {
       hidden.closed(handle);
-      run("close", reply, async () => operations.release(handle));
+      await operations.release(handle);
     },
-    truncate: (path: string, size: number, reply: Reply) => {
-      run("truncate", reply, async () => operations.truncate((await statusAt(path)).inode, size));
-    },
-    ftruncate: (_path: string, handle: number, size: number, reply: Reply) => {
-      run("truncate", reply, async () => operations.truncateOpen(handle, size));
-    },
-    mkdir: (path: string, mode: number, reply: Reply) => {
-      run("create a directory", reply, async () => operations.mkdir(await placeAt(path), mode));
-    },
-    mknod: (path: string, mode: number, device: number, reply: Reply) => {
-      run("create a node", reply, async () =>
-        operations.makeNode(await placeAt(path), { mode, device }),
-      );
-    },
-    setxattr: (
-      path: string,
-      name: string,
-      value: Buffer,
-      _position: number,
-      flags: number,
-      reply: Reply,
-    ) => {
+    truncate: async (path: string, size: number) => operations.truncate(await inodeAt(path), size),
+    ftruncate: async (_path: string, handle: number, size: number) =>
+      operations.truncateOpen(handle, size),
+    mkdir: async (path: string, mode: number) => operations.mkdir(await placeAt(path), mode),
+    mknod: async (path: string, mode: number, device: number) =>
+      operations.makeNode(await placeAt(path), { mode, device }),
+    setxattr: async (path: string, name: string, value: Buffer, _at: number, flags: number) => {
       // The buffer is only valid until the reply.
       const copy = Uint8Array.from(value);
-      run("set an attribute", reply, async () =>
-        operations.setXattr((await statusAt(path)).inode, nameOf(name), copy, flags),
-      );
+      await operations.setXattr(await inodeAt(path), nameOf(name), copy, flags);
     },
-    getxattr: (path: string, name: string, _position: number, reply: Reply) => {
-      run(
-        "read an attribute",
-        reply,
-        async () => operations.getXattr((await statusAt(path)).inode, nameOf(name)),
-        (value) => [0, value],
-      );
+    getxattr: async (path: string, name: string) => [
+      0,
+      await operations.getXattr(await inodeAt(path), nameOf(name)),
+    ],
+    listxattr: async (path: string) => {
+      const names = await operations.listXattrs(await inodeAt(path));
+      return [0, Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1")];
     },
-    listxattr: (path: string, reply: Reply) => {
-      run(
-        "list attributes",
-        reply,
-        async () => operations.listXattrs((await statusAt(path)).inode),
-        (names) => [0, Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1")],
-      );
+    removexattr: async (path: string, name: string) =>
+      operations.removeXattr(await inodeAt(path), nameOf(name)),
+    unlink: async (path: string) => {
+      if (!hidden.forget(namesOf(path).at(-1) ?? "")) await operations.unlink(await placeAt(path));
     },
-    removexattr: (path: string, name: string, reply: Reply) => {
-      run("remove an attribute", reply, async () =>
-        operations.removeXattr((await statusAt(path)).inode, nameOf(name)),
-      );
+    rmdir: async (path: string) => {
+      if (!hidden.isEmpty) hidden.requireNoneIn(await inodeAt(path));
+      await operations.rmdir(await placeAt(path));
     },
-    unlink: (path: string, reply: Reply) => {
-      run("unlink", reply, async () => {
-        if (!hidden.forget(namesOf(path).at(-1) ?? ""))
-          await operations.unlink(await placeAt(path));
-      });
-    },
-    rmdir: (path: string, reply: Reply) => {
-      run("remove a directory", reply, async () => {
-        if (!hidden.isEmpty) hidden.requireNoneIn((await statusAt(path)).inode);
-        await operations.rmdir(await placeAt(path));
-      });
-    },
-    rename: (from: string, to: string, reply: Reply) => {
-      run("rename", reply, async () => {
-        const [source, target] = await Promise.all([placeAt(from), placeAt(to)]);
-        if (hidden.isHiding(target.name)) {
-          const { inode } = await operations.lookup(source);
-          if (operations.isOpen(inode)) {
-            await operations.unlink(source);
-            hidden.hide(target, inode);
-            return;
-          }
+    rename: async (from: string, to: string) => {
+      const [source, target] = await Promise.all([placeAt(from), placeAt(to)]);
+      if (hidden.isHiding(target.name)) {
+        const { inode } = await operations.lookup(source);
+        if (operations.isOpen(inode)) {
+          await operations.unlink(source);
+          hidden.hide(target, inode);
+          return;
         }
-        const replaced = hidden.isEmpty ? undefined : await found(operations.lookup(target));
+      }
+      if (!hidden.isEmpty) {
+        const replaced = await operations.lookup(target).catch(undefinedOn("NotFound"));
         if (replaced !== undefined) hidden.requireNoneIn(replaced.inode);
-        await operations.rename(source, target);
-      });
+      }
+      await operations.rename(source, target);
     },
-    link: (existing: string, path: string, reply: Reply) => {
-      run("link", reply, async () => {
-        const [status, place] = await Promise.all([statusAt(existing), placeAt(path)]);
-        await operations.link(status.inode, place);
-      });
+    link: async (existing: string, path: string) =>
+      operations.link(...(await Promise.all([inodeAt(existing), placeAt(path)]))),
+    symlink: async (target: string, path: string) =>
+      operations.symlink(await placeAt(path), nameOf(target)),
+    readlink: async (path: string) => [0, textOf(operations.readlink(await statusAt(path)))],
+    chmod: async (path: string, mode: number) => operations.chmod(await inodeAt(path), mode),
+    chown: async (path: string, uid: number, gid: number) =>
+      operations.chown(await inodeAt(path), uid, gid),
+    utimens: async (path: string, atimeMs: number, mtimeMs: number) =>
+      operations.utimens(await inodeAt(path), atimeMs, mtimeMs),
+    access: async (path: string, mode: number) => {
+      await statusAt(path);
+      operations.checkAccess(mode);
     },
-    symlink: (target: string, path: string, reply: Reply) => {
-      run("link", reply, async () => operations.symlink(await placeAt(path), nameOf(target)));
-    },
-    readlink: (path: string, reply: Reply) => {
-      run(
-        "read a link",
-        reply,
-        async () => textOf(operations.readlink(await statusAt(path))),
-        (target) => [0, target],
-      );
-    },
-    chmod: (path: string, mode: number, reply: Reply) => {
-      run("chmod", reply, async () => operations.chmod((await statusAt(path)).inode, mode));
-    },
-    chown: (path: string, uid: number, gid: number, reply: Reply) => {
-      run("chown", reply, async () => operations.chown((await statusAt(path)).inode, uid, gid));
-    },
-    utimens: (path: string, atimeMs: number, mtimeMs: number, reply: Reply) => {
-      run("set times", reply, async () =>
-        operations.utimens((await statusAt(path)).inode, atimeMs, mtimeMs),
-      );
-    },
-    access: (path: string, mode: number, reply: Reply) => {
-      run("access", reply, async () => {
-        await statusAt(path);
-        operations.checkAccess(mode);
-      });
-    },
-    statfs: (path: string, reply: Reply) => {
-      run(
-        "stat the file system",
-        reply,
-        async () => operations.statFs((await statusAt(path)).inode),
-        ({ blockBytes, blocks, freeBlocks, inodes, freeInodes }) => [
-          0,
-          {
-            bsize: blockBytes,
-            frsize: blockBytes,
-            blocks,
-            bfree: freeBlocks,
-            bavail: freeBlocks,
-            files: inodes,
-            ffree: freeInodes,
-            favail: freeInodes,
-            namemax: 255,
-          },
-        ],
-      );
+    statfs: async (path: string) => {
+      const capacity = await operations.statFs(await inodeAt(path));
+      const { blockBytes: bsize, blocks, freeBlocks, inodes, freeInodes } = capacity;
+      const space = { bsize, frsize: bsize, blocks, bfree: freeBlocks, bavail: freeBlocks };
+      return [0, { ...space, files: inodes, ffree: freeInodes, favail: freeInodes, namemax: 255 }];
     },
   };
-}
-
-/** Wraps the handlers so that each reply is recorded in `activity`. */
-function counted(handlers: Record<string, Handler>, activity: Activity): Record<string, Handler> {
-  const countedOne = ([name, handler]: [string, Handler]) => {
-    const call = handler as (...values: unknown[]) => void;
-    const counting = (...values: unknown[]) => {
-      const reply = values.pop() as Reply;
-      const startedMs = activity.nowMs();
-      call(...values, (result: number, ...more: unknown[]) => {
-        const [errno, size] = [Math.min(result, 0), Math.max(result, 0)];
-        activity.done(name, { startedMs, errno, size }, () => ({}));
-        reply(result, ...more);
-      });
-    };
-    return [name, counting] as const;
-  };
-  return Object.fromEntries(Object.entries(handlers).map(countedOne));
-}
-
-/** Converts `NotFound` from a lookup to undefined. */
-function found(looking: Promise<FileStatus>): Promise<FileStatus | undefined> {
-  return looking.catch((error: unknown) => {
-    if (hasCode(error, "NotFound")) return undefined;
-    throw error;
-  });
 }
 
 function namesOf(path: string): string[] {
@@ -468,28 +307,16 @@ function repairUtimens(fuse: Fuse): void {
   const original = fuse._handlers[utimensOperation];
   if (original === undefined) return;
   fuse._handlers[utimensOperation] = (native, operation, ...values) => {
-    const [path, atimeLow, atimeHigh] = values as [string, number, number];
+    const [, atimeLow, atimeHigh] = values as [string, number, number];
     const atime = BigInt(atimeHigh) * 2n ** 32n + BigInt(atimeLow);
     if (
       native.length >= recordOffsets.mtime + 8 &&
       native.readBigUInt64LE(recordOffsets.atime) === atime
     ) {
-      const low = native.readUInt32LE(recordOffsets.mtime);
-      const high = native.readUInt32LE(recordOffsets.mtime + 4);
-      original.call(
-        fuse,
-        native,
-        operation,
-        path,
-        atimeLow,
-        atimeHigh,
-        low,
-        high,
-        ...values.slice(5),
-      );
-    } else {
-      original.call(fuse, native, operation, ...values);
+      values[3] = native.readUInt32LE(recordOffsets.mtime);
+      values[4] = native.readUInt32LE(recordOffsets.mtime + 4);
     }
+    original.call(fuse, native, operation, ...values);
   };
 }
 

@@ -18,18 +18,16 @@ import type {
   LocalFile,
   OpenOptions,
   ReadRange,
+  LockOptions,
 } from "../client/file-system.ts";
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/posix/access.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
-import type { Caller, FileStatus, Timestamp } from "../rpc/protocol/namespace.ts";
-import { type Attributes, attributesOf, deviceOf, nodeKindOf } from "./attributes.ts";
-
-export interface Place {
-  readonly parent: InodeId;
-  readonly name: string;
-}
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
+import { type PathPlace } from "../client/path-names.ts";
+import { timestampAt } from "../rpc/posix/relatime.ts";
 
 const permissionMask = 0o7777;
 
@@ -97,7 +95,7 @@ export class PosixOperations {
   }
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
-  lookup({ parent, name }: Place): Promise<FileStatus> {
+  lookup({ parent, name }: PathPlace): Promise<FileStatus> {
     return this.#fileSystem.lookup(parent, name);
   }
 
@@ -108,14 +106,6 @@ export class PosixOperations {
   /** Lists a directory in byte order, optionally starting after the name `after`. */
   entries(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
     return this.#fileSystem.list(directory, after);
-  }
-
-  async list(directory: FileStatus): Promise<{ name: string; attributes: Attributes }[]> {
-    const entries: { name: string; attributes: Attributes }[] = [];
-    for await (const { name, status } of this.#fileSystem.list(directory.inode)) {
-      entries.push({ name, attributes: attributesOf(status) });
-    }
-    return entries;
   }
 
   /** Opens a file and returns its handle. With `named`, an unlinked file fails with `NotFound`. */
@@ -176,16 +166,13 @@ export class PosixOperations {
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
       if (attempt === maxAttempts) return this.open(inode, flags);
-      try {
-        return await this.open(inode, flags, { named: true });
-      } catch (error) {
-        if (!hasCode(error, "NotFound")) throw error;
-      }
+      const handle = await this.open(inode, flags, { named: true }).catch(undefinedOn("NotFound"));
+      if (handle !== undefined) return handle;
     }
   }
 
   /** Creates a file exclusively and opens it for reading and writing. */
-  async create({ parent, name }: Place, mode: number): Promise<number> {
+  async create({ parent, name }: PathPlace, mode: number): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
     const handle = await this.#fileSystem.create(parent, name, {
       mode: mode & permissionMask,
@@ -197,7 +184,7 @@ export class PosixOperations {
 
   /** Implements O_CREAT. Another client may have created the name since the kernel's lookup. */
   async createOrOpen(
-    { parent, name }: Place,
+    { parent, name }: PathPlace,
     { mode, umask, flags }: { mode: number; umask: number; flags: number },
   ): Promise<number> {
     this.#refuseReadOnly(`create "${name}"`);
@@ -210,8 +197,8 @@ export class PosixOperations {
       try {
         return this.#enter(await this.#fileSystem.create(parent, name, options));
       } catch (error) {
-        const isWanted = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
-        if (!isWanted || attempt === maxAttempts) throw error;
+        const mayOpen = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
+        if (!mayOpen || attempt === maxAttempts) throw error;
       }
       try {
         const { inode, kind } = await this.#fileSystem.lookup(parent, name);
@@ -308,29 +295,21 @@ export class PosixOperations {
    * Acquires a cluster-wide fcntl(2) or flock(2) lock and returns the file's status under it.
    * Having the file open is the only permission needed.
    */
-  lock(
-    inode: InodeId,
-    wanted: LockWanted,
-    options: {
-      readonly waits: boolean;
-      readonly signal: AbortSignal | undefined;
-      readonly follow: (status: FileStatus) => Promise<void>;
-    },
-  ): Promise<FileStatus> {
-    return this.#fileSystem.lock(inode, wanted, options);
+  lock(inode: InodeId, lock: LockWanted, options: LockOptions): Promise<FileStatus> {
+    return this.#fileSystem.lock(inode, lock, options);
   }
 
   unlock(inode: InodeId, range: LockRange): Promise<void> {
     return this.#fileSystem.unlock(inode, range);
   }
 
-  testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
-    return this.#fileSystem.testLock(inode, wanted);
+  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+    return this.#fileSystem.testLock(inode, lock);
   }
 
   /** Implements SEEK_DATA and SEEK_HOLE. Returns undefined if there is no match. */
-  seek(handle: number, offset: number, wanted: "data" | "hole"): Promise<number | undefined> {
-    return this.#handle(handle).seek(offset, wanted);
+  seek(handle: number, offset: number, whence: "data" | "hole"): Promise<number | undefined> {
+    return this.#handle(handle).seek(offset, whence);
   }
 
   /** Implements fallocate(2) by extending the file or punching holes. Reserves no space. */
@@ -339,7 +318,7 @@ export class PosixOperations {
     { offset, length, mode }: { offset: number; length: number; mode: number },
   ): Promise<void> {
     if ((mode & ~(keepsSize | emptiesRange)) !== 0) {
-      throw new WeirError("NotSupported", `Cannot allocate: mode ${String(mode)} is not supported`);
+      throw new WeirError("NotSupported", `Cannot allocate: mode ${mode} is not supported`);
     }
     const open = this.#handle(handle);
     const end = offset + length;
@@ -355,10 +334,10 @@ export class PosixOperations {
   ): Promise<number> {
     const source = this.#handle(from.handle);
     const target = this.#handle(to.handle);
-    const wanted = Math.min(length, copyBytes);
+    const total = Math.min(length, copyBytes);
     let done = 0;
-    while (done < wanted) {
-      const step = Math.min(copyStepBytes, wanted - done);
+    while (done < total) {
+      const step = Math.min(copyStepBytes, total - done);
       const bytes = await source.read(from.offset + done, step);
       if (bytes.length === 0) break;
       await target.write(to.offset + done, bytes);
@@ -367,7 +346,7 @@ export class PosixOperations {
     return done;
   }
 
-  async mkdir({ parent, name }: Place, mode: number, umask?: number): Promise<FileStatus> {
+  async mkdir({ parent, name }: PathPlace, mode: number, umask?: number): Promise<FileStatus> {
     this.#refuseReadOnly(`create directory "${name}"`);
     const ownership = { mode: mode & permissionMask, umask, ...this.#owner };
     return this.#fileSystem.mkdir(parent, name, ownership);
@@ -375,7 +354,7 @@ export class PosixOperations {
 
   /** Implements mknod(2). `device` is in the kernel's encoding and applies only to devices. */
   async makeNode(
-    { parent, name }: Place,
+    { parent, name }: PathPlace,
     { mode, umask, device }: { mode: number; umask?: number | undefined; device: number },
   ): Promise<FileStatus> {
     this.#refuseReadOnly(`create "${name}"`);
@@ -416,7 +395,7 @@ export class PosixOperations {
     await this.#fileSystem.removeXattr(inode, name);
   }
 
-  async symlink({ parent, name }: Place, target: string): Promise<FileStatus> {
+  async symlink({ parent, name }: PathPlace, target: string): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
     return this.#fileSystem.symlink(parent, name, { target, ...this.#owner });
   }
@@ -428,32 +407,32 @@ export class PosixOperations {
     }
     throw new WeirError(
       "InvalidArgument",
-      `Cannot read inode ${String(status.inode)} as a link: it is a ${status.kind}`,
+      `Cannot read inode ${status.inode} as a link: it is a ${status.kind}`,
     );
   }
 
-  async link(inode: InodeId, { parent, name }: Place): Promise<FileStatus> {
+  async link(inode: InodeId, { parent, name }: PathPlace): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
     return this.#fileSystem.link(inode, parent, name);
   }
 
-  async unlink({ parent, name }: Place): Promise<void> {
+  async unlink({ parent, name }: PathPlace): Promise<void> {
     this.#refuseReadOnly(`remove "${name}"`);
     await this.#fileSystem.unlink(parent, name);
   }
 
-  async rmdir({ parent, name }: Place): Promise<void> {
+  async rmdir({ parent, name }: PathPlace): Promise<void> {
     this.#refuseReadOnly(`remove directory "${name}"`);
     await this.#fileSystem.rmdir(parent, name);
   }
 
   /** renameat2(2), `flags` with RENAME_NOREPLACE or RENAME_EXCHANGE. */
-  async rename(source: Place, target: Place, flags = 0): Promise<void> {
+  async rename(source: PathPlace, target: PathPlace, flags = 0): Promise<void> {
     this.#refuseReadOnly(`rename "${source.name}"`);
     if ((flags & ~(renameFlags.noReplace | renameFlags.exchange)) !== 0) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot rename "${source.name}": flags ${String(flags)} are not supported`,
+        `Cannot rename "${source.name}": flags ${flags} are not supported`,
       );
     }
     await this.#fileSystem.rename(source, target, {
@@ -480,7 +459,7 @@ export class PosixOperations {
 
   /** Sets both times, in milliseconds since 1970. */
   utimens(inode: InodeId, atimeMs: number, mtimeMs: number): Promise<FileStatus> {
-    return this.setAttributes(inode, { atime: timestamp(atimeMs), mtime: timestamp(mtimeMs) });
+    return this.setAttributes(inode, { atime: timestampAt(atimeMs), mtime: timestampAt(mtimeMs) });
   }
 
   /** Rejects write access on a read-only mount. The kernel checks the permission bits itself. */
@@ -489,14 +468,7 @@ export class PosixOperations {
     if (wantsWrite) this.#refuseReadOnly("write");
   }
 
-  async statFs(inode: InodeId): Promise<{
-    blockBytes: number;
-    blocks: number;
-    freeBlocks: number;
-    /** Total of used and free inodes. */
-    inodes: number;
-    freeInodes: number;
-  }> {
+  async statFs(inode: InodeId): Promise<BlockCapacity> {
     const space = await this.#fileSystem.statFs(inode);
     const { capacityBytes, usedBytes } = space;
     // The binding stores block counts in 32 bits.
@@ -535,7 +507,7 @@ export class PosixOperations {
     if (handle === undefined) {
       throw new WeirError(
         this.#open.lost.has(number) ? "Lost" : "InvalidArgument",
-        `Cannot use file handle ${String(number)}: it is not open`,
+        `Cannot use file handle ${number}: it is not open`,
       );
     }
     return handle;
@@ -545,9 +517,4 @@ export class PosixOperations {
     if (!this.#readOnly) return;
     throw new WeirError("ReadOnly", `Cannot ${operation}: the mount is read-only`);
   }
-}
-
-function timestamp(ms: number): Timestamp {
-  const sec = Math.floor(ms / 1000);
-  return { sec, nsec: (Math.floor(ms) - sec * 1000) * 1_000_000 };
 }

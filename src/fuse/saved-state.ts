@@ -35,8 +35,8 @@ export class SavedState {
       );
     return {
       inherited: new Map(rows),
-      set: (key, value) => this.#write(`${prefix}${String(key)}\t${JSON.stringify(value)}\n`),
-      delete: (key) => this.#write(`${prefix}${String(key)}\t\n`),
+      set: (key, value) => this.#write(`${prefix}${key}\t${JSON.stringify(value)}\n`),
+      delete: (key) => this.#write(`${prefix}${key}\t\n`),
     };
   }
 

@@ -1,7 +1,7 @@
 /**
  * The serving process of a mount, started by its supervisor (main.ts).
  * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]] [--write-type TYPE]
- * [--read-type TYPE]`; instead of the file `--masters HOST:PORT,…` will do.
+ * [--read-type TYPE]`. `--masters HOST:PORT,…` can replace `--config`.
  */
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";

@@ -163,13 +163,7 @@ function writeDirtyPages(mountPoint: string, timeoutMs: number): Promise<unknown
 /** Mounts with the configured transport. `auto` tries the kernel transport, then libfuse. */
 async function mount(
   config: Config,
-  {
-    operationsBy,
-    activity,
-    onLost,
-    logger,
-    start,
-  }: {
+  parts: {
     readonly start: StartOptions;
     readonly operationsBy: (transport: Transport) => PosixOperations;
     readonly activity: Activity;
@@ -177,8 +171,9 @@ async function mount(
     readonly logger: Logger;
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
-  const { transport: wanted, ...options } = config.fuse;
-  let reason = wanted === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
+  const { operationsBy, activity, onLost, logger, start } = parts;
+  const { transport: configured, ...options } = config.fuse;
+  let reason = configured === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
     try {
       const operations = operationsBy("kernel");
@@ -189,10 +184,10 @@ async function mount(
       logger.info({ transport: "kernel" }, "mounted through the kernel transport");
       return { transport: "kernel", operations, connection };
     } catch (error) {
-      if (wanted === "kernel") throw error;
+      if (configured === "kernel") throw error;
       reason = toWeirError(error, "Cannot mount").message;
     }
-  } else if (wanted === "kernel") {
+  } else if (configured === "kernel") {
     throw new WeirError(
       "NotSupported",
       `Cannot mount with fuse.transport "kernel": ${reason}; choose "auto" or "native"`,

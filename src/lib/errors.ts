@@ -112,6 +112,13 @@ export function hasCode(thrown: unknown, ...codes: ErrorCode[]): thrown is WeirE
   return thrown instanceof WeirError && codes.includes(thrown.code);
 }
 
+/** Returns a rejection handler that yields undefined for `codes` and rethrows other errors. */
+export function undefinedOn(...codes: ErrorCode[]): (thrown: unknown) => undefined {
+  return (thrown) => {
+    if (!hasCode(thrown, ...codes)) throw thrown;
+  };
+}
+
 const codeOfErrno: Readonly<Record<string, ErrorCode>> = {
   ENOENT: "NotFound",
   EEXIST: "AlreadyExists",

@@ -36,7 +36,7 @@ export async function adopt(
       if (hash === (await hashOf(client.readFile(path)))) continue;
       throw new WeirError(
         "JobFailed",
-        `${recording(path)}: a second run made other bytes, so it depends on more than the bytes of its inputs, such as the time, chance, or what the file had in it before`,
+        `${recording(path)}: a second run produced different content, so the job depends on more than its inputs (such as the time, random numbers or the previous output)`,
       );
     }
     for (const [index, path] of lineage.outputs.entries()) {
@@ -68,7 +68,7 @@ export async function isUnchanged(
 }
 
 function recording(path: string): string {
-  return `Cannot record how "${path}" is made`;
+  return `Cannot record the lineage of "${path}"`;
 }
 
 async function hashOf(chunks: AsyncIterable<Uint8Array>): Promise<string> {

@@ -9,6 +9,7 @@ import { RpcClient } from "../../rpc/transport/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { type Method } from "../../rpc/transport/method.ts";
 
 export interface MasterView {
   readonly name: string;
@@ -67,7 +68,7 @@ function connectionTo(masters: readonly { host: string; port: number }[]): Maste
 export async function connectLeader(config: Config, deadlineMs = 1000): Promise<MasterConnection> {
   const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
   const responses = await Promise.all(masters.map((master) => statusOf(master, deadlineMs)));
-  const known = new Set(masters.map(({ host, port }) => `${host}:${String(port)}`));
+  const known = new Set(masters.map(({ host, port }) => `${host}:${port}`));
   const newest = responses
     .filter((response) => response?.leaderAddress !== undefined)
     .sort((a, b) => b!.term - a!.term)[0]?.leaderAddress;
@@ -111,7 +112,7 @@ export async function viewThrough(
     const failed = response instanceof Error;
     return {
       name,
-      address: `${host}:${String(rpcPort)}`,
+      address: `${host}:${rpcPort}`,
       role: failed ? "unreachable" : response.role,
       term: failed ? undefined : response.term,
       appliedIndex: failed ? undefined : response.appliedIndex,
@@ -127,19 +128,12 @@ export async function viewThrough(
     .sort((a, b) => b.master.term! - a.master.term!)[0];
   const answered = responses.find((response) => !(response instanceof Error));
   const asked = leading && connection.each[leading.index];
-  const [workers = [], mounts = [], underReplicatedPaths] = await Promise.all([
-    asked?.call(masterApi.workers, { consistency: "stale" }, { deadlineMs }).then(
-      (response) => response.workers,
-      () => undefined,
-    ),
-    asked?.call(masterApi.mounts, {}, { deadlineMs }).then(
-      (response) => response.mounts,
-      () => undefined,
-    ),
-    asked?.call(masterApi.underReplicatedPaths, { limit: 0 }, { deadlineMs }).then(
-      (response) => response.count,
-      () => undefined,
-    ),
+  const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
+    asked?.call(method, request, { deadlineMs }).catch(() => undefined);
+  const [workers, mounts, underReplicated] = await Promise.all([
+    ask(masterApi.workers, { consistency: "stale" }),
+    ask(masterApi.mounts, {}),
+    ask(masterApi.underReplicatedPaths, { limit: 0 }),
   ]);
   return {
     clusterName: config.clusterName,
@@ -147,8 +141,8 @@ export async function viewThrough(
     leader: leading?.master.name,
     inodes: answered instanceof Error ? undefined : answered?.inodes,
     masters,
-    workers,
-    mounts,
-    underReplicatedPaths,
+    workers: workers?.workers ?? [],
+    mounts: mounts?.mounts ?? [],
+    underReplicatedPaths: underReplicated?.count,
   };
 }

@@ -1,5 +1,5 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { hasLabels } from "../../rpc/protocol/job-labels.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -17,6 +17,7 @@ import { placeholdersOf } from "./trace-placeholders.ts";
 /** Timeout for an explicitly requested run or recovery. */
 const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
+const ifMissing = undefinedOn("NotFound", "NotDirectory");
 
 export class Lineages {
   readonly #paths: Paths;
@@ -112,7 +113,7 @@ export class Lineages {
   ): Promise<readonly LineageId[]> {
     const all = cascade ? await this.#release(lineage) : [lineage];
     for (const each of all) {
-      const operation = `Cannot delete lineage ${String(each)}`;
+      const operation = `Cannot delete lineage ${each}`;
       await this.#paths.execute({ kind: "deleteLineage", lineage: each }, operation);
     }
     return all;
@@ -182,7 +183,7 @@ export class Lineages {
         outputs: outputs.map(({ inode }) => inode),
         placeholders: placeholders.get(each),
       };
-      await this.#paths.execute(command, `Cannot invalidate lineage ${String(each)}`);
+      await this.#paths.execute(command, `Cannot invalidate lineage ${each}`);
     }
     return all;
   }
@@ -210,7 +211,7 @@ export class Lineages {
   async #persist({ inode, persistence }: FileStatus): Promise<void> {
     if (persistence === "persisted") return;
     await this.#recover(inode);
-    await this.#paths.execute({ kind: "persist", inode }, `Cannot persist inode ${String(inode)}`);
+    await this.#paths.execute({ kind: "persist", inode }, `Cannot persist inode ${inode}`);
     await this.#paths.inodes.waitPersisted(inode);
   }
 
@@ -228,8 +229,4 @@ export class Lineages {
 /** Returns the job fields that place its files under a mount point, if one is given. */
 export function atMountPoint(point: string | undefined): Pick<Job, "mount"> {
   return point === undefined ? {} : { mount: { point, directories: undefined } };
-}
-
-function ifMissing(error: unknown): undefined {
-  if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
 }

@@ -54,8 +54,9 @@ export interface LayerChange {
 type Fields = Omit<Of<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
-  const { readOnly = false, options = {} } = mountOptions;
-  return { uri, readOnly, options, ...rightsOf(mountOptions) };
+  const { readOnly = false, options = {}, shared, owner, overlap } = mountOptions;
+  const access = shared === false && { shared, ...(owner && { owner }) };
+  return { uri, readOnly, options, ...access, ...(overlap === true && { overlap }) };
 }
 
 export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOptions): Fields {
@@ -65,14 +66,6 @@ export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOption
       ...{ name, uri, readOnly, options },
     })),
     ...(writeLayer === undefined ? {} : { writeLayer }),
-  };
-}
-
-/** Returns the access settings that differ from the defaults. */
-function rightsOf({ shared, owner, overlap }: MountOptions): Partial<Fields> {
-  return {
-    ...(shared === false ? { shared, ...(owner === undefined ? {} : { owner }) } : {}),
-    ...(overlap === true ? { overlap } : {}),
   };
 }
 

@@ -48,7 +48,7 @@ export class Mounts {
     const fields = unionFields({ owner: this.#paths.owner, ...options });
     await this.#paths.execute(
       { kind: "mount", parent, name, ...fields },
-      `Cannot mount ${String(options.layers.length)} layers at "${path}"`,
+      `Cannot mount ${options.layers.length} layers at "${path}"`,
     );
   }
 

@@ -48,7 +48,7 @@ export class PathPolicies {
     const { inode } = await this.#paths.stat(path);
     const [found] = await this.usageOf([inode]);
     if (found !== undefined) return found;
-    throw new WeirError("NotFound", `Cannot count "${path}": it was removed meanwhile`);
+    throw new WeirError("NotFound", `Cannot get the usage of "${path}": it was removed`);
   }
 
   /** Like `usage`, for up to 1,000 inodes. Omits deleted ones. */

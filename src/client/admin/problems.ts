@@ -40,7 +40,7 @@ async function askLeader(masters: MasterConnection, deadlineMs: number): Promise
   }
 }
 
-/** Checks the configured mount point alone: a dead mount elsewhere may be another cluster's. */
+/** Checks only the configured mount point: a dead mount elsewhere may be another cluster's. */
 async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
   const mounted = mountAt(mountPoint);
   if (mounted === undefined || !isWeirMount(mounted)) return [];

@@ -22,7 +22,7 @@ export async function placeholdersOf(
   const refusal = (reason: string) =>
     new WeirError(
       "InvalidArgument",
-      `Cannot invalidate lineage ${String(id)}: ${reason}; record it again with weir run --trace`,
+      `Cannot invalidate lineage ${id}: ${reason}; record it again with weir run --trace`,
     );
   const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
   const unseen = new Set(inputs.map(({ path }) => toText(path)));
@@ -34,13 +34,11 @@ export async function placeholdersOf(
       unseen.delete(path);
       if (own.has(path)) continue;
       if (placeholders.push(status.kind === "directory" ? `${path}/` : path) > maxPlaceholders) {
-        throw refusal(
-          `it lists more than ${String(maxPlaceholders)} files that are not its inputs`,
-        );
+        throw refusal(`it lists more than ${maxPlaceholders} files that are not its inputs`);
       }
     }
   }
   const gone = [...unseen].find((path) => listed.includes(dirname(path)));
-  if (gone !== undefined) throw refusal(`its input "${gone}" has left a directory that it lists`);
+  if (gone !== undefined) throw refusal(`its input "${gone}" was moved or deleted`);
   return placeholders;
 }

@@ -47,15 +47,12 @@ export class TreeOps {
   async get(id: TreeOpId): Promise<TreeOpInfo> {
     const found = (await this.all()).find((each) => each.id === id);
     if (found !== undefined) return found;
-    throw new WeirError(
-      "NotFound",
-      `Cannot find operation ${String(id)}: it is not known any more`,
-    );
+    throw new WeirError("NotFound", `Cannot find operation ${id}: it is unknown or has expired`);
   }
 
   /** Stops an operation without undoing its completed work. */
   async cancel(id: TreeOpId): Promise<void> {
-    const operation = `Cannot cancel operation ${String(id)}`;
+    const operation = `Cannot cancel operation ${id}`;
     await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);
   }
 }

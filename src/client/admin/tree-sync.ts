@@ -7,12 +7,13 @@
  * 2. All requests use the same cluster time; directories synced since then are not listed again.
  * 3. A failure in one directory is counted and does not stop the others.
  */
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { Method } from "../../rpc/transport/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { type Paths } from "../paths.ts";
+import { join } from "node:path/posix";
 
 /** Directories in flight at once. */
 const concurrency = 8;
@@ -54,18 +55,16 @@ interface Place {
 interface Frame {
   readonly place: Place;
   readonly waiting: Place[];
-  after: string | undefined;
-  isWhole: boolean;
-  filling: Promise<void> | undefined;
+  after?: string | undefined;
+  isListed: boolean;
+  filling?: Promise<void> | undefined;
 }
 
 type Counts = { -readonly [K in keyof Omit<TreeSyncProgress, "failures">]: TreeSyncProgress[K] };
 
 export class TreeSync {
-  readonly #masters: MasterConnection;
-  readonly #deadlineMs: number;
+  readonly #paths: Paths;
   readonly #options: TreeSyncOptions;
-  readonly #signal: AbortSignal;
   readonly #frames: Frame[] = [];
   readonly #counts: Counts = {
     directories: 0,
@@ -83,14 +82,9 @@ export class TreeSync {
   #inFlight = 0;
   #idle: (() => void)[] = [];
 
-  constructor(
-    parts: { readonly masters: MasterConnection; readonly deadlineMs: number },
-    options: TreeSyncOptions,
-  ) {
-    this.#masters = parts.masters;
-    this.#deadlineMs = parts.deadlineMs;
+  constructor(paths: Paths, options: TreeSyncOptions) {
+    this.#paths = paths;
     this.#options = options;
-    this.#signal = options.signal ?? new AbortController().signal;
     this.#since = options.known === "enough" ? -1 : undefined;
   }
 
@@ -116,10 +110,7 @@ export class TreeSync {
     for (const [i, name] of names.entries()) {
       const isLast = i === names.length - 1;
       if (isLast && this.#options.known !== "enough") await this.#syncName(at, name);
-      let status = await this.#lookup(at.inode, name).catch((thrown: unknown) => {
-        if (!hasCode(thrown, "NotFound")) throw thrown;
-        return undefined;
-      });
+      let status = await this.#lookup(at.inode, name).catch(undefinedOn("NotFound"));
       if (status === undefined) {
         await this.#syncName(at, name);
         status = await this.#lookup(at.inode, name);
@@ -156,7 +147,7 @@ export class TreeSync {
   /** Returns the next directory, or undefined when the walk is complete. */
   async #next(): Promise<Place | undefined> {
     for (;;) {
-      this.#signal.throwIfAborted();
+      this.#options.signal?.throwIfAborted();
       const top = this.#frames.at(-1);
       if (top === undefined) {
         if (this.#inFlight === 0) return undefined;
@@ -165,7 +156,7 @@ export class TreeSync {
       }
       const next = top.waiting.shift();
       if (next !== undefined) return next;
-      if (top.isWhole) {
+      if (top.isListed) {
         this.#frames.splice(this.#frames.indexOf(top), 1);
         continue;
       }
@@ -185,9 +176,9 @@ export class TreeSync {
         ...page.entries.map((each) => ({ inode: each.inode, path: join(path, each.name) })),
       );
       frame.after = page.after;
-      frame.isWhole = page.after === undefined;
+      frame.isListed = page.after === undefined;
     } catch (thrown) {
-      frame.isWhole = true;
+      frame.isListed = true;
       this.#fail(path, thrown);
     }
   }
@@ -210,13 +201,7 @@ export class TreeSync {
         this.#reportProgress();
       }
       this.#counts.directories++;
-      this.#frames.push({
-        place,
-        waiting: [],
-        after: undefined,
-        isWhole: false,
-        filling: undefined,
-      });
+      this.#frames.push({ place, waiting: [], isListed: false });
     } catch (thrown) {
       this.#partial.delete(inode);
       this.#fail(path, thrown);
@@ -231,7 +216,7 @@ export class TreeSync {
   }
 
   #fail(path: string, thrown: unknown): void {
-    if (this.#signal.aborted) throw thrown;
+    if (this.#options.signal?.aborted === true) throw thrown;
     // The directory was removed during the walk.
     if (hasCode(thrown, "NotFound")) return;
     this.#counts.failed++;
@@ -252,14 +237,6 @@ export class TreeSync {
   }
 
   #call<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
-    return this.#masters.call(method, request, {
-      deadlineMs: this.#deadlineMs,
-      signal: this.#signal,
-      idempotent: true,
-    });
+    return this.#paths.read(method, request, this.#options.signal);
   }
-}
-
-function join(directory: string, name: string): string {
-  return directory === "/" ? `/${name}` : `${directory}/${name}`;
 }

@@ -69,7 +69,7 @@ export class Writeback {
   /** Requeues failed operations. */
   async retry(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
-      const operation = `Cannot retry operation ${String(op)}`;
+      const operation = `Cannot retry operation ${op}`;
       await this.#paths.execute({ kind: "retryWriteback", op }, operation);
     }
   }
@@ -80,7 +80,7 @@ export class Writeback {
    */
   async discard(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {
-      const operation = `Cannot discard operation ${String(op)}`;
+      const operation = `Cannot discard operation ${op}`;
       await this.#paths.execute({ kind: "discardWriteback", op }, operation);
     }
   }

@@ -3,13 +3,12 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { chooseChain } from "../write/chain.ts";
+import { chooseChain, type Candidate } from "../write/placement.ts";
 import { BlockFileOpener } from "../write/block-file-opener.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import { moveToDisk, syncDirtyData } from "../write/late-sync.ts";
 import type { Layouts } from "../read/layouts.ts";
 import type { FileHost } from "./open-file.ts";
-import type { Candidate } from "../write/placement.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
@@ -35,13 +34,13 @@ export function makeFileHost(
     if (isMemoryOnly(status)) throw diskError;
     // An unlinked file does not survive a power loss anyway.
     if (status.nlink === 0) return status.version;
-    const operation = `Cannot sync inode ${String(inode)}`;
+    const operation = `Cannot sync inode ${inode}`;
     try {
       await options.session.execute({ kind: "persist", inode }, operation);
       await callbacks.waitPersisted(inode, status.version);
     } catch (cause) {
       if (hasCode(cause, "NotFound")) return status.version;
-      const reason = `neither a disk tier nor the UFS took it (${toWeirError(cause, operation).message})`;
+      const reason = `neither a disk tier nor the UFS accepted the data (${toWeirError(cause, operation).message})`;
       throw new WeirError("Unavailable", `${operation}: ${reason}`, { cause, outcome: "unknown" });
     }
     return status.version;
@@ -78,11 +77,11 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     synced: shared.synced,
     defaultWriteReplicas: writeReplicas,
     strictWriteReplicas,
-    chain: async (wanted) => {
-      if (wanted.attempt > 0) await workers.refresh();
+    chain: async (request) => {
+      if (request.attempt > 0) await workers.refresh();
       const candidates = await candidatesOf(shared);
       await shared.writeBudget.refresh();
-      return chooseChain(candidates, { ...wanted, placement, turn: turn++ });
+      return chooseChain(candidates, { ...request, placement, turn: turn++ });
     },
     examine: (chain) => workers.examine(chain),
     avoid: (failed) => {
@@ -111,7 +110,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     },
     receivesRecalls: () => shared.isFeedLive,
     onCommitted: (status, at, from) => {
-      ownVersions.made(status.inode, { from, to: status.version });
+      ownVersions.record(status.inode, { from, to: status.version });
       cache.putResult(status, at);
       layouts.forget(status.inode, status.version);
       files.get(status.inode)?.committed(status);

@@ -25,21 +25,13 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import { type LockOptions } from "../file-system.ts";
 
 /** Polling intervals of a lock wait, with and without the change feed. */
 const pollWithFeedMs = 30_000;
 const pollWithoutFeedMs = 1000;
 const retryMs = 1000;
 const pollMs = 100;
-
-export interface LockOptions {
-  /** Wait for the lock instead of failing with `Locked`. */
-  readonly waits?: boolean;
-  /** Aborts the wait with `Cancelled`. */
-  readonly signal?: AbortSignal | undefined;
-  /** Runs after the lock is granted. If it fails, the owner's previous locks are restored. */
-  readonly follow?: ((status: FileStatus) => Promise<void>) | undefined;
-}
 
 export class FileLocks {
   readonly #options: InodeClientOptions;
@@ -58,17 +50,17 @@ export class FileLocks {
    */
   async lock(
     inode: InodeId,
-    wanted: LockWanted,
+    requested: LockWanted,
     { waits = false, signal, follow }: LockOptions = {},
   ): Promise<FileStatus> {
     const { lockOwners } = this.#shared;
     const { session } = this.#options;
-    await this.#awaitRollback(inode, wanted);
+    await this.#awaitRollback(inode, requested);
     // Commit pending writes first: a shared lock may replace our exclusive one and admit readers.
-    if (!wanted.isExclusive) await this.#publish(inode);
+    if (!requested.isExclusive) await this.#publish(inode);
     for (;;) {
       const id = await session.ensure();
-      const lock = { session: id, ...wanted };
+      const lock = { session: id, ...requested };
       const status = await this.#request(inode, lock, { waits, signal });
       // If the session has expired, so has the lock.
       if (status === undefined || session.current !== id) continue;
@@ -119,7 +111,7 @@ export class FileLocks {
     const { family, owner, from, to } = range;
     const command = { kind: "unlock", inode, family, owner, from, to } as const;
     try {
-      await session.execute(command, `Cannot unlock inode ${String(inode)}`, { session: id });
+      await session.execute(command, `Cannot unlock inode ${inode}`, { session: id });
     } catch (error) {
       if (hasCode(error, "SessionExpired")) return;
       // The unlock was rejected, so the owner still holds these locks.
@@ -130,9 +122,9 @@ export class FileLocks {
   }
 
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
-  async test(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
+  async test(inode: InodeId, requested: LockWanted): Promise<FileLock | undefined> {
     const session = await this.#options.session.ensure();
-    const lock = { session, ...wanted };
+    const lock = { session, ...requested };
     const request = { inode, lock, wait: undefined };
     const { obstacle } = await this.#metadata.read(masterApi.testLock, request);
     return obstacle === undefined || obstacle.session === session
@@ -308,9 +300,9 @@ export class FileLocks {
 }
 
 function locking(inode: InodeId): string {
-  return `Cannot lock inode ${String(inode)}`;
+  return `Cannot lock inode ${inode}`;
 }
 
 function ownerKey(inode: InodeId, { family, owner }: Pick<LockRange, "family" | "owner">): string {
-  return `${String(inode)} ${family} ${owner}`;
+  return `${inode} ${family} ${owner}`;
 }

@@ -28,7 +28,7 @@ export async function* bytesOf(
  * Writes `source` and closes the handle, even on failure. Errors have an unknown outcome because
  * the file was already created or truncated. A failed overwrite reverts to the UFS content.
  */
-export async function writeAll(
+export async function writeAndClose(
   handle: FileHandle,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array,
   options: { readonly append: boolean },

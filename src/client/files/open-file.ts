@@ -7,7 +7,7 @@
  *    and before this client writes, so uncommitted data overlays the version it will be committed
  *    to. With `followsCuts` they also see commits that shrink the file.
  */
-import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../rpc/posix/relatime.ts";
@@ -186,7 +186,7 @@ export class OpenFile implements FileHandle {
     const file = this.#file;
     file.mayBeHeld = true;
     this.#wrote = wrote;
-    const operation = `Cannot use inode ${String(file.inode)} through this descriptor`;
+    const operation = `Cannot use inode ${file.inode} through this descriptor`;
     const isResumed = this.#host.isSessionResumed();
     const current = isResumed ? this.#reader.status.draft : undefined;
     // Fail the handle if its uncommitted writes were lost or its overwrite was rolled back. After a
@@ -284,12 +284,12 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  async seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined> {
+  async seek(offset: number, whence: "data" | "hole"): Promise<number | undefined> {
     this.#check(this.#options.read, "read");
     const { writer } = this.#file;
     if (writer?.dirty === true) await writer.flush({ release: false, sync: false });
     await this.#followAtEnd(offset);
-    return this.#reader.seek(offset, wanted);
+    return this.#reader.seek(offset, whence);
   }
 
   async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
@@ -315,23 +315,19 @@ export class OpenFile implements FileHandle {
     const { size, persistence, version } = isOurs ? this.#reader.status : await this.#latest();
     if (size === 0) return;
     if (persistence === "persisted") {
-      synced.note(inode, version);
+      synced.set(inode, version);
       return;
     }
-    if (!isOurs && synced.has(inode, version)) return;
+    if (!isOurs && synced.get(inode) === version) return;
     const syncedVersion = await this.#host.syncDirtyData(inode);
-    synced.note(inode, syncedVersion);
+    synced.set(inode, syncedVersion);
     writer?.synced(syncedVersion);
   }
 
   async #latest(): Promise<FileStatus> {
-    try {
-      return await this.#host.freshStatus(this.#file.inode);
-    } catch (error) {
-      // A deleted file is visible only through its open handles.
-      if (hasCode(error, "NotFound")) return this.#reader.status;
-      throw error;
-    }
+    const fresh = await this.#host.freshStatus(this.#file.inode).catch(undefinedOn("NotFound"));
+    // A deleted file is visible only through its open handles.
+    return fresh ?? this.#reader.status;
   }
 
   close(): Promise<void> {
@@ -472,10 +468,10 @@ export class OpenFile implements FileHandle {
     // The writer's base version may be newer than this handle's.
     this.follow(writer.base);
     const length = Math.max(0, Math.min(target.length, writer.size - offset));
-    const wanted = target.subarray(0, length);
-    for (const gap of writer.overlay(wanted, offset)) {
+    const range = target.subarray(0, length);
+    for (const gap of writer.overlay(range, offset)) {
       const from = gap.offset - offset;
-      const part = wanted.subarray(from, from + gap.length);
+      const part = range.subarray(from, from + gap.length);
       const got = await this.#reader.readInto(part, gap.offset);
       part.fill(0, got);
     }
@@ -489,7 +485,7 @@ export class OpenFile implements FileHandle {
         : "the handle was not opened for that access";
       throw new WeirError(
         "InvalidArgument",
-        `Inode ${String(this.#file.inode)} cannot be ${done}: ${reason}`,
+        `Inode ${this.#file.inode} cannot be ${done}: ${reason}`,
       );
     }
     this.#throwFailure();

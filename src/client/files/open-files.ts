@@ -83,22 +83,22 @@ export class OpenFiles {
     return handle;
   }
 
-  async open(inode: InodeId, wanted: OpenOptions): Promise<FileHandle> {
-    const options = { ...wanted };
+  async open(inode: InodeId, requested: OpenOptions): Promise<FileHandle> {
+    const options = { ...requested };
     const status = await this.#opened(inode, options).catch((error: unknown) => {
       if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
       throw error;
     });
     if (options.named === true && status.nlink === 0) {
-      throw new WeirError("NotFound", `Cannot open inode ${String(inode)}: it has been unlinked`);
+      throw new WeirError("NotFound", `Cannot open inode ${inode}: it has been unlinked`);
     }
     if (status.kind === "directory") {
-      throw new WeirError("IsDirectory", `Cannot open inode ${String(inode)}: it is a directory`);
+      throw new WeirError("IsDirectory", `Cannot open inode ${inode}: it is a directory`);
     }
     if (status.kind !== "file") {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot open inode ${String(inode)}: it is a ${status.kind}, expected a file`,
+        `Cannot open inode ${inode}: it is a ${status.kind}, expected a file`,
       );
     }
     if (options.truncate === true) {

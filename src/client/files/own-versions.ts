@@ -9,7 +9,7 @@ export class OwnVersions {
   readonly #runs = lru<InodeId, { readonly from: number; readonly to: number }>(maxFiles);
 
   /** Records that this client created version `to`; `from` is the last version it knew. */
-  made(inode: InodeId, { from, to }: { from: number; to: number }): void {
+  record(inode: InodeId, { from, to }: { from: number; to: number }): void {
     if (to === from) return;
     const run = this.#runs.get(inode);
     this.#runs.delete(inode);

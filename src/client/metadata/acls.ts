@@ -1,5 +1,5 @@
 /** Reads and writes POSIX ACLs, stored as extended attributes in the kernel's format. */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import {
   accessAclName,
   type Acl,
@@ -47,12 +47,9 @@ async function readAcl(
   name: string,
 ): Promise<Acl | undefined> {
   if (hasXattrs !== true) return undefined;
-  try {
-    const decoded = decodeAcl(await inodes.getXattr(inode, name));
-    if ("acl" in decoded) return decoded.acl;
-    throw new WeirError("ProtocolError", `Cannot read "${name}": ${decoded.fault}`);
-  } catch (error) {
-    if (hasCode(error, "NoData")) return undefined;
-    throw error;
-  }
+  const value = await inodes.getXattr(inode, name).catch(undefinedOn("NoData"));
+  if (value === undefined) return undefined;
+  const decoded = decodeAcl(value);
+  if ("acl" in decoded) return decoded.acl;
+  throw new WeirError("ProtocolError", `Cannot read "${name}": ${decoded.fault}`);
 }

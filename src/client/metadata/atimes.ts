@@ -7,7 +7,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { needsAtimeUpdate } from "../../rpc/posix/relatime.ts";
+import { needsAtimeUpdate, timestampAt } from "../../rpc/posix/relatime.ts";
 
 const flushIntervalMs = 5000;
 
@@ -18,24 +18,21 @@ export class Atimes {
   #reads = new Map<InodeId, number>();
   #cancelTimer: (() => void) | undefined;
 
-  constructor(clock: Clock, tell: (command: ClientCommand) => Promise<unknown>) {
+  constructor(clock: Clock, send: (command: ClientCommand) => Promise<unknown>) {
     this.#clock = clock;
-    this.#send = tell;
+    this.#send = send;
   }
 
   /** Records a read if relatime requires an update. */
   read(status: FileStatus): void {
-    const wallMs = this.#clock.wallMs();
-    const sec = Math.floor(wallMs / 1000);
-    if (!needsAtimeUpdate(status, { sec, nsec: Math.floor(wallMs - sec * 1000) * 1_000_000 }))
-      return;
+    if (!needsAtimeUpdate(status, timestampAt(this.#clock.wallMs()))) return;
     this.#reads.set(status.inode, this.#clock.monotonicMs());
-    if (this.#reads.size >= maxAtimes) void this.tell();
-    this.#cancelTimer ??= this.#clock.after(flushIntervalMs, () => void this.tell());
+    if (this.#reads.size >= maxAtimes) void this.flush();
+    this.#cancelTimer ??= this.#clock.after(flushIntervalMs, () => void this.flush());
   }
 
   /** Sends the buffered updates, ignoring failures. */
-  async tell(): Promise<void> {
+  async flush(): Promise<void> {
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
     if (this.#reads.size === 0) return;

@@ -16,7 +16,6 @@ import type { InodeId } from "../../lib/ids.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
-import { type ChangeTime, LastChanges } from "./last-changes.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 
@@ -50,13 +49,13 @@ interface CacheEntry<T> {
   readonly index: number;
   readonly requestedAtMs: number;
   /** Negative entries only: the cache's change counter when the request was sent. */
-  readonly heard?: number;
+  readonly changeCount?: number;
 }
 
 /** The cache's state just before a request. */
 export interface Mark {
   /** Number of changes seen so far. */
-  readonly heard: number;
+  readonly changeCount: number;
   readonly requestedAtMs: number;
 }
 
@@ -116,7 +115,7 @@ export class MetadataCache implements ChangeListener {
 
   /** Call this before sending a request whose response will be cached. */
   mark(): Mark {
-    return { heard: this.#changeCount, requestedAtMs: this.#clock.monotonicMs() };
+    return { changeCount: this.#changeCount, requestedAtMs: this.#clock.monotonicMs() };
   }
 
   status(inode: InodeId): FileStatus | undefined {
@@ -128,11 +127,11 @@ export class MetadataCache implements ChangeListener {
     const key = nameKey(parent, name);
     const entry = this.#fresh(this.#names, key);
     if (entry === undefined) return undefined;
-    const { value, index, heard = 0 } = entry;
+    const { value, index, changeCount = 0 } = entry;
     const isKnown =
       value === undefined
-        ? this.#relisted.of(parent).heard <= heard
-        : this.#renamed.of(value).index <= index;
+        ? this.#relisted.get(parent).changeCount <= changeCount
+        : this.#renamed.get(value).index <= index;
     if (isKnown) return value ?? "absent";
     this.#names.delete(key);
     return undefined;
@@ -141,7 +140,7 @@ export class MetadataCache implements ChangeListener {
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     if (status.attributesPending === true) return;
-    if (index < this.#changed.of(status.inode).index) return;
+    if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#statuses.set(status.inode, { value: status, index, requestedAtMs });
   }
@@ -153,16 +152,16 @@ export class MetadataCache implements ChangeListener {
     { index, requestedAtMs }: ResponseFreshness,
   ): void {
     const key = nameKey(parent, name);
-    if (index < this.#changed.of(key).index) return;
+    if (index < this.#changed.get(key).index) return;
     if (index < (this.#names.get(key)?.index ?? 0)) return;
     this.#names.set(key, { value: inode, index, requestedAtMs });
   }
 
   /** Caches a negative entry, unless the name has changed since the mark. */
-  putAbsence(parent: InodeId, name: string, { heard, requestedAtMs }: Mark): void {
+  putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs }: Mark): void {
     const key = nameKey(parent, name);
-    if (this.#live && this.#changed.of(key).heard <= heard) {
-      this.#names.set(key, { value: undefined, index: 0, requestedAtMs, heard });
+    if (this.#live && this.#changed.get(key).changeCount <= changeCount) {
+      this.#names.set(key, { value: undefined, index: 0, requestedAtMs, changeCount });
     }
   }
 
@@ -171,7 +170,7 @@ export class MetadataCache implements ChangeListener {
    * for that entry invalidates it, whichever arrives first.
    */
   putResult(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
-    const isNews = index > this.#changed.of(status.inode).index;
+    const isNews = index > this.#changed.get(status.inode).index;
     this.invalidateStatus(status.inode, index);
     if (status.attributesPending === true) return;
     // Do not replace a status that survived the invalidation: it is at least as new as this one.
@@ -182,7 +181,7 @@ export class MetadataCache implements ChangeListener {
   putNameResult(parent: InodeId, name: string, inode: InodeId, at: ResponseFreshness): void {
     const { index, requestedAtMs } = at;
     const key = nameKey(parent, name);
-    const isNews = index > this.#changed.of(key).index;
+    const isNews = index > this.#changed.get(key).index;
     this.invalidateName(parent, name, index);
     if (!isNews || this.#names.get(key) !== undefined) return;
     this.#names.set(key, { value: inode, index: index - 1, requestedAtMs });
@@ -248,10 +247,50 @@ export class MetadataCache implements ChangeListener {
 
   /** Counts a newly seen change and returns its logical time. */
   #countChange(index: number): ChangeTime {
-    return { index, heard: ++this.#changeCount };
+    return { index, changeCount: ++this.#changeCount };
   }
 }
 
 function nameKey(parent: InodeId, name: string): string {
-  return `${String(parent)}/${name}`;
+  return `${parent}/${name}`;
+}
+
+interface ChangeTime {
+  /** Log index of the change. */
+  readonly index: number;
+  /** The client's change counter when the change was seen. */
+  readonly changeCount: number;
+}
+
+/** Tracks when keys last changed: exactly for recent changes, as an upper bound for the rest. */
+class LastChanges<K extends string | number> {
+  readonly #known: Lru<K, ChangeTime>;
+  /** Changes up to this time may have been evicted. */
+  #floor: ChangeTime = { index: 0, changeCount: 0 };
+
+  constructor(capacity: number) {
+    this.#known = lru(capacity, (at) => this.#raiseFloor(at));
+  }
+
+  get(key: K): ChangeTime {
+    return this.#known.peek(key) ?? this.#floor;
+  }
+
+  note(key: K, { index, changeCount }: ChangeTime): void {
+    const known = this.#known.peek(key)?.index ?? 0;
+    this.#known.set(key, { index: Math.max(known, index), changeCount });
+  }
+
+  /** Treats every key as changed at `at`. */
+  noteAll(at: ChangeTime): void {
+    this.#known.clear();
+    this.#raiseFloor(at);
+  }
+
+  #raiseFloor({ index, changeCount }: ChangeTime): void {
+    this.#floor = {
+      index: Math.max(this.#floor.index, index),
+      changeCount: Math.max(this.#floor.changeCount, changeCount),
+    };
+  }
 }

@@ -9,7 +9,7 @@
  *    response can overtake queued changes.
  * 3. A feed unconfirmed for `feedSilenceMs` counts as lost, even if it is still connected.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -108,7 +108,7 @@ export class ChangeFeed {
         progress?.end();
       }
       if (progress !== undefined) this.#listener.onLive(false, progress.index);
-      await this.#pause(retryPauseMs, signal);
+      await sleepOn(this.#clock, retryPauseMs, signal);
     }
   }
 
@@ -126,25 +126,8 @@ export class ChangeFeed {
       } catch {
         // No leader, or the master is unreachable. Retry until the feed times out.
       }
-      await this.#pause(confirmIntervalMs, signal);
+      await sleepOn(this.#clock, confirmIntervalMs, signal);
     }
-  }
-
-  /** Resolves after `delayMs` or on abort. */
-  #pause(delayMs: number, signal: AbortSignal): Promise<void> {
-    return new Promise((resolve) => {
-      if (signal.aborted) {
-        resolve();
-        return;
-      }
-      const done = () => {
-        cancel();
-        signal.removeEventListener("abort", done);
-        resolve();
-      };
-      const cancel = this.#clock.after(delayMs, done);
-      signal.addEventListener("abort", done, { once: true });
-    });
   }
 }
 

@@ -3,16 +3,10 @@
  *
  * Invariant (read-your-writes): a command updates the cache before the call returns.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../lib/ids.ts";
-import {
-  type FileKind,
-  type FileStatus,
-  maxNameBytes,
-  type WriteType,
-} from "../../rpc/protocol/namespace.ts";
-import type { AttributeChanges, Ownership, RenameOptions } from "../file-system.ts";
-import { lowerHeights } from "./heights.ts";
+import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
+import type { AttributeChanges, RenameOptions, NodeOptions, XattrMode } from "../file-system.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { ResponseFreshness, MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
@@ -20,15 +14,12 @@ import type { PathPlace } from "../path-names.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
+import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
 
-export interface NewInode extends Ownership {
-  readonly kind: FileKind;
-  /** Target of a symbolic link. */
-  readonly target?: string | undefined;
-  readonly rdev?: number | undefined;
+export interface NewInode extends NodeOptions {
   /** Fail with `AlreadyExists` when the name is taken. */
   readonly exclusive: boolean;
   /** Also acquire the write lease. */
@@ -73,7 +64,7 @@ export class InodeCommands {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
         ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft: lease || undefined },
       },
-      `Cannot create "${name}" in directory ${String(parent)}`,
+      `Cannot create "${name}" in directory ${parent}`,
     );
     const { status, writeId, ...at } = await created.catch((error: unknown) => {
       // Drop any negative cache entry now, because the caller will look the name up next.
@@ -86,7 +77,7 @@ export class InodeCommands {
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
     const { status, ...at } = await this.#session.execute(
       { kind: "link", inode, parent, name },
-      `Cannot link inode ${String(inode)} as "${name}"`,
+      `Cannot link inode ${inode} as "${name}"`,
     );
     if (status === undefined) this.#cache.invalidateStatus(inode, at.index);
     const linked = status ?? (await this.#metadata.freshStatus(inode));
@@ -101,7 +92,7 @@ export class InodeCommands {
         : this.#files.get((await this.#metadata.lookup(parent, name)).inode);
     const { index } = await this.#session.execute(
       { kind: "unlink", parent, name, held: file !== undefined },
-      `Cannot remove "${name}" from directory ${String(parent)}`,
+      `Cannot remove "${name}" from directory ${parent}`,
     );
     if (file !== undefined) file.unlinked = true;
     this.#invalidateName(parent, name, index);
@@ -110,7 +101,7 @@ export class InodeCommands {
   async rmdir(parent: InodeId, name: string): Promise<void> {
     const { index } = await this.#session.execute(
       { kind: "rmdir", parent, name },
-      `Cannot remove directory "${name}" from directory ${String(parent)}`,
+      `Cannot remove directory "${name}" from directory ${parent}`,
     );
     this.#invalidateName(parent, name, index);
   }
@@ -121,25 +112,15 @@ export class InodeCommands {
    *   of the first entry that could not be removed
    */
   async deleteTree(parent: InodeId, name: string): Promise<void> {
-    const operation = `Cannot remove "${name}" from directory ${String(parent)}`;
+    const operation = `Cannot remove "${name}" from directory ${parent}`;
     const command = { kind: "deleteTree", parent, name, inSteps: true } as const;
     const { index, id } = await this.#session.execute(command, operation);
     this.#invalidateName(parent, name, index);
     if (id === undefined) return;
     const endIndex = await untilRemoved(id as TreeOpId, operation, this.#metadata);
     if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
-    else if (await this.#isThere(parent, name)) {
-      throw new WeirError("Unavailable", `${operation}: the result is not known any more`);
-    }
-  }
-
-  async #isThere(parent: InodeId, name: string): Promise<boolean> {
-    try {
-      await this.#metadata.lookup(parent, name);
-      return true;
-    } catch (error) {
-      if (hasCode(error, "NotFound")) return false;
-      throw error;
+    else if (await this.#metadata.lookup(parent, name).catch(undefinedOn("NotFound"))) {
+      throw new WeirError("Unavailable", `${operation}: the result is no longer available`);
     }
   }
 
@@ -170,12 +151,38 @@ export class InodeCommands {
 
   /** Recomputes the heights of these trees. Returns whether any was overestimated. */
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
-    const parts = { metadata: this.#metadata, session: this.#session };
     const lowered = places.map(async ({ parent, name }) => {
       const { inode } = await this.#metadata.lookup(parent, name);
-      return lowerHeights(parts, await this.#metadata.freshStatus(inode));
+      return this.#lowerHeights(await this.#metadata.freshStatus(inode));
     });
     return (await Promise.all(lowered)).includes(true);
+  }
+
+  /**
+   * The masters keep an upper bound on each subtree's height, which renames only raise. Recomputes
+   * it bottom-up. Returns whether any bound was too high, or may be because of concurrent changes.
+   */
+  async #lowerHeights(top: FileStatus): Promise<boolean> {
+    const { kind, nlink, inode: directory } = top;
+    if (kind !== "directory" || nlink <= 2) return false;
+    let isLowered = false;
+    try {
+      const below: InodeId[] = [];
+      for await (const { status } of this.#metadata.list(directory)) {
+        if (status.kind !== "directory") continue;
+        if (below.push(status.inode) > maxLoweredDirectories) return isLowered;
+        if (await this.#lowerHeights(status)) isLowered = true;
+      }
+      const operation = `Cannot measure directory ${directory}`;
+      const { id } = await this.#session.execute(
+        { kind: "lowerHeight", directory, below },
+        operation,
+      );
+      return isLowered || id === 1;
+    } catch (error) {
+      // Only a concurrent change makes a retry worthwhile. Other errors would recur.
+      return isLowered || hasCode(error, "Stale", "NotFound");
+    }
   }
 
   async #renameOnce(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
@@ -202,7 +209,7 @@ export class InodeCommands {
     const isBehindWrites = writer?.dirty === true;
     const { status, ...at } = await this.#session.execute(
       { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
-      `Cannot change the attributes of inode ${String(inode)}`,
+      `Cannot change the attributes of inode ${inode}`,
     );
     const modified = touch === true ? status?.mtime : mtime;
     if (modified !== undefined && isBehindWrites) writer.setModified(modified);
@@ -213,11 +220,11 @@ export class InodeCommands {
     inode: InodeId,
     name: string,
     value: Uint8Array,
-    how: "set" | "create" | "replace",
+    how: XattrMode,
   ): Promise<FileStatus> {
     const { status, ...at } = await this.#session.execute(
       { kind: "setXattr", inode, name, value, how },
-      `Cannot set attribute "${name}" of inode ${String(inode)}`,
+      `Cannot set attribute "${name}" of inode ${inode}`,
     );
     return this.#refreshed(inode, status, at);
   }
@@ -225,7 +232,7 @@ export class InodeCommands {
   async removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
     const { status, ...at } = await this.#session.execute(
       { kind: "removeXattr", inode, name },
-      `Cannot remove attribute "${name}" of inode ${String(inode)}`,
+      `Cannot remove attribute "${name}" of inode ${inode}`,
     );
     return this.#refreshed(inode, status, at);
   }

@@ -44,7 +44,10 @@ export class InodeMetadata {
   async lookup(parent: InodeId, name: string): Promise<FileStatus> {
     const known = this.#cache.name(parent, name);
     if (known !== undefined && (this.caller === undefined || (await this.#maySearch(parent)))) {
-      if (known === "absent") throw notFound(parent, name);
+      if (known === "absent") {
+        const text = `Cannot find "${name}" in directory ${parent}: there is no such name`;
+        throw new WeirError("NotFound", text);
+      }
       const cached = this.#cache.status(known);
       // A link count of 0 shows that the cached name is stale, even before the feed reports it.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
@@ -158,7 +161,10 @@ export class InodeMetadata {
   async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
     const { hasXattrs } = await this.getStatus(inode);
     // Avoid an RPC: the kernel asks before every write, and most files have no xattrs.
-    if (hasXattrs !== true) throw noXattr(inode, name);
+    if (hasXattrs !== true) {
+      const text = `Cannot read attribute "${name}" of inode ${inode}: it has no such attribute`;
+      throw new WeirError("NoData", text);
+    }
     const request = { inode, name, consistency: "linearizable" } as const;
     return Uint8Array.from((await this.read(masterApi.getXattr, request)).value);
   }
@@ -191,18 +197,4 @@ export class InodeMetadata {
     // Only the masters can evaluate an ACL.
     return status.hasAcl !== true && mayAccess(this.caller, status, permission.execute);
   }
-}
-
-function notFound(parent: InodeId, name: string): WeirError {
-  return new WeirError(
-    "NotFound",
-    `Cannot find "${name}" in directory ${String(parent)}: there is no such name`,
-  );
-}
-
-function noXattr(inode: InodeId, name: string): WeirError {
-  return new WeirError(
-    "NoData",
-    `Cannot read attribute "${name}" of inode ${String(inode)}: it has no such attribute`,
-  );
 }

@@ -35,9 +35,8 @@ export async function untilRemoved(
 
 function remains({ failed, failures }: TreeOpInfo, operation: string): WeirError {
   const details = failures.map(({ path, detail }) => `"${path}": ${detail}`);
-  if (failed > details.length) details.push(`and ${String(failed - details.length)} more`);
-  const summary =
-    failed === 1 ? "one entry was not removed" : `${String(failed)} entries were not removed`;
+  if (failed > details.length) details.push(`and ${failed - details.length} more`);
+  const summary = failed === 1 ? "one entry was not removed" : `${failed} entries were not removed`;
   const code = knownCode(failures[0]?.code ?? "PermissionDenied");
   return new WeirError(code, `${operation}: ${summary}: ${details.join("; ")}`);
 }

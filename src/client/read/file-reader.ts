@@ -27,8 +27,7 @@ import {
   segmentAt,
 } from "./layouts.ts";
 import type { LocalStorage, UfsBlock } from "../short-circuit/local-storage.ts";
-import { ReadAhead, type ReadBudget } from "./read-ahead.ts";
-import { ReadRun } from "./sequential-run.ts";
+import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
 import type { Workers } from "../workers.ts";
 
 /**
@@ -245,19 +244,19 @@ export class FileReader {
    * Returns the next data or hole offset in this reader's version, or undefined if there is none.
    * The end of the file counts as a hole.
    */
-  async seek(offset: number, wanted: "data" | "hole"): Promise<number | undefined> {
+  async seek(offset: number, whence: "data" | "hole"): Promise<number | undefined> {
     await this.locateAll();
     const { size } = this.#status;
     if (offset >= size) return undefined;
     for (let at = offset; at < size; ) {
       const layout = this.#known(at);
-      if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, wanted);
+      if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, whence);
       const to = Math.min(size, (Math.floor(at / layoutWindowBytes) + 1) * layoutWindowBytes);
-      const found = firstIn(layout.segments, { from: at, to }, wanted);
+      const found = firstIn(layout.segments, { from: at, to }, whence);
       if (found !== undefined) return found;
       at = to;
     }
-    return wanted === "hole" ? size : undefined;
+    return whence === "hole" ? size : undefined;
   }
 
   close(): void {
@@ -501,7 +500,7 @@ export class FileReader {
     if (this.#hasRead && before !== undefined && !samePlaces(before, after, offset, end)) {
       throw new WeirError(
         "Stale",
-        `Cannot read version ${String(this.#status.version)} of inode ${String(this.#status.inode)}: it was replaced, and its blocks are gone`,
+        `Cannot read version ${this.#status.version} of inode ${this.#status.inode}: it was replaced, and its blocks are gone`,
       );
     }
     this.adopt(after.status);

@@ -8,7 +8,7 @@
  * 3. A version is released when no handle reads it, at the latest on last close or session end.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -76,7 +76,7 @@ export class HeldVersions {
       this.changed(file);
       return;
     }
-    const status = await this.#status(file.inode);
+    const status = await this.#options.freshStatus(file.inode).catch(undefinedOn("NotFound"));
     if (status === undefined) return;
     const read = file.versionsRead(status.version);
     for (const version of read) {
@@ -98,7 +98,7 @@ export class HeldVersions {
     const { session, files } = this.#options;
     const { inode } = file;
     const { results } = await session.mutate([{ kind: "retain", inode, version }]);
-    unwrap(results[0]!, `Cannot hold version ${String(version)} of inode ${String(inode)}`);
+    unwrap(results[0]!, `Cannot hold version ${version} of inode ${inode}`);
     if (this.#isOpen(file)) {
       file.held.add(version);
       return;
@@ -111,15 +111,6 @@ export class HeldVersions {
 
   #isOpen(file: SharedFile): boolean {
     return file.handles.size > 0 && this.#options.files.get(file.inode) === file;
-  }
-
-  async #status(inode: InodeId): Promise<FileStatus | undefined> {
-    try {
-      return await this.#options.freshStatus(inode);
-    } catch (error) {
-      if (hasCode(error, "NotFound")) return undefined;
-      throw error;
-    }
   }
 
   #release(command: Extract<ClientCommand, { kind: "release" }>): void {

@@ -53,11 +53,6 @@ export interface DirtyBlockFile {
 
 export class Layouts {
   readonly #options: LayoutsOptions;
-  readonly #masters: MasterConnection;
-  readonly #clock: Clock;
-  readonly #cache: MetadataCache;
-  readonly #operationTimeoutMs: number;
-  readonly #recoveryWaitMs: number;
   readonly #known: Lru<InodeId, Known>;
   #blockSizeBytes: number | undefined;
 
@@ -65,11 +60,6 @@ export class Layouts {
   constructor(options: LayoutsOptions, known = lru<InodeId, Known>(capacity)) {
     this.#options = options;
     this.#known = known;
-    this.#masters = options.masters;
-    this.#clock = options.clock;
-    this.#cache = options.cache;
-    this.#operationTimeoutMs = options.operationTimeoutMs;
-    this.#recoveryWaitMs = options.recoveryWaitMs;
   }
 
   /** Returns a view that shares this cache but uses another caller's connection. */
@@ -110,12 +100,12 @@ export class Layouts {
     }: { opening?: boolean; changed?: string | undefined; access?: number | undefined } = {},
   ): Promise<FileLayout> {
     const window = Math.floor(offset / layoutWindowBytes);
-    const endMs =
-      this.#clock.monotonicMs() + Math.max(this.#recoveryWaitMs, this.#operationTimeoutMs);
+    const { clock, recoveryWaitMs, operationTimeoutMs } = this.#options;
+    const endMs = clock.monotonicMs() + Math.max(recoveryWaitMs, operationTimeoutMs);
     for (;;) {
-      const leftMs = Math.max(0, endMs - this.#clock.monotonicMs());
+      const leftMs = Math.max(0, endMs - clock.monotonicMs());
       // Wait only a third of the RPC deadline, which leaves time to retry after a leader change.
-      const attemptTimeoutMs = Math.ceil(Math.min(leftMs, this.#operationTimeoutMs / 3));
+      const attemptTimeoutMs = Math.ceil(Math.min(leftMs, operationTimeoutMs / 3));
       try {
         const range = { offset: window * layoutWindowBytes, length: layoutWindowBytes };
         const layout = await inPages(range, (page) =>
@@ -125,7 +115,7 @@ export class Layouts {
         return layout;
       } catch (error) {
         // Recovery may outlast one request; the next request joins it.
-        const isOver = this.#clock.monotonicMs() >= endMs;
+        const isOver = clock.monotonicMs() >= endMs;
         if (isOver || !hasCode(error, "DeadlineExceeded")) throw error;
       }
     }
@@ -138,18 +128,18 @@ export class Layouts {
   async seek(
     { inode, version, size }: FileStatus,
     offset: number,
-    wanted: "data" | "hole",
+    whence: "data" | "hole",
   ): Promise<number | undefined> {
     const length = Number.MAX_SAFE_INTEGER;
     for (let at = offset; at < size; ) {
       const page = { inode, opened: true, offset: at, length, max: layoutPageExtents };
       const { status, segments, end = size } = await this.#request(page);
-      if (status.version !== version) return wanted === "data" ? at : size;
-      const found = firstIn(segments, { from: at, to: end }, wanted);
+      if (status.version !== version) return whence === "data" ? at : size;
+      const found = firstIn(segments, { from: at, to: end }, whence);
       if (found !== undefined) return found;
       at = end;
     }
-    return wanted === "hole" ? size : undefined;
+    return whence === "hole" ? size : undefined;
   }
 
   /** Returns the block files that hold the file's current unpersisted data. */
@@ -180,7 +170,7 @@ export class Layouts {
   }
 
   /** @throws WeirError `DeadlineExceeded` also if recovery outlasts `attemptTimeoutMs` */
-  async #request(wanted: {
+  async #request(request: {
     inode: InodeId;
     offset: number;
     length: number;
@@ -190,21 +180,21 @@ export class Layouts {
     max?: number | undefined;
     attemptTimeoutMs?: number | undefined;
   }): Promise<FileLayout> {
-    const { requestedAtMs } = this.#cache.mark();
-    const { layout, appliedIndex, waitsFor } = await this.#masters.call(
+    const { requestedAtMs } = this.#options.cache.mark();
+    const { layout, appliedIndex, waitsFor } = await this.#options.masters.call(
       masterApi.layout,
-      { ...wanted, consistency: "linearizable" },
-      { deadlineMs: this.#operationTimeoutMs, idempotent: true },
+      { ...request, consistency: "linearizable" },
+      { deadlineMs: this.#options.operationTimeoutMs, idempotent: true },
     );
     if (waitsFor !== undefined) {
-      this.#options.onRecoveryWait?.({ inode: wanted.inode, progress: waitsFor });
+      this.#options.onRecoveryWait?.({ inode: request.inode, progress: waitsFor });
       throw new WeirError(
         "DeadlineExceeded",
-        `Cannot read inode ${wanted.inode} yet: it was lost and is being recomputed, and ${waitsFor}`,
+        `Cannot read inode ${request.inode} yet: it was lost and is being recomputed, and ${waitsFor}`,
       );
     }
     this.#blockSizeBytes = layout.blockSizeBytes;
-    this.#cache.putStatus(layout.status, { index: appliedIndex, requestedAtMs });
+    this.#options.cache.putStatus(layout.status, { index: appliedIndex, requestedAtMs });
     return readAs(layout, this.#options.readType);
   }
 
@@ -283,18 +273,18 @@ export function segmentAt({ segments }: FileLayout, offset: number): Segment | u
 export function firstIn(
   segments: readonly Segment[],
   { from, to }: { readonly from: number; readonly to: number },
-  wanted: "data" | "hole",
+  whence: "data" | "hole",
 ): number | undefined {
   let at = from;
   for (let place = segmentIndexAt(segments, from); place < segments.length; place++) {
     const { fileOffset, length, block } = segments[place]!;
     if (fileOffset >= to) break;
     // Gaps between segments are holes.
-    if (wanted === "hole" && (block === undefined || fileOffset > at)) return at;
-    if (wanted === "data" && block !== undefined) return Math.max(at, fileOffset);
+    if (whence === "hole" && (block === undefined || fileOffset > at)) return at;
+    if (whence === "data" && block !== undefined) return Math.max(at, fileOffset);
     at = fileOffset + length;
   }
-  return wanted === "hole" && at < to ? at : undefined;
+  return whence === "hole" && at < to ? at : undefined;
 }
 
 /** Returns the start of the first segment after `offset`, at most `end`. */
@@ -322,8 +312,8 @@ function placesOf(layout: FileLayout, offset: number, end: number): string {
     if (fileOffset >= end || fileOffset + length <= offset || block === undefined) continue;
     const from = Math.max(fileOffset, offset);
     // Normalize to file offset 0, so that differently split segments compare equal.
-    const place = `${String(block.writeId)}.${String(block.blockIndex)}@${String(block.offset - fileOffset)}`;
-    if (place !== previous) places.push(`${String(from)}:${place}`);
+    const place = `${block.writeId}.${block.blockIndex}@${block.offset - fileOffset}`;
+    if (place !== previous) places.push(`${from}:${place}`);
     previous = place;
   }
   return places.join(" ");

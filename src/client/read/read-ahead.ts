@@ -8,7 +8,6 @@
  * 3. A window is at most `growth` times the sequential run so far, or the page-aligned request.
  */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { ReadRun } from "./sequential-run.ts";
 
 /** Alignment of random reads. */
 const pageBytes = 16 * 1024;
@@ -38,10 +37,10 @@ export class ReadBudget {
     return this.#usedBytes;
   }
 
-  /** The size to use for a window of `wanted` bytes, given what is left. */
-  affordable(wanted: number): number {
+  /** The size to use for a window of `requested` bytes, given what is left. */
+  affordable(requested: number): number {
     const left = this.#limitBytes - this.#usedBytes;
-    return Math.min(wanted, Math.max(smallestWindowBytes, Math.floor(left / 8)));
+    return Math.min(requested, Math.max(smallestWindowBytes, Math.floor(left / 8)));
   }
 
   take(bytes: number): void {
@@ -107,7 +106,7 @@ class Window {
       if (this.#filled < length) {
         throw new WeirError(
           "Corrupt",
-          `Cannot read ${String(length)} bytes: the source ended after ${String(this.#filled)}`,
+          `Cannot read ${length} bytes: the source ended after ${this.#filled}`,
         );
       }
     } catch (error) {
@@ -126,9 +125,7 @@ class Window {
   }
 
   #wake(): void {
-    const waiters = this.#waiters;
-    this.#waiters = [];
-    for (const wake of waiters) wake();
+    for (const wake of this.#waiters.splice(0)) wake();
   }
 }
 
@@ -173,7 +170,7 @@ export class ReadAhead {
     return this.#windows.some((window) => window.start <= position && position < window.end);
   }
 
-  #windowAt(position: number, wanted: number, limit: number): Window {
+  #windowAt(position: number, requested: number, limit: number): Window {
     const index = this.#windows.findIndex(
       (window) => window.start <= position && position < window.end,
     );
@@ -186,7 +183,7 @@ export class ReadAhead {
       }
       this.#release(found);
     }
-    const window = this.#start(position, wanted, limit);
+    const window = this.#start(position, requested, limit);
     this.#windows.push(window);
     while (this.#windows.length > windowsPerReader) {
       const idle = this.#windows.findIndex((each) => each.readers === 0 && each !== window);
@@ -197,15 +194,15 @@ export class ReadAhead {
     return window;
   }
 
-  #start(position: number, wanted: number, limit: number): Window {
+  #start(position: number, requested: number, limit: number): Window {
     let start = position;
     let size: number;
     if (this.#run.streak === 0) {
       start = position - (position % pageBytes);
-      size = Math.ceil((position + wanted) / pageBytes) * pageBytes - start;
+      size = Math.ceil((position + requested) / pageBytes) * pageBytes - start;
     } else {
       const grown = Math.min(growth * this.#run.bytes, largestWindowBytes);
-      size = Math.max(wanted, this.#budget.affordable(grown));
+      size = Math.max(requested, this.#budget.affordable(grown));
     }
     let end = Math.min(start + size, limit);
     for (const other of this.#windows) {
@@ -219,5 +216,36 @@ export class ReadAhead {
   #release(window: Window): void {
     window.drop();
     this.#budget.giveBack(window.end - window.start);
+  }
+}
+
+/**
+ * The kernel reorders reads, so a read within this many read lengths of the expected offset (at
+ * most `jitterBytes`) still counts as sequential.
+ */
+const jitterReads = 16;
+const jitterBytes = 2 * 1024 * 1024;
+
+/** Detects sequential access from read offsets. */
+export class ReadRun {
+  /** Consecutive sequential reads. A first read at the start of the file counts as one. */
+  streak = 0;
+  /** Total bytes of the run, including the read that started it. */
+  bytes = 0;
+  /** Where the next read of a sequential reader starts. */
+  #expected = 0;
+
+  note(offset: number, length: number): void {
+    const jitter = Math.min(jitterReads * length, jitterBytes);
+    const sequential = Math.abs(offset - this.#expected) <= jitter;
+    this.streak = sequential ? this.streak + 1 : 0;
+    this.bytes = length + (sequential ? this.bytes : 0);
+    const end = offset + length;
+    this.#expected = sequential ? Math.max(this.#expected, end) : end;
+  }
+
+  break(): void {
+    this.streak = 0;
+    this.bytes = 0;
   }
 }

@@ -9,6 +9,7 @@
 import type { Replicas, ReplicaRead } from "../../blocks/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { hostname, networkInterfaces } from "node:os";
 
 /** The hedging delay, as a multiple of the 95th percentile of time to first byte. */
 const hedgeDelayFactor = 2;
@@ -121,4 +122,19 @@ export class ReplicaChoice implements Replicas {
       Math.max(shortestTimeoutMs, hedgeDelayFactor * p95),
     );
   }
+}
+
+let cachedOwnNames: ReadonlySet<string> | undefined;
+
+/** Returns 0 for shared storage, 1 for the same machine, else 2. `address` is `host:port`. */
+export function distanceTo(address: string | undefined, isShared: boolean): 0 | 1 | 2 {
+  if (isShared) return 0;
+  cachedOwnNames ??= ownNames();
+  return cachedOwnNames.has(address?.slice(0, address.lastIndexOf(":")) ?? "") ? 1 : 2;
+}
+
+/** Returns this machine's names and addresses. They rarely change, so the caller caches them. */
+function ownNames(): ReadonlySet<string> {
+  const addresses = Object.values(networkInterfaces()).flatMap((each) => each ?? []);
+  return new Set(["localhost", hostname(), ...addresses.map(({ address }) => address)]);
 }

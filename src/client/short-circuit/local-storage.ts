@@ -100,7 +100,7 @@ export class LocalStorage {
     });
   }
 
-  /** The block file if it is open already: no waiting on the hot path. */
+  /** Returns the block file if it is already open. Synchronous, for the hot path. */
   opened(blockFile: BlockFileId): LocalBlockFile | undefined {
     return this.#use(blockFileName(blockFile))?.local;
   }
@@ -428,7 +428,7 @@ async function openIn(
 type BlockName = Pick<BlockRead, "blockFile" | "blockIndex">;
 
 function blockName({ blockFile, blockIndex }: BlockName): string {
-  return `${blockFileName(blockFile)}.${String(blockIndex)}`;
+  return `${blockFileName(blockFile)}.${blockIndex}`;
 }
 
 function isBusy({ isOpening, growing, holds }: Entry): boolean {

@@ -54,7 +54,7 @@ export class WritableTierFile {
     });
     try {
       const { ino } = inMemory ? fstatSync(file.fd) : await file.stat();
-      if (ino !== fileId) throw unavailable(path, "it is another file here");
+      if (ino !== fileId) throw unavailable(path, "the path refers to a different file");
       return new WritableTierFile({ path, fileId }, file, directory);
     } catch (error) {
       void file.close().catch(() => undefined);

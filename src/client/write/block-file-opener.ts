@@ -22,7 +22,6 @@ import {
   type ColocatedWorker,
   type ColocatedWorkers,
 } from "../short-circuit/colocated-workers.ts";
-import { type WholeContent, WholeBlockFile } from "./whole-block-file.ts";
 
 /** Timeout for a single-RPC write, which may include an fsync on a busy disk. */
 const wholeTimeoutMs = 30_000;
@@ -50,7 +49,7 @@ export interface BlockFileOpenerParts {
 
 export class BlockFileOpener {
   readonly #parts: BlockFileOpenerParts;
-  #machineRun: Promise<number> | undefined;
+  #bootId: Promise<number> | undefined;
   /** Workers that rejected a single-RPC write. */
   readonly #refusing = new WeakSet<ColocatedWorker>();
 
@@ -176,8 +175,9 @@ export class BlockFileOpener {
       // Disconnect, so the worker knows that the writer ended with a write possibly in flight.
       if (!isClosed) sharing.forget(shared.connection);
     };
-    const alone = { ...options, whole: undefined };
-    const next = others.length === 0 ? undefined : await this.#openOthers(others, blockFile, alone);
+    const streamed = { ...options, whole: undefined };
+    const next =
+      others.length === 0 ? undefined : await this.#openOthers(others, blockFile, streamed);
     return new LocalWriter({ worker, shared, blockFile, begun, next, onFailure, onEnd }, file);
   }
 
@@ -190,8 +190,8 @@ export class BlockFileOpener {
     const { connection } = shared;
     const { logger } = this.#parts;
     const limits = { deadlineMs: callTimeoutMs, signal };
-    this.#machineRun ??= currentBootId();
-    const request = { blockFile: { inode, writeId }, machineRun: await this.#machineRun };
+    this.#bootId ??= currentBootId();
+    const request = { blockFile: { inode, writeId }, machineRun: await this.#bootId };
     let begun: Begun | undefined;
     try {
       ({ begun } = await connection.call(workerApi.beginBlockFile, request, limits));
@@ -224,5 +224,43 @@ export class BlockFileOpener {
       );
       return undefined;
     }
+  }
+}
+
+/** The complete content of a block file. `sync` requests an fsync on disk tiers. */
+export interface WholeContent {
+  readonly content: Uint8Array;
+  readonly sync: boolean;
+}
+
+/**
+ * The writer for a small block file that was written and closed in one RPC instead of four.
+ *
+ * Invariant: it accepts no more data, and closing it needs no request.
+ */
+class WholeBlockFile implements BlockFileWriter {
+  readonly workers: readonly WorkerId[];
+  readonly length: number;
+
+  constructor(workers: readonly WorkerId[], { content }: WholeContent) {
+    this.workers = workers;
+    this.length = content.length;
+  }
+
+  write(): Promise<void> {
+    const text = "Cannot write more to a block file: it is already closed";
+    return Promise.reject(new WeirError("InvalidArgument", text));
+  }
+
+  async flush(): Promise<void> {
+    // The single RPC already flushed the data.
+  }
+
+  async close(): Promise<void> {
+    // The leader's orphan sweep removes the block file if no commit references it.
+  }
+
+  async abort(): Promise<void> {
+    // There is no stream to abort.
   }
 }

@@ -16,7 +16,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
-import type { WholeContent } from "./whole-block-file.ts";
+import type { WholeContent } from "./block-file-opener.ts";
 import type { WriteLease } from "./lease.ts";
 import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
@@ -182,7 +182,7 @@ export class BlockFileUpload {
             first.length <= wholeBytes;
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
           const { writer, base } = (this.#blockFile ??= await this.#open(endMs, attempt, whole));
-          if (writer.length < end - base) await writeAll(writer, chunks);
+          if (writer.length < end - base) await writeChunks(writer, chunks);
           this.#flowControl.taken(end - this.#sent);
           this.#sent = end;
         }
@@ -223,8 +223,8 @@ export class BlockFileUpload {
     if (this.#blockFile === undefined) return;
     const { writer, chain } = this.#blockFile;
     await writer.flush(flush);
-    const wanted = this.#writeReplicas();
-    if (writer.workers.length >= wanted) return;
+    const required = this.#writeReplicas();
+    if (writer.workers.length >= required) return;
     const targets = this.#targets;
     const { clock, operationTimeoutMs } = targets;
     const isStrict = this.#isStrict();
@@ -243,8 +243,8 @@ export class BlockFileUpload {
       if (!isStrict) return;
       await sleep(othersPauseMs);
     }
-    const reason = `${writer.workers.length} workers have it, expected ${wanted}${isStrict ? ", no fewer" : ""}`;
-    throw new WeirError("Unavailable", `Cannot write inode ${String(this.#inode)}: ${reason}`);
+    const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
+    throw new WeirError("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);
   }
 
   /** Converts log pieces to block file extents. */
@@ -404,7 +404,7 @@ export class BlockFileUpload {
     { attempt, endMs }: { attempt: number; endMs: number },
   ): Promise<void> {
     const { clock, logger } = this.#targets;
-    const failure = toWeirError(error, `Cannot write inode ${String(this.#inode)}`);
+    const failure = toWeirError(error, `Cannot write inode ${this.#inode}`);
     if (!isRetryable(failure) || clock.monotonicMs() >= endMs) throw failure;
     const old = this.#blockFile;
     this.#blockFile = undefined;
@@ -466,7 +466,7 @@ export class BlockFileUpload {
   }
 }
 
-async function writeAll(writer: BlockFileWriter, chunks: readonly Uint8Array[]): Promise<void> {
+async function writeChunks(writer: BlockFileWriter, chunks: readonly Uint8Array[]): Promise<void> {
   if (writer.writeAll !== undefined) await writer.writeAll(chunks);
   else for (const chunk of chunks) await writer.write(chunk);
 }
@@ -494,6 +494,6 @@ function isSilence(error: unknown): boolean {
 function deadlineExceeded(inode: InodeId): WeirError {
   return new WeirError(
     "DeadlineExceeded",
-    `Cannot write inode ${String(inode)}: no chain of workers took it in time`,
+    `Cannot write inode ${inode}: no chain of workers accepted the data in time`,
   );
 }

@@ -59,7 +59,7 @@ export class Draft {
   check(): void {
     const required = this.requiredSession;
     if (required === undefined || required === this.#session.current) return;
-    const operation = `Cannot finish overwriting inode ${String(this.#inode)}`;
+    const operation = `Cannot finish overwriting inode ${this.#inode}`;
     throw new WeirError(
       "SessionExpired",
       `${operation}: the session expired; write the file again`,
@@ -76,7 +76,7 @@ export class Draft {
     const { session, kind } = this.#open;
     this.update({ draft: undefined });
     const command = { kind: "endDraft", inode: this.#inode, outcome, version } as const;
-    const operation = `Cannot finish writing inode ${String(this.#inode)}`;
+    const operation = `Cannot finish writing inode ${this.#inode}`;
     const send = () => this.#session.execute(command, operation, { session });
     try {
       return await send();

@@ -14,12 +14,11 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
-import { laterOf } from "../../rpc/posix/relatime.ts";
+import { laterOf, timestampAt } from "../../rpc/posix/relatime.ts";
 import { BlockFileUpload } from "./block-file-upload.ts";
 import { Draft, type DraftOutcome } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
-import { overlaid } from "../files/pending-overlay.ts";
-import { PendingExtents } from "./pending-extents.ts";
+import { overlaid, PendingExtents } from "./pending-extents.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
@@ -55,7 +54,7 @@ export class InodeWriter {
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
   /** The caller's replica count; undefined to use the path policy or the configuration. */
-  readonly #wantedWriteReplicas: number | undefined;
+  readonly #requestedReplicas: number | undefined;
   readonly #log = new WriteLog();
   readonly #lease: WriteLease;
   readonly #upload: BlockFileUpload;
@@ -105,7 +104,7 @@ export class InodeWriter {
     this.#size = status.size;
     this.#policy = status;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
-    this.#wantedWriteReplicas = options.writeReplicas;
+    this.#requestedReplicas = options.writeReplicas;
     this.draft = new Draft(inode, targets.session);
     const lease = new WriteLease(inode, targets, {
       requiredSession: () => this.draft.requiredSession,
@@ -239,8 +238,7 @@ export class InodeWriter {
     this.#size = Math.max(this.#size, fileOffset + data.length);
     this.#mtime = undefined;
     this.#lease.used();
-    const wallMs = Math.floor(this.#targets.clock.wallMs());
-    const now = { sec: Math.floor(wallMs / 1000), nsec: (wallMs % 1000) * 1_000_000 };
+    const now = timestampAt(this.#targets.clock.wallMs());
     // Keep the time from moving backwards if the masters' clock is ahead of ours.
     this.#writtenAt = laterOf(this.#status.ctime, now);
     this.#isSeen = false;
@@ -303,7 +301,7 @@ export class InodeWriter {
       const draft = holder === undefined ? undefined : true;
       const changed = leasing
         ? await this.#leaseAndTruncate(size, draft)
-        : await this.#truncateAlone(size, draft);
+        : await this.#sendTruncate(size, draft);
       const kind = changed.status?.draft;
       const session = this.#targets.session.current;
       if (holder && kind && session) this.draft.begin(session, kind, holder);
@@ -320,14 +318,14 @@ export class InodeWriter {
     await this.#change(async () => {
       // The lease prevents concurrent appends.
       if (this.#lease.held === undefined) await this.#lease.take();
-      return this.#size < size ? this.#truncateAlone(size) : undefined;
+      return this.#size < size ? this.#sendTruncate(size) : undefined;
     });
   }
 
   /** Commits earlier writes and punches a hole at [from, to). */
   async punch(from: number, to: number): Promise<void> {
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
-    const operation = `Cannot punch a hole in inode ${String(this.#inode)}`;
+    const operation = `Cannot punch a hole in inode ${this.#inode}`;
     await this.#change(async () => {
       // Lease separately: an atomic batch would roll back a partly completed punch.
       if (this.#lease.held === undefined) await this.#lease.take();
@@ -396,27 +394,27 @@ export class InodeWriter {
   #commitOld(): void {
     const ageMs = this.#targets.clock.monotonicMs() - this.#pendingSinceMs;
     if (this.#pending.count === 0 || ageMs < uncommittedLimitMs) return;
-    void this.#exclusively(() => this.#commit({ release: false, sync: false }));
+    void this.#commitPending();
   }
 
   get #writeReplicas(): number {
     // Write-through files need replicas too, to protect early commits until write-back.
     return (
-      this.#wantedWriteReplicas ?? this.#policy.writeReplicas ?? this.#targets.defaultWriteReplicas
+      this.#requestedReplicas ?? this.#policy.writeReplicas ?? this.#targets.defaultWriteReplicas
     );
   }
 
   #mayBeUnsynced({ size, persistence, version }: FileStatus): boolean {
     return (
-      size > 0 && persistence !== "persisted" && !this.#targets.synced.has(this.#inode, version)
+      size > 0 && persistence !== "persisted" && this.#targets.synced.get(this.#inode) !== version
     );
   }
 
   /** Records whether `version`, just committed on top of `before`, is entirely on disk. */
   #noteSynced(version: number, before: number, options: { sync: boolean; nothing: boolean }): void {
     const { synced } = this.#targets;
-    const wasSynced = options.nothing && synced.has(this.#inode, before);
-    if (this.isSynced && (options.sync || wasSynced)) synced.note(this.#inode, version);
+    const wasSynced = options.nothing && synced.get(this.#inode) === before;
+    if (this.isSynced && (options.sync || wasSynced)) synced.set(this.#inode, version);
   }
 
   #throwFailure(): void {
@@ -437,7 +435,7 @@ export class InodeWriter {
       try {
         await task();
       } catch (error) {
-        this.#fail(toWeirError(error, `Cannot write inode ${String(this.#inode)}`));
+        this.#fail(toWeirError(error, `Cannot write inode ${this.#inode}`));
         // Restore the old content before the caller sees the error.
         if (isOutOfSpace(error)) await this.#abortingDraft;
       }
@@ -473,7 +471,7 @@ export class InodeWriter {
     if (isDerived && !this.#isEmptied) await this.#targets.recoverIfLost(this.#inode);
   }
 
-  #truncateAlone(size: number, draft?: true): Promise<Changed> {
+  #sendTruncate(size: number, draft?: true): Promise<Changed> {
     const command = { kind: "truncate", inode: this.#inode, size, draft } as const;
     const session = this.draft.requiredSession;
     return this.#targets.session.execute(command, this.#truncating(size), { session });
@@ -487,7 +485,7 @@ export class InodeWriter {
   }
 
   #truncating(size: number): string {
-    return `Cannot truncate inode ${String(this.#inode)} to ${String(size)} bytes`;
+    return `Cannot truncate inode ${this.#inode} to ${size} bytes`;
   }
 
   /** Sends full chunks in the background. */
@@ -503,8 +501,7 @@ export class InodeWriter {
 
   /** Starts a background commit to free space in the log. */
   #commitAhead(): void {
-    const commit = () => this.#commit({ release: false, sync: false });
-    this.#committingAhead ??= this.#exclusively(commit).finally(() => {
+    this.#committingAhead ??= this.#commitPending().finally(() => {
       this.#committingAhead = undefined;
     });
   }
@@ -529,7 +526,7 @@ export class InodeWriter {
       const { release } = options;
       // Once a file has been fsynced, sync the data of every later commit too. Otherwise a power
       // loss could leave committed metadata that points to lost data.
-      const staysDurable = this.#targets.synced.hasAny(this.#inode) && !isMemoryOnly(this.#status);
+      const staysDurable = this.#targets.synced.has(this.#inode) && !isMemoryOnly(this.#status);
       const sync = options.sync || staysDurable;
       const { status, ...at } = nothing
         ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
@@ -577,7 +574,7 @@ export class InodeWriter {
       // Keep the write time that `stat` has reported, or may report during a background commit.
       seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
-    const operation = `Cannot commit inode ${String(this.#inode)}`;
+    const operation = `Cannot commit inode ${this.#inode}`;
     let mayBePartial = false;
     const send = async () => {
       try {

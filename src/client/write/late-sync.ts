@@ -16,7 +16,7 @@ const pageLength = 1000;
 /** Limits failed rounds, since concurrent writes could otherwise keep the loop going forever. */
 const maxRounds = 5;
 /** Delay before retrying unreachable holders. */
-const awayPauseMs = 200;
+const retryPauseMs = 200;
 
 type DirtyBlockFiles = ReadonlyMap<WriteId, DirtyBlockFile>;
 
@@ -32,7 +32,7 @@ interface Round {
   /** Block files that one of their holders has on disk now. */
   readonly synced: Set<WriteId>;
   /** Holders that did not answer. */
-  readonly away: Set<WorkerId>;
+  readonly unreachable: Set<WorkerId>;
 }
 
 /**
@@ -48,20 +48,20 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     if (blockFiles.size === 0) return status.version;
     if (round === maxRounds || isHopeless(blockFiles, failed)) {
       const reason = "no holder could put all of it on disk";
-      throw new WeirError("Unavailable", `Cannot sync inode ${String(inode)}: ${reason}`);
+      throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }
-    const { synced, away } = await syncAll(inode, blockFiles, {
+    const { synced, unreachable } = await syncAll(inode, blockFiles, {
       ...parts,
       toDisk: !isMemoryOnly(status),
     });
     const left = [...blockFiles].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
     const mayComeBack = ({ holders }: DirtyBlockFile) =>
-      parts.clock.monotonicMs() < endMs && [...holders].some((each) => away.has(each));
+      parts.clock.monotonicMs() < endMs && [...holders].some((each) => unreachable.has(each));
     failed = new Map(left.filter(([, blockFile]) => !mayComeBack(blockFile)));
     if (failed.size > 0) round++;
     if (failed.size === left.length) continue;
-    await sleep(awayPauseMs);
+    await sleep(retryPauseMs);
     // A restarted worker may have a new address.
     await parts.workers.refresh().catch(() => undefined);
   }
@@ -73,10 +73,10 @@ export async function moveToDisk(
   blockFile: DirtyBlockFile,
   parts: Pick<SyncParts, "workers" | "operationTimeoutMs">,
 ): Promise<WorkerId[]> {
-  const kept = new Map([[writeId, blockFile]]);
+  const dirty = new Map([[writeId, blockFile]]);
   const moved = [...blockFile.holders].map(async (worker) => {
-    const round: Round = { synced: new Set(), away: new Set() };
-    await syncAt(worker, { inode, writeIds: [writeId], kept, toDisk: true, ...parts }, round);
+    const round: Round = { synced: new Set(), unreachable: new Set() };
+    await syncAt(worker, { inode, writeIds: [writeId], dirty, toDisk: true, ...parts }, round);
     return round.synced.has(writeId) ? [worker] : [];
   });
   return (await Promise.all(moved)).flat();
@@ -98,20 +98,20 @@ async function syncAll(
   blockFiles: DirtyBlockFiles,
   parts: SyncParts & { readonly toDisk: boolean },
 ): Promise<Round> {
-  const wanted = new Map<WorkerId, WriteId[]>();
+  const byHolder = new Map<WorkerId, WriteId[]>();
   for (const [writeId, { holders }] of blockFiles) {
     for (const holder of holders) {
-      const asked = wanted.get(holder);
-      if (asked === undefined) wanted.set(holder, [writeId]);
+      const asked = byHolder.get(holder);
+      if (asked === undefined) byHolder.set(holder, [writeId]);
       else asked.push(writeId);
     }
   }
   // Refresh a stale worker list, which may be missing some holders.
   await parts.workers.live();
-  const round: Round = { synced: new Set(), away: new Set() };
+  const round: Round = { synced: new Set(), unreachable: new Set() };
   await Promise.all(
-    [...wanted].map(([worker, writeIds]) =>
-      syncAt(worker, { inode, writeIds, kept: blockFiles, ...parts }, round),
+    [...byHolder].map(([worker, writeIds]) =>
+      syncAt(worker, { inode, writeIds, dirty: blockFiles, ...parts }, round),
     ),
   );
   return round;
@@ -123,24 +123,24 @@ async function syncAt(
   options: {
     readonly inode: InodeId;
     readonly writeIds: readonly WriteId[];
-    readonly kept: DirtyBlockFiles;
+    readonly dirty: DirtyBlockFiles;
     readonly toDisk: boolean;
     readonly workers: Workers;
     readonly operationTimeoutMs: number;
   },
-  { synced, away }: Round,
+  { synced, unreachable }: Round,
 ): Promise<void> {
-  const { inode, writeIds, kept, workers, operationTimeoutMs: deadlineMs } = options;
+  const { inode, writeIds, dirty, workers, operationTimeoutMs: deadlineMs } = options;
   const info = workers.get(worker);
   if (info === undefined) {
-    away.add(worker);
+    unreachable.add(worker);
     return;
   }
   try {
     for (let from = 0; from < writeIds.length; from += pageLength) {
       const page = writeIds.slice(from, from + pageLength);
       const blockFiles = page.map((writeId) => ({ inode, writeId }));
-      const ends = page.map((writeId) => kept.get(writeId)!.end);
+      const ends = page.map((writeId) => dirty.get(writeId)!.end);
       const connection = workers.connection(info);
       const response = await connection.call(
         workerApi.syncBlockFiles,
@@ -151,6 +151,6 @@ async function syncAt(
       for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
     }
   } catch (error) {
-    if (hasCode(error, "Unavailable")) away.add(worker);
+    if (hasCode(error, "Unavailable")) unreachable.add(worker);
   }
 }

@@ -29,39 +29,29 @@ export type Changed = ResponseFreshness & { readonly status?: FileStatus | undef
 
 type Done = Extract<CommandResult, { ok: true }>;
 
+interface LeaseOptions {
+  /** A lease acquired when the file was created. */
+  readonly held: Lease | undefined;
+  readonly onTaken: (status: FileStatus) => void;
+  /** The only session under which the lease may be taken; undefined: any. */
+  readonly requiredSession: () => SessionId | undefined;
+  /** Each periodic check calls `onIdle` if the lease must be released, otherwise `onWatch`. */
+  readonly onIdle: () => void;
+  readonly onWatch: () => void;
+}
+
 export class WriteLease {
+  readonly #options: LeaseOptions;
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
-  readonly #onTaken: (status: FileStatus) => void;
-  readonly #onIdle: () => void;
-  readonly #onWatch: () => void;
-  readonly #requiredSession: () => SessionId | undefined;
   #held: Lease | undefined;
   #lastUseMs = 0;
   #stopWatching: (() => void) | undefined;
 
-  /**
-   * `held` is a lease acquired when the file was created. `onTaken` receives the status on each
-   * acquisition. Each periodic check calls `onIdle` if the lease must be released, else `onWatch`.
-   */
-  constructor(
-    inode: InodeId,
-    targets: WriteTargets,
-    options: {
-      readonly held: Lease | undefined;
-      readonly onTaken: (status: FileStatus) => void;
-      /** The only session under which the lease may be taken; undefined: any. */
-      readonly requiredSession: () => SessionId | undefined;
-      readonly onIdle: () => void;
-      readonly onWatch: () => void;
-    },
-  ) {
+  constructor(inode: InodeId, targets: WriteTargets, options: LeaseOptions) {
+    this.#options = options;
     this.#inode = inode;
     this.#targets = targets;
-    this.#onTaken = options.onTaken;
-    this.#onIdle = options.onIdle;
-    this.#onWatch = options.onWatch;
-    this.#requiredSession = options.requiredSession;
     this.#held = options.held;
     if (options.held !== undefined) this.#watch();
   }
@@ -74,8 +64,8 @@ export class WriteLease {
   async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
     await retryWhileBusy(this.#targets, async () => {
-      const id = this.#requiredSession() ?? (await session.ensure());
-      const operation = `Cannot write inode ${String(this.#inode)}`;
+      const id = this.#options.requiredSession() ?? (await session.ensure());
+      const operation = `Cannot write inode ${this.#inode}`;
       const options = { session: id };
       let taken: Done = await session.execute(
         { kind: "lease", inode: this.#inode, append },
@@ -92,7 +82,7 @@ export class WriteLease {
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       // No await between these: an append that sees the lease must also see the current size.
       this.#held = { session: id, writeId };
-      this.#onTaken(fresh);
+      this.#options.onTaken(fresh);
     });
     this.#watch();
   }
@@ -103,7 +93,7 @@ export class WriteLease {
     operation: string,
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
     const { session, spent, clock } = this.#targets;
-    const id = this.#requiredSession() ?? (await session.ensure());
+    const id = this.#options.requiredSession() ?? (await session.ensure());
     const { results, index, requestedAtMs } = await session.mutate(
       [{ kind: "lease", inode: this.#inode }, command],
       { atomic: true, session: id },
@@ -122,7 +112,7 @@ export class WriteLease {
   /** Switches to a new write id while keeping the lease. */
   async renew(): Promise<void> {
     const { session } = this.#held!;
-    const operation = `Cannot continue writing inode ${String(this.#inode)}`;
+    const operation = `Cannot continue writing inode ${this.#inode}`;
     const { writeId } = await this.#exchange(this.#held!, operation);
     if (writeId === undefined) throw new WeirError("ProtocolError", `${operation}: no write id`);
     this.#held = { session, writeId };
@@ -181,11 +171,11 @@ export class WriteLease {
     this.#stopWatching = clock.after(watchMs, () => {
       const isBusy = clock.monotonicMs() - this.#lastUseMs < idleMs;
       if (!isBusy || !this.#targets.receivesRecalls()) {
-        this.#onIdle();
+        this.#options.onIdle();
         return;
       }
       this.#watch();
-      this.#onWatch();
+      this.#options.onWatch();
     });
   }
 }

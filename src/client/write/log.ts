@@ -73,17 +73,17 @@ export class WriteLog {
         };
         this.#chunks.push(chunk);
       }
-      const wanted = Math.min(chunkBytes, chunk.length + data.length - taken);
-      if (wanted > chunk.bytes.length) {
+      const newLength = Math.min(chunkBytes, chunk.length + data.length - taken);
+      if (newLength > chunk.bytes.length) {
         const larger = new Uint8Array(
-          Math.min(chunkBytes, Math.max(wanted, chunk.bytes.length * 4)),
+          Math.min(chunkBytes, Math.max(newLength, chunk.bytes.length * 4)),
         );
         larger.set(chunk.bytes.subarray(0, chunk.length));
         chunk.bytes = larger;
       }
-      const length = wanted - chunk.length;
+      const length = newLength - chunk.length;
       chunk.bytes.set(data.subarray(taken, taken + length), chunk.length);
-      chunk.length = wanted;
+      chunk.length = newLength;
       this.#end += length;
       taken += length;
     }

@@ -1,6 +1,7 @@
 /** Placement policies, which order the workers for new writes. Pure. */
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { WeirError } from "../../lib/errors.ts";
 
 /**
  * `local`: co-located workers first, then by free space. `space`: most free space first. `hash`: by
@@ -45,7 +46,7 @@ export function inOrder(
 }
 
 /** Rotates a list left by `by` positions. */
-export function rotateLeft<T>(all: readonly T[], by: number): readonly T[] {
+function rotateLeft<T>(all: readonly T[], by: number): readonly T[] {
   const first = by % Math.max(all.length, 1);
   return [...all.slice(first), ...all.slice(0, first)];
 }
@@ -65,4 +66,35 @@ function rendezvousScore(inode: InodeId, { id, tiers }: WorkerInfo): number {
   mixed = Math.imul(mixed ^ (mixed >>> 13), 0xc2b2ae35);
   const drawn = (((mixed ^ (mixed >>> 16)) >>> 0) + 0.5) / 2 ** 32;
   return -Math.log(drawn) / Math.max(quotaOf(tiers), 1);
+}
+
+export interface ChainRequest extends PlacementRequest {
+  readonly writeReplicas: number;
+  /** Number of earlier failed attempts for this block file. */
+  readonly attempt: number;
+}
+
+/**
+ * Picks up to `writeReplicas` workers in placement order, on distinct hosts if possible. Skips
+ * recently failed workers unless all have failed. From the third attempt on, rotates the first
+ * worker, because only that one can fail a chain.
+ * @throws WeirError `Unavailable` if no worker is live
+ */
+export function chooseChain(candidates: readonly Candidate[], request: ChainRequest): WorkerId[] {
+  if (candidates.length === 0) {
+    throw new WeirError(
+      "Unavailable",
+      "Cannot write: no worker is live; start one with `weir worker`, or see `weir workers ls` for those that are lost or drained",
+    );
+  }
+  const trusted = candidates.filter((candidate) => !candidate.distrusted);
+  const ranked = inOrder(trusted.length > 0 ? trusted : candidates, request);
+  const left = [...rotateLeft(ranked, Math.max(0, request.attempt - 1))];
+  const chain: Candidate[] = [];
+  while (chain.length < request.writeReplicas && left.length > 0) {
+    const hosts = chain.map(({ worker }) => worker.host);
+    const elsewhere = left.findIndex(({ worker }) => !hosts.includes(worker.host));
+    chain.push(...left.splice(Math.max(0, elsewhere), 1));
+  }
+  return chain.map(({ worker }) => worker.id);
 }

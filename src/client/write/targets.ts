@@ -5,12 +5,12 @@ import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus, SpaceOutlook } from "../../rpc/protocol/namespace.ts";
-import type { ChainRequest } from "./chain.ts";
+import type { ChainRequest } from "./placement.ts";
 import type { BlockFileOpener } from "./block-file-opener.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { Session } from "../session.ts";
-import type { SyncedVersions } from "./synced-versions.ts";
 import type { WriteBudget } from "./budget.ts";
+import type { Lru } from "../../lib/collections/lru.ts";
 
 export interface WriteTargets {
   readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
@@ -19,12 +19,13 @@ export interface WriteTargets {
   readonly logger: Logger;
   readonly operationTimeoutMs: number;
   readonly budget: WriteBudget;
-  readonly synced: SyncedVersions;
+  /** The last fully synced version of recent files, used to skip repeated fsyncs. */
+  readonly synced: Lru<InodeId, number>;
   readonly defaultWriteReplicas: number;
   /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;
   /** Workers for a new block file. */
-  chain(wanted: Pick<ChainRequest, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
+  chain(request: Pick<ChainRequest, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
   /** Probes the workers of a failed chain and marks the unresponsive ones. */
   examine(chain: readonly WorkerId[]): Promise<void>;
   /** Temporarily deprioritizes workers that dropped out of a chain. */

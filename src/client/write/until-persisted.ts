@@ -1,7 +1,7 @@
 /** Waits for write-back of a file to the UFS. */
 import { backoffMs } from "../../lib/backoff.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -36,15 +36,15 @@ export async function untilPersisted(
   const { clock, attemptTimeoutMs } = options;
   const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
-  let wanted = options.version;
+  let target = options.version;
   for (let retries = 0; ; retries++) {
     const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
-    const now = await options.progress(inode).catch(ifGone);
+    const now = await options.progress(inode).catch(undefinedOn("NotFound"));
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;
-    wanted ??= status.version;
-    if (status.persistence === "persisted" || storedVersion >= wanted) return;
-    const operation = `Cannot persist inode ${String(inode)}`;
+    target ??= status.version;
+    if (status.persistence === "persisted" || storedVersion >= target) return;
+    const operation = `Cannot persist inode ${inode}`;
     const detail = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;
     if (status.draft === "overwrite") {
@@ -57,8 +57,8 @@ export async function untilPersisted(
       await sleepOn(clock, pauseMs, never);
       continue;
     }
-    // "none" means rejected only for the wanted version; a later one may not be queued yet.
-    if (status.persistence === "none" && status.version === wanted) {
+    // "none" means rejected only for the target version; a later one may not be queued yet.
+    if (status.persistence === "none" && status.version === target) {
       const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
       throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });
     }
@@ -68,14 +68,9 @@ export async function untilPersisted(
       status.persistence === "none" ||
       quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
     if (isStuck && waitedMs + pauseMs >= attemptTimeoutMs) {
-      const reason = `it is still queued after ${String(Math.round(waitedMs / 1000))} s${detail}`;
+      const reason = `it is still queued after ${Math.round(waitedMs / 1000)} s${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     await sleepOn(clock, pauseMs, never);
   }
-}
-
-/** A deleted file needs no write-back. */
-function ifGone(error: unknown): undefined {
-  if (!hasCode(error, "NotFound")) throw error;
 }

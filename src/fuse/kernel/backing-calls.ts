@@ -33,7 +33,7 @@ export function backingCallsOf(library: CLibrary): BackingCalls {
       map.writeInt32LE(descriptor, backingMap.descriptor);
       const id = ioctl(device, backingOpen, "void *", map);
       if (id > 0) return id;
-      const reason = `errno ${String(library.errno())}`;
+      const reason = `errno ${library.errno()}`;
       throw new WeirError("NotSupported", `Cannot register a passthrough file: ${reason}`);
     },
     close: (device, id) => {

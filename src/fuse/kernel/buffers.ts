@@ -38,6 +38,6 @@ export class Buffers {
 
 function sizeClassOf(size: number): number {
   const sizeClass = sizes.findIndex((each) => size <= each);
-  if (sizeClass < 0) throw new RangeError(`Cannot take a buffer of ${String(size)} bytes`);
+  if (sizeClass < 0) throw new RangeError(`Cannot take a buffer of ${size} bytes`);
   return sizeClass;
 }

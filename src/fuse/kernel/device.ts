@@ -174,5 +174,5 @@ function openStream(descriptor: number): StreamHandle {
   const handle = new Pipe(types.SOCKET);
   const status = handle.open(descriptor);
   if (status === 0) return handle;
-  throw new WeirError("NotSupported", `Cannot poll "/dev/fuse": errno ${String(-status)}`);
+  throw new WeirError("NotSupported", `Cannot poll "/dev/fuse": errno ${-status}`);
 }

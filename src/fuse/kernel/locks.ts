@@ -134,7 +134,7 @@ function lockRequestOf({ family, owner, start, end, type, process }: LockBody): 
   if (start >= endless - 1) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot lock from byte ${String(start)}: the offset is too large`,
+      `Cannot lock from byte ${start}: the offset is too large`,
     );
   }
   // The kernel's end is inclusive, and its maximum value means end of file.

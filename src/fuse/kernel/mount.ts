@@ -17,6 +17,7 @@ import { PageDropper } from "./page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
+import { type Config } from "../../lib/config/config.ts";
 
 const mountTimeoutMs = 10_000;
 /** Interval for saving the state of open handles, which background commits can change. */
@@ -48,19 +49,7 @@ export interface KernelConnection {
   disconnect(): void;
 }
 
-export interface KernelMountOptions extends Supervision {
-  readonly mountPoint: string;
-  readonly allowOther: boolean;
-  readonly readOnly: boolean;
-  readonly noExec: boolean;
-  readonly source: string;
-  /** Lifetime of attributes and names in the kernel, in milliseconds. */
-  readonly kernelCacheMs: number;
-  readonly rootSquash: boolean;
-  /** With `cluster`, locks apply across all mounts. */
-  readonly locks: "cluster" | "mount";
-  /** Selects the local files that use passthrough. `auto` means immutable files. */
-  readonly passthrough: "auto" | "always" | "off";
+export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -179,7 +168,7 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     "user_id=0",
     "group_id=0",
     "default_permissions",
-    `max_read=${String(device.maxReadBytes())}`,
+    `max_read=${device.maxReadBytes()}`,
     "subtype=weir",
     "nosuid",
     "nodev",

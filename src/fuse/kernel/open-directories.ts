@@ -72,7 +72,7 @@ export class OpenDirectories {
   streamOf(handle: number): DirectoryStream {
     const stream = this.#byHandle.get(handle)?.stream;
     if (stream !== undefined) return stream;
-    const text = `Cannot read a directory: handle ${String(handle)} is not open`;
+    const text = `Cannot read a directory: handle ${handle} is not open`;
     throw new WeirError("InvalidArgument", text);
   }
 

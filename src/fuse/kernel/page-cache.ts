@@ -25,11 +25,11 @@ interface OpenFile {
   readonly version: () => number | undefined;
   /**
    * How the handle writes: through the page cache, directly because another handle reads a
-   * different version (`beside`), or directly because an empty file is being filled (`past`).
+   * different version (`divergent`), or directly because an empty file is being filled (`filling`).
    */
-  readonly writes: "cached" | "beside" | "past" | undefined;
+  readonly writes: "cached" | "divergent" | "filling" | undefined;
   /** The handle is filling an empty file with direct I/O, and nobody has opened the file since. */
-  isAlone: boolean;
+  isSoleWriter: boolean;
 }
 
 /** The access mode of a handle. */
@@ -77,34 +77,35 @@ export class PageCache {
     const { inode, version, size } = status;
     const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
     const isPageless = this.#pageless.delete(inode);
-    const fillsAlone = writes && reads === undefined && size === 0 && others.length === 0;
-    const isPast =
-      (fillsAlone && this.allowsDirectWrites) || others.some((each) => each.writes === "past");
-    const isBeside = others.some((each) => (each.version() ?? version) !== version);
-    const way = isPast ? "past" : isBeside ? "beside" : "cached";
-    for (const each of others) each.isAlone = false;
+    const fillsEmptyFile = writes && reads === undefined && size === 0 && others.length === 0;
+    const isFilling =
+      (fillsEmptyFile && this.allowsDirectWrites) ||
+      others.some((each) => each.writes === "filling");
+    const isDivergent = others.some((each) => (each.version() ?? version) !== version);
+    const mode = isFilling ? "filling" : isDivergent ? "divergent" : "cached";
+    for (const each of others) each.isSoleWriter = false;
     this.#enter(handle, {
-      ...{ inode, version: () => reads?.(), writes: writes ? way : undefined },
-      isAlone: isPast && fillsAlone,
+      ...{ inode, version: () => reads?.(), writes: writes ? mode : undefined },
+      isSoleWriter: isFilling && fillsEmptyFile,
     });
-    if (isPast) {
+    if (isFilling) {
       this.forget(inode);
       return openFlag.directIo;
     }
     // The kernel drops pages even for a direct open. That helps sendfile(2), which always uses the
     // page cache, but must not happen during a cached write (read-order.ts).
     const isWritten = others.some((each) => each.writes === "cached");
-    if (isBeside) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
-    const isKept = isPageless || this.has(status);
+    if (isDivergent) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
+    const keepsPages = isPageless || this.has(status);
     this.#cached.set(inode, version);
-    return isKept ? openFlag.keepCache : 0;
+    return keepsPages ? openFlag.keepCache : 0;
   }
 
   /** Registers a handle inherited from the previous serving process. */
   restore(handle: number, inode: InodeId, use: Use & { readonly isDirect: boolean }): void {
-    const way = use.isDirect ? "past" : "cached";
-    const writes = use.writes === true ? way : undefined;
-    this.#enter(handle, { inode, version: () => use.reads?.(), writes, isAlone: false });
+    const mode = use.isDirect ? "filling" : "cached";
+    const writes = use.writes === true ? mode : undefined;
+    this.#enter(handle, { inode, version: () => use.reads?.(), writes, isSoleWriter: false });
   }
 
   /** Switches open handles to this version, dropping the pages unless they are still valid. */
@@ -131,10 +132,10 @@ export class PageCache {
     const open = this.#open.get(file.inode)!;
     open.delete(handle);
     if (open.size === 0) this.#open.delete(file.inode);
-    const wrotePast = file.writes === "past" || file.writes === "beside";
-    if (wrotePast) this.forget(file.inode);
-    if (file.isAlone) this.#pageless.set(file.inode, true);
-    return wrotePast && open.size > 0;
+    const wroteDirectly = file.writes === "filling" || file.writes === "divergent";
+    if (wroteDirectly) this.forget(file.inode);
+    if (file.isSoleWriter) this.#pageless.set(file.inode, true);
+    return wroteDirectly && open.size > 0;
   }
 
   #enter(handle: number, file: OpenFile): void {

@@ -41,13 +41,13 @@ export class PageDropper {
     const shell = (this.#shell ??= this.#start());
     // The original mount point may be gone while a bind mount remains.
     const mounted = mountTable().find(({ device }) => device === this.#device);
-    const path = join(mounted?.mountPoint ?? "/", `${prefix}${String(inode)}`);
+    const path = join(mounted?.mountPoint ?? "/", `${prefix}${inode}`);
     const isDone = await new Promise<boolean>((resolve) => {
       this.#waiting.push(resolve);
       shell.stdin!.write(`${path}\n`);
     });
     if (isDone) return;
-    const text = `Cannot refresh inode ${String(inode)}: page cache invalidation failed`;
+    const text = `Cannot refresh inode ${inode}: page cache invalidation failed`;
     throw new WeirError("Unavailable", text);
   }
 

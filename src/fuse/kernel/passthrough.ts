@@ -138,8 +138,8 @@ export class Passthrough {
       throw stale(node.inode);
     }
     if (local === undefined) return "cached";
-    const isFit = isReader && !isCached && local.version === version;
-    const id = isFit ? this.#register(local) : undefined;
+    const isUsable = isReader && !isCached && local.version === version;
+    const id = isUsable ? this.#register(local) : undefined;
     if (id === undefined) {
       local.release();
       return "cached";
@@ -167,7 +167,7 @@ export class Passthrough {
     this.#locked.set(inode, true);
     const backing = this.#byHandle.get(handle);
     if (backing === undefined || backing.local.version === version) return;
-    const text = `Cannot read inode ${String(inode)} under a lock: it was written to since it was opened, open it again`;
+    const text = `Cannot read inode ${inode} under a lock: it was modified after it was opened; open it again`;
     throw new WeirError("Stale", text);
   }
 
@@ -228,10 +228,10 @@ export class Passthrough {
 
 /** Returns the error that makes the kernel repeat the lookup. */
 function stale(inode: InodeId): WeirError {
-  const text = `Cannot open inode ${String(inode)}: its FUSE node id has changed`;
+  const text = `Cannot open inode ${inode}: its FUSE node id has changed`;
   return new WeirError("Stale", text);
 }
 
 function keyOf({ inode, generation }: Node): string {
-  return `${String(inode)}/${String(generation)}`;
+  return `${inode}/${generation}`;
 }

@@ -26,6 +26,7 @@ import {
 import type { Served, Service } from "./service.ts";
 import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
 import { PendingRequests } from "./in-flight.ts";
+import { toText } from "../../client/path-names.ts";
 
 /** ENOSYS. The kernel falls back and does not send the opcode again. */
 const notServed = -38;
@@ -123,7 +124,7 @@ export class KernelServer implements DeviceListener {
         const slow = [...this.#inFlight.values()].find(matches);
         if (slow === undefined) return;
         if (clock.monotonicMs() > endMs) {
-          const text = `Cannot hand over: a ${slow.kind} call does not finish; try again later`;
+          const text = `Cannot hand over: a ${slow.kind} call is still running; try again later`;
           throw new WeirError("Busy", text);
         }
         await sleep(5);
@@ -279,7 +280,7 @@ function sizeOf(body: Served, { reply }: KernelResponse): number {
 }
 
 function accessDetailsOf({ uid, pid, node }: Header, body: Served): AccessDetails {
-  const name = "name" in body ? Buffer.from(body.name, "latin1").toString() : undefined;
+  const name = "name" in body ? toText(body.name) : undefined;
   const offset = "offset" in body ? body.offset : undefined;
   return { uid, pid, inode: node, name, offset };
 }

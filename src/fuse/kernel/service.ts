@@ -6,7 +6,7 @@
  */
 import type { AttributeChanges, BytesTaker } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
+import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
@@ -49,6 +49,7 @@ import type {
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { OpenRetries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
+import { timestampAt } from "../../rpc/posix/relatime.ts";
 
 /** Flags of open(2). */
 const accessMode = 0o3;
@@ -126,15 +127,9 @@ export class Service {
     this.#callers = new Callers(operations, clock);
     this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
     this.#dropper = dropper;
+    const onNewNode = (inode: InodeId) => this.#pages.forget(inode);
     const passthrough =
-      passing &&
-      new Passthrough(
-        {
-          ...{ ...passing, clock, nameMs: lifetimes.nameMs },
-          onNewNode: (inode) => this.#pages.forget(inode),
-        },
-        state,
-      );
+      passing && new Passthrough({ ...passing, clock, nameMs: lifetimes.nameMs, onNewNode }, state);
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
     this.#lifetimes = { ...lifetimes, generationOf };
@@ -325,9 +320,7 @@ export class Service {
     const count = await this.#order.read({ file: node, from: offset, to: offset + size }, read);
     return {
       reply: buffer.subarray(0, outHeader.bytes + count),
-      onDone: () => {
-        this.#buffers.give(buffer);
-      },
+      onDone: () => this.#buffers.give(buffer),
     };
   }
 
@@ -338,10 +331,10 @@ export class Service {
     // After a write through the page cache, the kernel sends FSYNC itself.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
     const reply = sizeReply(data.length);
-    const isWhereKernelHasIt = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
+    const isAtKernelOffset = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
     // If another client appended first, the kernel has cached this data at the wrong offset. The
     // page is locked until the reply, so it is dropped afterwards.
-    return isWhereKernelHasIt ? { reply } : { reply, onDone: () => this.#dropPages(node) };
+    return isAtKernelOffset ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
   /**
@@ -379,8 +372,8 @@ export class Service {
     }
     try {
       const status = await this.#asCaller(header).lookup({ parent: node, name });
-      const isForSecondTry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
-      if (isForSecondTry) this.#passthrough?.retireBackedNode(status.inode);
+      const isRetry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
+      if (isRetry) this.#passthrough?.retireBackedNode(status.inode);
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
@@ -415,12 +408,7 @@ export class Service {
       this.#abandon(handle);
       throw error;
     }
-    return {
-      reply,
-      onLost: () => {
-        this.#abandon(handle);
-      },
-    };
+    return { reply, onLost: () => this.#abandon(handle) };
   }
 
   /** Chooses passthrough, page cache or direct I/O for a new handle, and builds the reply. */
@@ -428,11 +416,13 @@ export class Service {
     if (isControlFile(node)) return openReply(handle, openFlag.directIo | openFlag.noFlush);
     const isReader = (flags & (accessMode | truncates)) === 0;
     const passthrough = this.#passthrough;
-    const isWanted = isReader && !this.#pages.isOpen(node);
-    const isFit = isWanted && passthrough?.suits(this.#own.opened(handle)) === true;
+    const isFirstReader = isReader && !this.#pages.isOpen(node);
+    const isCandidate = isFirstReader && passthrough?.suits(this.#own.opened(handle)) === true;
     // On failure, open the file without passthrough.
-    const local = isFit ? await this.#own.localFile(handle).catch(() => undefined) : undefined;
-    if (isWanted && !isFit && !this.#pages.has(this.#own.opened(handle))) {
+    const local = isCandidate
+      ? await this.#own.localFile(handle).catch(() => undefined)
+      : undefined;
+    if (isFirstReader && !isCandidate && !this.#pages.has(this.#own.opened(handle))) {
       await this.#own.prepareRead(handle);
     }
     const isCached = this.#pages.isOpen(node) || this.#openRetries.isAwaited(node, { by: pid });
@@ -471,7 +461,7 @@ export class Service {
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
     }
-    throw new WeirError("Stale", `Cannot open inode ${String(node)}: it was removed or replaced`);
+    throw new WeirError("Stale", `Cannot open inode ${node}: it was removed or replaced`);
   }
 
   async #create(header: Header, body: CreateBody): Promise<KernelResponse> {
@@ -484,9 +474,7 @@ export class Service {
     this.#save(header, handle, body.flags);
     return {
       reply: createReply(this.#own.opened(handle), this.#lifetimes, opened),
-      onLost: () => {
-        this.#abandon(handle);
-      },
+      onLost: () => this.#abandon(handle),
     };
   }
 
@@ -556,8 +544,7 @@ export class Service {
   #changesOf({ mode, uid, gid, atime, mtime }: SetattrBody): AttributeChanges {
     // Setting both times to now needs only write permission. Other values need ownership.
     if (atime === "now" && mtime === "now") return { mode, uid, gid, touch: true };
-    const wallMs = Math.floor(this.#clock.wallMs());
-    const now = { sec: Math.floor(wallMs / 1000), nsec: (wallMs % 1000) * 1_000_000 };
+    const now = timestampAt(this.#clock.wallMs());
     return {
       ...{ mode, uid, gid },
       atime: atime === "now" ? now : atime,
@@ -575,18 +562,10 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
-    const status = await this.#own.getStatus(header.node).catch((error: unknown) => {
-      // If the directory is already removed, READDIR reports that.
-      if (hasCode(error, "NotFound")) return undefined;
-      throw error;
-    });
+    // If the directory is already removed, READDIR reports that.
+    const status = await this.#own.getStatus(header.node).catch(undefinedOn("NotFound"));
     const handle = this.#directories.open(header.node, this.#asCaller(header), status);
-    return {
-      reply: openReply(handle, 0),
-      onLost: () => {
-        this.#directories.close(handle);
-      },
-    };
+    return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
   }
 
   async #readDirectory(

@@ -29,7 +29,7 @@ export type ToSupervisor =
   /** The code is loaded and the cluster answers. The process has not touched the mount yet. */
   | { readonly kind: "prepared"; readonly version: number }
   | { readonly kind: "serving"; readonly serving: Serving }
-  /** The mount is ending for good: no successor is wanted. */
+  /** The mount is stopping, so the supervisor must not start a successor. */
   | { readonly kind: "stopping" }
   | { readonly kind: "handedOver"; readonly requests: Backlog["requests"] }
   /** Starting or handing over failed. After a failed handover the process keeps serving. */

@@ -27,3 +27,9 @@ export function minus({ sec, nsec }: Timestamp, ms: number): Timestamp {
   const whole = sec - Math.floor(ms / 1000);
   return rest < 0 ? { sec: whole - 1, nsec: rest + 1_000_000_000 } : { sec: whole, nsec: rest };
 }
+
+/** Converts milliseconds since 1970, rounded down, to a timestamp. */
+export function timestampAt(wallMs: number): Timestamp {
+  const sec = Math.floor(wallMs / 1000);
+  return { sec, nsec: (Math.floor(wallMs) - sec * 1000) * 1_000_000 };
+}

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { writeAll } from "../../../src/client/files/file-streams.ts";
+import { writeAndClose } from "../../../src/client/files/file-streams.ts";
 import type { FileHandle } from "../../../src/client/file-system.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 
@@ -15,7 +15,7 @@ describe("writing a whole file", () => {
       write: () => Promise.reject(refused),
       abandon: async () => void done.push("abandon"),
     } as unknown as FileHandle;
-    const writing = writeAll(handle, Buffer.from("new"), { append: false });
+    const writing = writeAndClose(handle, Buffer.from("new"), { append: false });
     await assert.rejects(writing, { code: "NoSpace", outcome: "unknown" });
     assert.deepEqual(done, ["truncate", "abandon"]);
   });

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import type { InodeWriter } from "../../../src/client/write/inode-writer.ts";
 import { type FileHost, OpenFile, SharedFile } from "../../../src/client/files/open-file.ts";
-import { SyncedVersions } from "../../../src/client/write/synced-versions.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import { lru } from "../../../src/lib/collections/lru.ts";
 
 const draft = { holders: new Set() };
 
@@ -68,7 +68,7 @@ describe("an open file", () => {
     const synced: number[] = [];
     let status = { inode, size: 9, version: 3, persistence: "none" } as FileStatus;
     const host = {
-      ...{ reads: {}, writes: { synced: new SyncedVersions() } },
+      ...{ reads: {}, writes: { synced: lru<InodeId, number>(100) } },
       freshStatus: async () => status,
       syncDirtyData: async () => {
         synced.push(status.version);

@@ -55,6 +55,6 @@ describe("access time updates", () => {
     deepEqual(told, []);
     const refused = new Atimes(clock, () => Promise.reject(new Error("away")));
     refused.read(status(1, { modified: 1, read: 2 }));
-    await refused.tell();
+    await refused.flush();
   });
 });

@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { readLayout } from "../../../src/blocks/layout-reader.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
-import { ReplicaChoice } from "../../../src/client/read/replica-choice.ts";
-import { distanceTo } from "../../../src/client/read/distance.ts";
+import { ReplicaChoice, distanceTo } from "../../../src/client/read/replica-choice.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";

@@ -4,7 +4,6 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import fc from "fast-check";
 import { InodeWriter } from "../../../src/client/write/inode-writer.ts";
-import { SyncedVersions } from "../../../src/client/write/synced-versions.ts";
 import { WriteBudget } from "../../../src/client/write/budget.ts";
 import type { WriteTargets } from "../../../src/client/write/targets.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -26,6 +25,7 @@ import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { openStuckDisk } from "../stuck-disk.ts";
+import { lru } from "../../../src/lib/collections/lru.ts";
 
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;
@@ -62,7 +62,7 @@ class FakeFile {
   /** The requested length of each chain. */
   readonly chains: number[] = [];
   readonly spent = new Set<WriteId>();
-  readonly synced = new SyncedVersions();
+  readonly synced = lru<InodeId, number>(100);
   /** Makes the next commit get no response, and be applied late or never. */
   doubt: "late" | "never" | undefined;
   /** A logged commit that will be applied before the next command. */
@@ -418,7 +418,7 @@ describe("the writer of a file", () => {
     const hurried = new InodeWriter({ ...file.targets, operationTimeoutMs: 300 }, file.status);
     await hurried.write(0, Buffer.from("y"));
     const late = hurried.flush({ release: true, sync: true });
-    await assert.rejects(late, /1 workers have it, expected 2, no fewer/);
+    await assert.rejects(late, /only 1 of 2 required replicas were written/);
     assert.equal(file.content().toString(), "x");
   });
 

@@ -99,10 +99,10 @@ describe("The kernel page cache", () => {
       pages.open(handle, statusOfFile(inode, version));
     assert.equal(opened(1, 3), 0);
     assert.equal(opened(2, 3), keepCache);
-    own.made(inode, { from: 3, to: 4 });
-    own.made(inode, { from: 4, to: 5 });
+    own.record(inode, { from: 3, to: 4 });
+    own.record(inode, { from: 4, to: 5 });
     assert.equal(opened(3, 5), keepCache);
-    own.made(inode, { from: 6, to: 7 });
+    own.record(inode, { from: 6, to: 7 });
     assert.equal(opened(4, 7), 0, "another client made version 6");
     assert.equal(opened(5, 8), 0);
     assert.equal(opened(6, 8), keepCache);
@@ -112,9 +112,9 @@ describe("The kernel page cache", () => {
 
   it("does not treat a version as local if other clients wrote in between", () => {
     const own = new OwnVersions();
-    own.made(inode, { from: 3, to: 5 });
+    own.record(inode, { from: 3, to: 5 });
     assert.ok(!own.include(inode, 3, 5));
-    own.made(inode, { from: 5, to: 5 });
+    own.record(inode, { from: 5, to: 5 });
     assert.ok(!own.include(inode, 4, 5));
   });
 
@@ -130,7 +130,7 @@ describe("The kernel page cache", () => {
       });
     pages.open(1, statusOfFile(inode, 3));
     await locked(3);
-    own.made(inode, { from: 3, to: 4 });
+    own.record(inode, { from: 3, to: 4 });
     await locked(4);
     assert.equal(dropped, 0);
     await locked(5);

@@ -306,7 +306,7 @@ describe("Recorded jobs", function () {
       const { id, home } = await rerun(script, { "d/1.in": "uno\n", "d/a.new": "" });
       assert.equal(await contentOf(`${home}/o/all`), "d/a.new\nuno\n");
       await client.rename(`${home}/d/1.in`, `${home}/moved`);
-      await assert.rejects(client.lineages.invalidate(id), /has left a directory that it lists/);
+      await assert.rejects(client.lineages.invalidate(id), /its input ".*" was moved or deleted/);
     });
 
     const longer = { n: "1\n2\n3\n" };

@@ -1,9 +1,10 @@
 /** Negotiates the protocol version and features (FUSE_INIT). Pure. */
 import type { InitResponse } from "./replies.ts";
 import { initFlag, initFlag2, protocol } from "./structures.ts";
+import { type Body } from "./requests.ts";
 
 /** Features to enable if the kernel offers them. */
-const wanted =
+const features =
   initFlag.asyncRead |
   initFlag.atomicTruncate |
   initFlag.bigWrites |
@@ -41,29 +42,16 @@ const pageBytes = 4096;
  * enables cluster-wide locks, and `usesPassthrough` enables passthrough.
  */
 export function negotiate(
-  offered: {
-    readonly major: number;
-    readonly minor: number;
-    readonly maxReadahead: number;
-    readonly flags: number;
-    readonly flags2: number;
-  },
-  {
-    maxBytes,
-    areLocksShared,
-    usesPassthrough,
-  }: {
-    readonly maxBytes: number;
-    readonly areLocksShared: boolean;
-    readonly usesPassthrough: boolean;
-  },
+  offered: Omit<Extract<Body, { kind: "init" }>, "kind">,
+  options: Readonly<{ maxBytes: number; areLocksShared: boolean; usesPassthrough: boolean }>,
 ): InitResponse | undefined {
+  const { maxBytes, areLocksShared, usesPassthrough } = options;
   const { major, minor } = offered;
   if (major !== protocol.major || minor < protocol.minMinor) return undefined;
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
-    flags: offered.flags & (areLocksShared ? wanted | locks : wanted),
+    flags: offered.flags & (areLocksShared ? features | locks : features),
     flags2: offered.flags2 & (initFlag2.directMmap | (usesPassthrough ? initFlag2.passthrough : 0)),
     maxBackground,
     congestion,

@@ -5,9 +5,16 @@
 import { endless, type FileLock } from "../../../rpc/posix/locks.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { blocksOf, deviceNumber, modeOf, preferredBytes } from "../../attributes.ts";
+import {
+  blocksOf,
+  deviceNumber,
+  modeOf,
+  preferredBytes,
+  type BlockCapacity,
+} from "../../attributes.ts";
 import { writeNode } from "../nodes.ts";
 import { attributes, type LockType, lockTypes, outHeader, output } from "./structures.ts";
+import { timestampAt } from "../../../rpc/posix/relatime.ts";
 
 /** A reply whose header is not yet filled in. */
 export interface KernelResponse {
@@ -26,14 +33,6 @@ export interface Lifetimes {
   readonly attributesMs: number;
   /** Returns an inode's node generation. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
-}
-
-export interface Capacity {
-  readonly blockBytes: number;
-  readonly blocks: number;
-  readonly freeBlocks: number;
-  readonly inodes: number;
-  readonly freeInodes: number;
 }
 
 /** Maximum name length in bytes. */
@@ -141,13 +140,8 @@ export function lockReply(lock: FileLock | undefined): Buffer {
   return reply;
 }
 
-export function statfsReply({
-  blockBytes,
-  blocks,
-  freeBlocks,
-  inodes,
-  freeInodes,
-}: Capacity): Buffer {
+export function statfsReply(capacity: BlockCapacity): Buffer {
+  const { blockBytes, blocks, freeBlocks, inodes, freeInodes } = capacity;
   const reply = allocateReply(output.statfs.bytes);
   const at = (offset: number) => outHeader.bytes + offset;
   writeU64(reply, at(output.statfs.blocks), blocks);
@@ -276,10 +270,7 @@ function writeTime(reply: Buffer, secAt: number, nsecAt: number, { sec, nsec }: 
 }
 
 function writeLifetime(reply: Buffer, secAt: number, nsecAt: number, ms: number): void {
-  writeTime(reply, secAt, nsecAt, {
-    sec: Math.floor(ms / 1000),
-    nsec: (ms % 1000) * 1_000_000,
-  });
+  writeTime(reply, secAt, nsecAt, timestampAt(ms));
 }
 
 function writeU64(bytes: Buffer, offset: number, value: number): void {

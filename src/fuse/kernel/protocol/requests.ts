@@ -439,8 +439,8 @@ function lockOf(message: Buffer): LockBody {
   const at = inHeader.bytes;
   const { handle, owner, start, end, type, process, lockFlags } = input.lock;
   const operation = message.readUInt32LE(inHeader.opcode);
-  const wanted = lockTypes[message.readUInt32LE(at + type)];
-  if (wanted === undefined) throw malformed(message, "its lock type is unknown");
+  const lockType = lockTypes[message.readUInt32LE(at + type)];
+  if (lockType === undefined) throw malformed(message, "its lock type is unknown");
   return {
     kind: operation === opcode.getlk ? "getlk" : "setlk",
     handle: readU64(message, at + handle),
@@ -448,7 +448,7 @@ function lockOf(message: Buffer): LockBody {
     owner: ownerAt(message, at + owner),
     start: readU64(message, at + start),
     end: readU64(message, at + end),
-    type: wanted,
+    type: lockType,
     process: message.readUInt32LE(at + process),
     waits: operation === opcode.setlkw,
   };

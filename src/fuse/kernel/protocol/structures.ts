@@ -117,14 +117,8 @@ export const attributes = {
 /** Reply bodies. */
 export const output = {
   entry: {
-    ...{
-      node: 0,
-      entryValid: 16,
-      attrValid: 24,
-      entryValidNs: 32,
-      attrValidNs: 36,
-      attributes: 40,
-    },
+    ...{ node: 0, entryValid: 16, attrValid: 24, entryValidNs: 32, attrValidNs: 36 },
+    attributes: 40,
     bytes: 40 + attributes.bytes,
   },
   attr: { valid: 0, validNs: 8, attributes: 16, bytes: 16 + attributes.bytes },

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
-import { chooseChain, type ChainRequest } from "../../../src/client/write/chain.ts";
-import type { Candidate } from "../../../src/client/write/placement.ts";
+import {
+  chooseChain,
+  type ChainRequest,
+  type Candidate,
+} from "../../../src/client/write/placement.ts";
 import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 
 function candidate(id: number, freeBytes: number, rest: Partial<Candidate> = {}): Candidate {

@@ -235,7 +235,15 @@ export class InodeClient implements FileSystem {
     this.#files.missed();
   }
 
-  /** Commits pending writes and closes short-circuit files. */
+  /** Flushes every open handle without completing its overwrite, then throws the first error. */
+  async flushAll(): Promise<void> {
+    const handles = [...this.#shared.files.values()].flatMap((file) => [...file.handles]);
+    const flushes = handles.map((handle) => handle.flush(async () => false));
+    await Promise.allSettled(flushes);
+    await Promise.all(flushes);
+  }
+
+  /** Commits pending writes and closes short-circuit files. Write errors go only to the handles. */
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     await this.#files.close();

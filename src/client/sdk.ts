@@ -183,7 +183,7 @@ export class Weir {
 
   /** Returns the attributes of `path`. Like lstat(2), does not follow a final symbolic link. */
   stat(path: string): Promise<FileStatus> {
-    return this.#client.stat(fromText(path));
+    return this.#client.stat(fromText(path)).then(decodeStatus);
   }
 
   /** Returns whether `path` exists. A dangling symbolic link counts as existing. */
@@ -205,7 +205,7 @@ export class Weir {
     options: { namesOnly?: boolean } = {},
   ): AsyncGenerator<{ name: string; status: FileStatus }> {
     for await (const { name, status } of this.#client.list(fromText(path), options)) {
-      yield { name: toText(name), status };
+      yield { name: toText(name), status: decodeStatus(status) };
     }
   }
 
@@ -370,7 +370,7 @@ export class Weir {
 
   /** Returns all mounts, without their credentials. */
   mounts(): Promise<readonly MountInfo[]> {
-    return this.#client.mounts.all();
+    return this.#client.mounts.all().then(decodePaths);
   }
 
   /**
@@ -439,33 +439,33 @@ export class Weir {
    * @throws WeirError `NotFound`, `JobFailed`
    */
   runLineage(lineage: number): Promise<LineageInfo> {
-    return this.#client.lineages.run(lineage as LineageInfo["id"]);
+    return this.#client.lineages.run(lineage as LineageInfo["id"]).then(decodeLineage);
   }
 
   /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */
-  lineages({
+  async *lineages({
     labels,
   }: {
     readonly labels?: Readonly<Record<string, string>>;
   } = {}): AsyncGenerator<LineageInfo> {
-    return this.#client.lineages.all(labels);
+    for await (const lineage of this.#client.lineages.all(labels)) yield decodeLineage(lineage);
   }
 
   /** Returns the job with this lineage id and its attempts. @throws WeirError `NotFound` */
   lineage(lineage: number): Promise<LineageInfo> {
-    return this.#client.lineages.get(lineage as LineageInfo["id"]);
+    return this.#client.lineages.get(lineage as LineageInfo["id"]).then(decodeLineage);
   }
 
   /** Returns the jobs upstream and downstream of a file, each after its `parents`. */
   lineageGraph(path: string): Promise<readonly LineageNode[]> {
-    return this.#client.lineages.graph(fromText(path));
+    return this.#client.lineages.graph(fromText(path)).then(decodePaths);
   }
 
   /**
    * Returns the jobs that `recover` would run, each after its `parents`; none for an intact file.
    */
   recoveryPlan(path: string): Promise<readonly LineageNode[]> {
-    return this.#client.lineages.plan(fromText(path));
+    return this.#client.lineages.plan(fromText(path)).then(decodePaths);
   }
 
   /**
@@ -508,8 +508,25 @@ export class Weir {
     return this.#client.lineages.recover(fromText(path));
   }
 
-  /** Commits pending writes and ends the session. Close handles first to see their errors. */
+  /**
+   * Flushes handles that are still open and ends the session, even if a flush fails. An overwrite
+   * is rolled back unless its handle was closed or synced.
+   * @throws WeirError as `FileHandle.write`, if the writes of an open handle were lost
+   */
   close(): Promise<void> {
-    return this.#client.close();
+    return this.#client.inodes.flushAll().finally(() => this.#client.close());
   }
+}
+
+/** Converts the paths in a response from latin1 strings of bytes to text. */
+function decodePaths<T extends { readonly path: string }>(items: readonly T[]): T[] {
+  return items.map((item) => ({ ...item, path: toText(item.path) }));
+}
+
+function decodeLineage(lineage: LineageInfo): LineageInfo {
+  return { ...lineage, inputs: decodePaths(lineage.inputs), outputs: decodePaths(lineage.outputs) };
+}
+
+function decodeStatus(status: FileStatus): FileStatus {
+  return status.target === undefined ? status : { ...status, target: toText(status.target) };
 }

@@ -21,6 +21,8 @@ import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import type { Extent, FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../src/rpc/transport/server.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
+import { Weir } from "../../src/client/sdk.ts";
+import { type WeirClient } from "../../src/client/client.ts";
 
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;
@@ -179,7 +181,7 @@ describe("the inode client", () => {
     await master.stop();
   });
 
-  async function writeAnew(text: string): Promise<void> {
+  async function overwrite(text: string): Promise<void> {
     const handle = await client.open(inode, { read: false, write: true, truncate: true });
     await handle.write(0, Buffer.from(text));
     await handle.close();
@@ -200,8 +202,25 @@ describe("the inode client", () => {
     await handle.close();
   }
 
+  it("reads all that another client has appended in one call", async () => {
+    await overwrite("first");
+    const handle = await client.open(inode, { read: true, write: false });
+    const other = connect();
+    await append(other, "x".repeat(10_000)).finally(() => other.close());
+    assert.equal((await handle.read(5, 20_000)).length, 10_000);
+    await handle.close();
+  });
+
+  it("reports the lost writes of an open handle when the SDK closes", async () => {
+    const handle = await client.open(inode, { read: false, write: true });
+    await handle.write(0, Buffer.from("lost"));
+    master.lease = undefined;
+    const weir = new Weir({ inodes: client, close: () => client.close() } as WeirClient);
+    await assert.rejects(weir.close(), { code: "LeaseLost" });
+  });
+
   it("loses no write to a truncated file while readers open and close it [slow]", async () => {
-    await writeAnew("first");
+    await overwrite("first");
     let writing = true;
     const readers = [1, 2, 3].map(async () => {
       while (writing) {
@@ -212,7 +231,7 @@ describe("the inode client", () => {
     });
     try {
       for (let i = 0; i < 100; i++) {
-        await writeAnew(`content ${i}`);
+        await overwrite(`content ${i}`);
         assert.equal(await readAll(), `content ${i}`);
       }
     } finally {
@@ -224,10 +243,10 @@ describe("the inode client", () => {
   });
 
   it("lets several writers truncate a file concurrently [slow]", async () => {
-    await writeAnew("first");
+    await overwrite("first");
     for (let i = 0; i < 50; i++) {
       const texts = ["a", "b", "c"].map((name) => `${name}${String(i).padStart(4, "0")}`);
-      await Promise.all([...texts.map((text) => writeAnew(text)), readAll(), readAll()]);
+      await Promise.all([...texts.map((text) => overwrite(text)), readAll(), readAll()]);
       const content = await readAll();
       assert(texts.includes(content), `it is "${content}"`);
     }
@@ -237,15 +256,15 @@ describe("the inode client", () => {
 
   it("truncates a file by its name while it is being written", async () => {
     for (let i = 0; i < 50; i++) {
-      await Promise.all([writeAnew(`content ${i}`), client.truncate(inode, 0), readAll()]);
+      await Promise.all([overwrite(`content ${i}`), client.truncate(inode, 0), readAll()]);
     }
-    await writeAnew("last");
+    await overwrite("last");
     assert.equal(await readAll(), "last");
     assert.equal(client.openFiles, 0);
   });
 
   it("shows other clients' appends together with its own uncommitted writes", async () => {
-    await writeAnew("first ");
+    await overwrite("first ");
     const reader = await client.open(inode, { read: true, write: false });
     const log = await client.open(inode, { read: true, write: true, append: true });
     const other = connect();
@@ -256,7 +275,7 @@ describe("the inode client", () => {
   });
 
   it("reads past the old end once the file has grown, unless it was rewritten", async () => {
-    await writeAnew("first ");
+    await overwrite("first ");
     const cache = new MetadataCache(systemClock);
     const other = connect(cache);
     const reader = await other.open(inode, { read: true, write: false });
@@ -269,13 +288,13 @@ describe("the inode client", () => {
     assert.deepEqual(await look(), [6, "first "]);
     await append(client, "second");
     assert.deepEqual(await look(), [12, "first second"]);
-    await writeAnew("something else, and longer");
+    await overwrite("something else, and longer");
     assert.deepEqual(await look(), [26, "first second"]);
-    await writeAnew("cut");
+    await overwrite("cut");
     assert.deepEqual(await look(), [3, "first second"]);
     const byKernel = await other.open(inode, { read: true, write: false, followsCuts: true });
     assert.equal(Buffer.from(await byKernel.read(0, 4096)).toString(), "cut");
-    await writeAnew("on");
+    await overwrite("on");
     await look();
     assert.equal(Buffer.from(await byKernel.read(0, 4096)).toString(), "on");
     await byKernel.close();
@@ -283,7 +302,7 @@ describe("the inode client", () => {
   });
 
   it("fails with Lost immediately if the masters know that the data is unrecoverable", async () => {
-    await writeAnew("first");
+    await overwrite("first");
     const handle = await client.open(inode, { read: true, write: false });
     blocks.blockFiles.clear();
     master.layoutFailure = new WeirError("Lost", "Cannot rebuild: no lineage makes it");

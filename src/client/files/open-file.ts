@@ -207,10 +207,14 @@ export class OpenFile implements FileHandle {
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
-    // Limit the allocation: callers may request far more than the file holds.
-    const known = Math.max(this.status.size - offset, 0);
-    const target = Buffer.allocUnsafeSlow(Math.min(length, Math.max(known, 4096)));
-    return target.subarray(0, await this.readInto(target, offset));
+    for (;;) {
+      // Limit the allocation: callers may request far more than the file holds. If the spare bytes
+      // get filled, the file has grown. Start over then, so that all bytes are of one version.
+      const limit = Math.max(this.status.size - offset, 0) + 4096;
+      const target = Buffer.allocUnsafeSlow(Math.min(length, limit));
+      const count = await this.readInto(target, offset);
+      if (count < target.length || length <= limit) return target.subarray(0, count);
+    }
   }
 
   async readInto(target: Uint8Array, offset: number): Promise<number> {

@@ -69,6 +69,20 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
     assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in an unknown namespace/);
   });
 
+  it("returns non-ASCII paths from the SDK as text", async () => {
+    await sdk.mount("/größe", `file://${await mkdtemp(join(directory, "ufs-"))}`);
+    assert.ok((await sdk.mounts()).some(({ path }) => path === "/größe"));
+    await sdk.unmount("/größe");
+    await sdk.writeFile("/é", "input");
+    const job = { argv: ["cp", "{in}", "{out}"] };
+    const id = await sdk.recordLineage({ inputs: ["/é"], outputs: ["/ü"], job });
+    const { inputs, outputs } = await sdk.lineage(id);
+    const paths = [...inputs, ...outputs, ...(await sdk.lineageGraph("/ü"))].map(
+      ({ path }) => path,
+    );
+    assert.deepEqual(paths, ["/é", "/ü", "/ü"]);
+  });
+
   it("returns the values that were set through the SDK", async () => {
     await sdk.mkdir("/sdk");
     await sdk.setXattr("/sdk", "user.a", "text", "create");

@@ -12,7 +12,7 @@ import type {
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
-import { type PathPlace } from "./path-names.ts";
+import type { PathPlace } from "./path-names.ts";
 
 /** Owner, group and permission bits (0 to 0o7777) of a new inode. */
 export interface Ownership {

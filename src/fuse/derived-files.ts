@@ -21,7 +21,7 @@ import type {
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
-import { type PathPlace } from "../client/path-names.ts";
+import type { PathPlace } from "../client/path-names.ts";
 
 export abstract class DerivedFiles implements FileSystem {
   protected readonly below: FileSystem;

@@ -13,7 +13,7 @@
  */
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
-import { type PathPlace } from "../client/path-names.ts";
+import type { PathPlace } from "../client/path-names.ts";
 
 /** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;

@@ -22,8 +22,8 @@ import { nameOf, textOf } from "./names.ts";
 import { attributesOf } from "./attributes.ts";
 import type { PosixOperations } from "./operations.ts";
 import { ReadOrder } from "./read-order.ts";
-import { type PathPlace } from "../client/path-names.ts";
-import { type Config } from "../lib/config/config.ts";
+import type { PathPlace } from "../client/path-names.ts";
+import type { Config } from "../lib/config/config.ts";
 
 /** A fuse-native callback. The first argument is a negative errno or the result. */
 type Reply = (result: number, ...values: unknown[]) => void;

@@ -26,7 +26,7 @@ import { permission } from "../rpc/posix/access.ts";
 import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
-import { type PathPlace } from "../client/path-names.ts";
+import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/posix/relatime.ts";
 
 const permissionMask = 0o7777;

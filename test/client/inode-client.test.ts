@@ -22,7 +22,7 @@ import type { Extent, FileLayout, FileStatus } from "../../src/rpc/protocol/name
 import { RpcServer } from "../../src/rpc/transport/server.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { Weir } from "../../src/client/sdk.ts";
-import { type WeirClient } from "../../src/client/client.ts";
+import type { WeirClient } from "../../src/client/client.ts";
 
 const inode = 5 as InodeId;
 const blockSizeBytes = 1000;

@@ -9,7 +9,7 @@ import { RpcClient } from "../../rpc/transport/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
-import { type Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/transport/method.ts";
 
 export interface MasterView {
   readonly name: string;

@@ -12,7 +12,7 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/transport/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { type Paths } from "../paths.ts";
+import type { Paths } from "../paths.ts";
 import { join } from "node:path/posix";
 
 /** Directories in flight at once. */

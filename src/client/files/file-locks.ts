@@ -25,7 +25,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
-import { type LockOptions } from "../file-system.ts";
+import type { LockOptions } from "../file-system.ts";
 
 /** Polling intervals of a lock wait, with and without the change feed. */
 const pollWithFeedMs = 30_000;

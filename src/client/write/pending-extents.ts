@@ -8,7 +8,7 @@
  */
 import type { WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
-import { type WriteLog } from "./log.ts";
+import type { WriteLog } from "./log.ts";
 
 /** Bytes [fileOffset, fileOffset + length) of the file are at `logOffset` of the log. */
 export interface Piece {

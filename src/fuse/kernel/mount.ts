@@ -17,7 +17,7 @@ import { PageDropper } from "./page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service } from "./service.ts";
 import { Splicer } from "./splicer.ts";
-import { type Config } from "../../lib/config/config.ts";
+import type { Config } from "../../lib/config/config.ts";
 
 const mountTimeoutMs = 10_000;
 /** Interval for saving the state of open handles, which background commits can change. */

@@ -1,7 +1,7 @@
 /** Negotiates the protocol version and features (FUSE_INIT). Pure. */
 import type { InitResponse } from "./replies.ts";
 import { initFlag, initFlag2, protocol } from "./structures.ts";
-import { type Body } from "./requests.ts";
+import type { Body } from "./requests.ts";
 
 /** Features to enable if the kernel offers them. */
 const features =

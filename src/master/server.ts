@@ -44,6 +44,7 @@ import { WorkerRegistry } from "./workers/registry.ts";
 import { clockOf, clusterOf } from "./state/core/queries.ts";
 import { contentOf } from "./state/ranges.ts";
 import { openMetastore } from "./metastore/level-store.ts";
+import type { Command } from "../rpc/protocol/commands.ts";
 
 /** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
@@ -136,10 +137,7 @@ async function start(
   const registry = new WorkerRegistry({ clock, locations });
   const moves = new PendingMoves(metastore);
   /** Components that are created after the callbacks that refer to them. */
-  const late: { services: LeaderServices | undefined; raft: RaftNode | undefined } = {
-    services: undefined,
-    raft: undefined,
-  };
+  const late: { services?: LeaderServices | undefined; raft?: RaftNode } = {};
 
   const machine = new MachineHost({
     metastore,
@@ -319,10 +317,7 @@ async function handOver(node: RaftNode, machine: MachineHost): Promise<void> {
 }
 
 /** Builds the bootstrap command, which sets the cluster's identity and root mount. */
-function bootstrapCommand(
-  config: Config,
-  secret: ClusterSecret | undefined,
-): Parameters<Proposer["bootstrap"]>[0] {
+function bootstrapCommand(config: Config, secret: ClusterSecret | undefined): Command {
   const command = {
     kind: "bootstrap" as const,
     clusterId: randomUUID(),

@@ -147,8 +147,8 @@ export class BlockFileCollector {
     const writeId = (await this.#propose({ kind: "startBlockFileGc", inode })).writeId!;
     try {
       const layout = packedLayoutOf(inode, extents);
-      const wanted = { writeId, layout, from: 0, to: layout.status.size };
-      const holders = await rewriteToBlockFile(this.#options, wanted, operation(inode));
+      const target = { writeId, layout, from: 0, to: layout.status.size };
+      const holders = await rewriteToBlockFile(this.#options, target, operation(inode));
       const { id } = await this.#propose({ kind: "moveExtents", inode, writeId, holders, extents });
       logger.debug({ inode, copied: extents.length, moved: id }, "extents were moved");
     } catch (error) {

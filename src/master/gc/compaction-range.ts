@@ -24,10 +24,10 @@ const largePart = 16;
 export async function nextRange(
   reader: StateReader,
   inode: Inode,
-  wanted: { readonly from: number; readonly limit: number; readonly blockSizeBytes: number },
+  search: { readonly from: number; readonly limit: number; readonly blockSizeBytes: number },
 ): Promise<Range | undefined> {
-  const { limit, blockSizeBytes } = wanted;
-  for (let at = wanted.from; at < inode.size; ) {
+  const { limit, blockSizeBytes } = search;
+  for (let at = search.from; at < inode.size; ) {
     const page = { from: at, to: inode.size, limit };
     const extents = await extentsOf(reader, inode.id, page);
     const found = firstRange(extents, blockSizeBytes);

@@ -3,11 +3,7 @@
  * worker that is short of space, or a staging object. Content that a client holds, that write-back
  * is reading or that a job needs is never reclaimed.
  */
-import type { Clock } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import { isInodeUnused, isRead } from "../state/content/block-files.ts";
 import {
   allStagingRange,
@@ -19,20 +15,17 @@ import {
 } from "../state/core/keys.ts";
 import type { BlockFile } from "../state/core/model.ts";
 import { blockFileOf, inodeOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { blockFilesOf } from "../reads/listings.ts";
-import { RangeWalk } from "../reads/range-walk.ts";
+import { RangeWalk } from "../reads/tree-walk.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Time for a client to hear of a change and to retain the version that it has open. */
 export const earlyGraceMs = 3000;
 const everyMs = 250;
 const keysPerEntry = 64;
 
-export interface EarlyReclaimOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+export interface EarlyReclaimOptions extends LeaderContext {
   readonly clusterTimeMs: () => number;
   /** Workers that have refused a write, or are about to. */
   readonly shortOfSpace: () => readonly WorkerId[];
@@ -40,9 +33,6 @@ export interface EarlyReclaimOptions {
   readonly persistingMs: (inode: InodeId) => number;
   /** Whether recorded jobs need the file's content. */
   readonly isRetained: (inode: InodeId) => boolean;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 /** Resolves when the leader's term ends. */
@@ -64,11 +54,8 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
     for (const key of page) {
       if ((await reclaimable(options, parseGarbageKey(key)!)).some(isCostly)) keys.push(key);
     }
-    while (keys.length > 0) {
-      await propose(
-        [{ kind: "reapGarbage", keys: keys.splice(0, keysPerEntry) }],
-        leaderTerm.signal,
-      );
+    for (const batch of batchesOf(keys, keysPerEntry)) {
+      await propose([{ kind: "reapGarbage", keys: batch }], leaderTerm.signal);
     }
   };
   const operation = "Cannot reclaim superseded content";

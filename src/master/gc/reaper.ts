@@ -8,19 +8,17 @@
  *    most half of an idle leader's time and a quarter of a busy one's.
  * 2. State changes only through explicit commands, and each step re-reads the state.
  */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { parseGarbageKey, wholeInode } from "../state/core/keys.ts";
 import { trashInodeId } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { Leadership, LeaderTerm } from "../runtime/leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
+import type { Leadership } from "../runtime/leadership.ts";
 import { garbageBefore, namesBelow } from "../reads/listings.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Polling interval while idle. */
 const intervalMs = 500;
@@ -29,15 +27,10 @@ const pageSize = 500;
 /** Items reclaimed per log entry. Small, because reading their cold rows blocks the event loop. */
 const reapedAtOnce = 64;
 /** Sleep time as a multiple of busy time, with and without concurrent client writes. */
-const sleepFactors = { beside: 3, alone: 1 } as const;
+const sleepFactors = { busy: 3, idle: 1 } as const;
 
-export interface ReaperOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+export interface ReaperOptions extends LeaderContext {
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
   /** Returns the current grace period for garbage. */
   readonly graceMs: () => number;
   /** Whether a deleted file's content is still needed. If so, it gets another grace period. */
@@ -94,7 +87,7 @@ export class Reaper {
     const before = leadership.clusterTimeMs() - this.#options.graceMs();
     if (before < 0) return false;
     const all = await garbageBefore(reader, before, pageSize);
-    for (const keys of batchesOf(all)) {
+    for (const keys of batchesOf(all, reapedAtOnce)) {
       const retained = keys.flatMap((key) => this.#retainedBy(key) ?? []);
       const command = { kind: "reapGarbage" as const, keys };
       await this.#propose([retained.length === 0 ? command : { ...command, retained }]);
@@ -130,10 +123,11 @@ export class Reaper {
       }
       left -= below.length;
       const all = below.map((each) => each.name);
-      for (const names of batchesOf(all)) commands.push(reapTrash(child, names));
+      for (const names of batchesOf(all, reapedAtOnce)) commands.push(reapTrash(child, names));
       if (left <= 0) break;
     }
-    for (const names of batchesOf(empty)) commands.push(reapTrash(trashInodeId, names));
+    for (const names of batchesOf(empty, reapedAtOnce))
+      commands.push(reapTrash(trashInodeId, names));
     let isDone = false;
     for (const batch of proposalsOf(commands)) isDone = (await this.#propose(batch)) || isDone;
     return isDone;
@@ -146,15 +140,9 @@ export class Reaper {
     const taken = requestsTaken();
     const results = await propose(commands, leaderTerm.signal);
     const tookMs = busyMs() - beganMs;
-    const factor = requestsTaken() > taken ? sleepFactors.beside : sleepFactors.alone;
+    const factor = requestsTaken() > taken ? sleepFactors.busy : sleepFactors.idle;
     if (tookMs > 0) await sleepOn(clock, factor * tookMs, leaderTerm.signal);
     return results.some(({ ok }) => ok);
-  }
-}
-
-function* batchesOf<T>(all: readonly T[]): Generator<T[]> {
-  for (let from = 0; from < all.length; from += reapedAtOnce) {
-    yield all.slice(from, from + reapedAtOnce);
   }
 }
 

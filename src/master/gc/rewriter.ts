@@ -4,34 +4,26 @@
  * Invariant: the new block file is used only if it has as many holders as its sources.
  */
 import { backoffMs } from "../../lib/backoff.ts";
-import type { Logger } from "../../lib/logger.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { timeoutSignal, type Clock } from "../../lib/clock.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
+import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { ByteRange } from "../state/content/extents.ts";
 import { blockFileOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { diskNeed, hasDiskTier } from "../replication/disk-replicas.ts";
 
 const taskTimeoutMs = 120_000;
 const filesPerStep = 100;
 
-export interface BlockFileRewriter {
-  readonly reader: StateReader;
+export interface BlockFileRewriter extends LeaderContext {
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   /** Returns the reachable workers. */
   readonly workers: () => readonly WorkerId[];
-  readonly leaderTerm: LeaderTerm;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 export interface Retry {
@@ -73,19 +65,18 @@ export async function commit(rewriter: BlockFileRewriter, command: Command, oper
  */
 export async function rewriteToBlockFile(
   rewriter: BlockFileRewriter,
-  wanted: ByteRange & { readonly writeId: WriteId; readonly layout: FileLayout },
+  target: ByteRange & { readonly writeId: WriteId; readonly layout: FileLayout },
   operation: string,
 ): Promise<readonly WorkerId[]> {
-  const chain = chainOf(rewriter, wanted.layout, operation);
-  const { status, segments } = wanted.layout;
+  const chain = chainOf(rewriter, target.layout, operation);
+  const { status, segments } = target.layout;
   const sources = segments.flatMap(({ block }) => block?.writeId ?? []);
   const toDisk = diskNeed(rewriter.reader, status.inode, sources);
-  const task = { kind: "compact", ...wanted, chain, toDisk } as const;
+  const task = { kind: "compact", ...target, chain, toDisk } as const;
   const signal = AbortSignal.any([rewriter.leaderTerm.signal, timeoutSignal(taskTimeoutMs)]);
   const result = await rewriter.run(task, { only: chain[0], urgent: false }, signal);
   if (result.kind !== "compacted") {
-    const reason =
-      result.kind === "failed" ? result.message : `the worker answered "${result.kind}"`;
+    const reason = result.kind === "failed" ? result.message : `unexpected result "${result.kind}"`;
     throw new WeirError("Unavailable", `${operation}: ${reason}`);
   }
   if (result.holders.length < chain.length) {
@@ -104,15 +95,15 @@ function chainOf(
   operation: string,
 ): WorkerId[] {
   const bytes = new Map<WorkerId, number>();
-  let wanted = 1;
+  let replicas = 1;
   for (const { block, length } of segments) {
     if (block === undefined) continue;
     const blockFile = blockFileOf(reader, status.inode, block.writeId);
     const holders = blockFile?.holders ?? [];
     if (blockFile?.staged !== undefined) {
-      wanted = Math.max(wanted, Math.min(blockFile.wanted ?? 1, workers().length));
+      replicas = Math.max(replicas, Math.min(blockFile.wanted ?? 1, workers().length));
     }
-    wanted = Math.max(wanted, holders.length);
+    replicas = Math.max(replicas, holders.length);
     for (const holder of holders) bytes.set(holder, (bytes.get(holder) ?? 0) + length);
   }
   const heldBytes = (id: WorkerId) => bytes.get(id) ?? 0;
@@ -121,11 +112,11 @@ function chainOf(
     (a, b) => disk(b) - disk(a) || heldBytes(b) - heldBytes(a) || a - b,
   );
   const [first, ...others] = candidates;
-  if (first === undefined || candidates.length < wanted) {
+  if (first === undefined || candidates.length < replicas) {
     throw new WeirError(
       "Unavailable",
       `${operation}: only ${candidates.length} workers are reachable`,
     );
   }
-  return [first, ...others.slice(0, wanted - 1)];
+  return [first, ...others.slice(0, replicas - 1)];
 }

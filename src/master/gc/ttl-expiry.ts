@@ -13,10 +13,8 @@
  * 4. Expiry never waits for a UFS. A scan that would add to a write-back backlog is suspended until
  *    a later round.
  */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../rpc/protocol/leader-commands.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
@@ -30,10 +28,8 @@ import {
 import { bitOf, nearestValue, type Ttl } from "../state/policies/path-policies.ts";
 import { primaryLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
 import { clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { type CachedReplica, replicasToFree } from "../replication/cached-replicas.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { policiesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
@@ -54,17 +50,12 @@ const maxIntervalMs = 600_000;
 /** Interval for recording the clock, or for warning that it has jumped. */
 const clockEveryMs = 600_000;
 
-export interface TtlExpiryOptions extends BacklogOptions {
-  readonly reader: StateReader;
+export interface TtlExpiryOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {
   readonly locations: Locations;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the timestamps that an entry proposed now would carry. */
   readonly now: () => StateClock;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 /** A TTL and the inode on which it is set. */
@@ -215,12 +206,12 @@ export class TtlExpiry {
     const parent = inodeOf(reader, page.directory);
     const lifetime = lifetimeIn(reader, page.directory);
     if (parent === undefined || lifetime === undefined) return;
-    for (const { name, of } of page.found) {
-      if (!hasExpired(of, lifetime, this.#wallTime)) continue;
+    for (const { name, node } of page.found) {
+      if (!hasExpired(node, lifetime, this.#wallTime)) continue;
       if (lifetime.ttl.action === "delete") {
-        const isOver = isEmpty(of) && expiresWhenEmpty(of, parent, lifetime);
-        if (of.kind !== "directory" || isOver) expired.push(name);
-      } else replicas.push(...this.#replicasOf(of));
+        const isOver = isEmpty(node) && expiresWhenEmpty(node, parent, lifetime);
+        if (node.kind !== "directory" || isOver) expired.push(name);
+      } else replicas.push(...this.#replicasOf(node));
     }
     await this.#expire(page.directory, expired, replicas);
   }

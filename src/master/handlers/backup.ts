@@ -72,7 +72,7 @@ export function* pieces(rows: readonly KeyValue[]): Generator<readonly KeyValue[
     if (rowBytes > longestRowBytes) {
       throw new WeirError(
         "NotSupported",
-        `Cannot back up the row ${quoted(row[0])}: it has ${String(rowBytes)} bytes, expected at most ${String(longestRowBytes)}`,
+        `Cannot back up the row ${quoted(row[0])}: it has ${rowBytes} bytes, expected at most ${longestRowBytes}`,
       );
     }
     if (piece.length > 0 && size + rowBytes > maxPieceBytes) {

@@ -17,17 +17,14 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();
     const isLearner = members.some((each) => each.nodeId === nodeId && each.role === "learner");
+    const voterRole = role === "preCandidate" ? ("candidate" as const) : role;
     // Before bootstrap, report the configured masters.
     const masters = members.length > 0 ? members : config.masters;
     return {
       clusterId: clusterOf(metastore)?.clusterId ?? "",
       clusterName: config.clusterName,
       nodeId,
-      role: isLearner
-        ? ("learner" as const)
-        : role === "preCandidate"
-          ? ("candidate" as const)
-          : role,
+      role: isLearner ? ("learner" as const) : voterRole,
       leader: leaderName,
       leaderAddress: leadership.leaderAddress,
       term,
@@ -38,7 +35,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
       inodes: inodeCount(metastore),
       masters: masters.map(({ name, host, rpcPort }) => ({
         name,
-        address: `${host}:${String(rpcPort)}`,
+        address: `${host}:${rpcPort}`,
       })),
       natsUrl: withoutCredentials(config.nats.urls[0]!),
       version: parts.version,

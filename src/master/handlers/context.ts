@@ -4,6 +4,7 @@ import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { RaftNode } from "../../raft/host/node.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
@@ -20,6 +21,7 @@ import type { WorkerAuth } from "../auth/worker-auth.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
+import type { Inode } from "../state/core/model.ts";
 
 type Consistency = "linearizable" | "stale";
 
@@ -105,6 +107,15 @@ export function withReadBarrier<T>(
   );
 }
 
+/** Returns the leader-only services after a linearizable read barrier. */
+export async function confirmedLeader(
+  parts: MasterParts,
+  signal: AbortSignal,
+): Promise<LeaderServices> {
+  await readBarrier(parts, "linearizable", { signal });
+  return parts.leader(signal);
+}
+
 /** Throws `NotLeader` until a leader has initialized the cluster state. */
 function requireCluster({ leadership, metastore }: MasterParts): void {
   if (leadership.leaderTerm === undefined && clusterOf(metastore) === undefined)
@@ -150,4 +161,15 @@ function syncNeededSinceMs(parts: MasterParts, directory: InodeId): number | und
     leadership.clusterTimeMs(),
   );
   return (inode.syncedAtMs ?? inode.createdAtMs ?? -1) >= sinceMs ? undefined : sinceMs;
+}
+
+export function noInode(inode: InodeId): WeirError {
+  return new WeirError("NotFound", `Cannot find inode ${inode}: it does not exist`);
+}
+
+/** Returns an inode. @throws WeirError `NotFound` */
+export function existingInode(metastore: Metastore, id: InodeId): Inode {
+  const inode = inodeOf(metastore, id);
+  if (inode === undefined) throw noInode(id);
+  return inode;
 }

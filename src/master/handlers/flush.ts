@@ -19,7 +19,7 @@ import {
   sessionsPage,
   stagedFiles,
 } from "../reads/listings.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, confirmedLeader } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
 
 const filesPerEntry = 64;
@@ -30,15 +30,11 @@ const sessionsPerPage = 1000;
 
 export function serveFlush(server: RpcServer, parts: MasterParts): void {
   const { metastore, proofs, proposer, registry, locations } = parts;
-  const currentLeader = async (signal: AbortSignal) => {
-    await readBarrier(parts, "linearizable", { signal });
-    return await parts.leader(signal);
-  };
 
   server.handle(
     masterApi.beginFlush,
     proofs.only("beginFlush", async ({ worker }, { signal }) => {
-      const leader = await currentLeader(signal);
+      const leader = await confirmedLeader(parts, signal);
       await untilSessionsClosed(metastore, signal);
       const batch: { kind: "persist"; inode: InodeId }[] = [];
       for await (const file of dirtyFilesOf(metastore, worker, signal)) {
@@ -50,7 +46,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
       // A file whose command is refused stays dirty, and is reported as such.
       if (batch.length > 0) await proposer.propose(batch, signal);
       // Ends the back-off of operations that failed earlier.
-      for (const { id } of mountsOf(metastore)) leader.writeback.answers(id);
+      for (const { id } of mountsOf(metastore)) leader.writeback.retryNow(id);
       return { lastOp: nextId(metastore, "WritebackOp") - 1 };
     }),
   );
@@ -58,7 +54,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.flushProgress,
     proofs.only("flushProgress", async ({ lastOp = Infinity }, { signal }) => {
-      const leader = await currentLeader(signal);
+      const leader = await confirmedLeader(parts, signal);
       leader.writebackDelay.flush();
       return await progressOf(metastore, leader, lastOp);
     }),
@@ -67,7 +63,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.dirtyFiles,
     proofs.only("dirtyFiles", async ({ worker }, { signal }) => {
-      await currentLeader(signal);
+      await confirmedLeader(parts, signal);
       // Answer the heartbeats now, so that workers do not save already persisted data to disk.
       registry.releasePolls();
       return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
@@ -77,7 +73,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.obsoleteStaging,
     proofs.only("obsoleteStaging", async (_request, { signal }) => {
-      await currentLeader(signal);
+      await confirmedLeader(parts, signal);
       return { count: await countObsoleteStaging(metastore) };
     }),
   );
@@ -85,12 +81,12 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(
     masterApi.handOff,
     proofs.only("handOff", async ({ worker }, { signal }) => {
-      const { replicas } = await currentLeader(signal);
+      const { replicas } = await confirmedLeader(parts, signal);
       const result = { copied: 0, failed: 0 };
       for await (const { id } of dirtyFilesOf(metastore, worker, signal)) {
         for (const part of await partsOf(metastore, locations, id)) {
           if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
-          await replicas.keep(id, part, { bytesPerSecond: undefined, signal }).then(
+          await replicas.copier.addHolder(id, part, { bytesPerSecond: undefined, signal }).then(
             () => result.copied++,
             () => result.failed++,
           );

@@ -8,7 +8,7 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../state/core/queries.ts";
 import { graphOf, nodeOf } from "../lineage/graph.ts";
 import { lineagesPage } from "../reads/listings.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
 import { requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
@@ -19,13 +19,13 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const infoOf = (id: LineageId): LineageInfo => {
     const record = lineageOf(metastore, id);
     if (record === undefined) {
-      throw new WeirError("NotFound", `Cannot find lineage ${String(id)}: it does not exist`);
+      throw new WeirError("NotFound", `Cannot find lineage ${id}: it does not exist`);
     }
     return lineageInfoOf(id, record);
   };
 
   server.handle(masterApi.lineageOf, async ({ lineage, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot show lineage ${String(lineage)}`);
+    requireSuperuser(caller, `Cannot show lineage ${lineage}`);
     await readBarrier(parts, "linearizable", { signal });
     return { appliedIndex: metastore.appliedIndex, lineage: infoOf(lineage) };
   });
@@ -53,9 +53,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot plan the recovery of inode ${String(inode)}`);
-    await readBarrier(parts, "linearizable", { signal });
-    const leader = await parts.leader(signal);
+    requireSuperuser(caller, `Cannot plan the recovery of inode ${inode}`);
+    const leader = await confirmedLeader(parts, signal);
     const appliedIndex = metastore.appliedIndex;
     const steps = (await leader.recovery.plan(inode)).flatMap(({ lineage, after }) => {
       const record = lineageOf(metastore, lineage);
@@ -66,13 +65,12 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.recoveryBound, async ({ caller }, { signal }) => {
     requireSuperuser(caller, "Cannot estimate the recovery time");
-    await readBarrier(parts, "linearizable", { signal });
-    const leader = await parts.leader(signal);
+    const leader = await confirmedLeader(parts, signal);
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
   server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot run lineage ${String(lineage)}`);
+    requireSuperuser(caller, `Cannot run lineage ${lineage}`);
     await readBarrier(parts, "linearizable", { signal });
     infoOf(lineage);
     const leader = await parts.leader(signal);
@@ -84,7 +82,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     const node = inodeOf(metastore, inode);
     if (node === undefined) {
-      throw new WeirError("NotFound", `Cannot recover inode ${String(inode)}: it does not exist`);
+      throw new WeirError("NotFound", `Cannot recover inode ${inode}: it does not exist`);
     }
     // Write permission is enough, because a partial write needs the rest of the file.
     if (!may(metastore, caller, node, permission.write))

@@ -9,51 +9,46 @@ import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hints } from "../fsck/finding.ts";
 import { blockFileOf, inodeOf, liveHoldersOf, pathOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 /** Timeout for the holders' next block reports, which arrive every few seconds. */
 const maxWaitMs = 15_000;
 const pollIntervalMs = 100;
 
-interface Suspect {
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
+type Parts = Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">;
+
+interface Suspect extends BlockFileName {
   /** For each holder, the sequence number of the report that will confirm the loss. */
   readonly decidedBy: readonly { readonly worker: WorkerId; readonly sequence: number }[];
 }
 
 export class MissingReplicas {
-  readonly #parts: Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">;
+  readonly #parts: Parts;
   readonly #limit: number;
   readonly #suspects: Suspect[] = [];
 
   /** Tracks at most `limit` suspects. */
-  constructor(
-    parts: Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">,
-    limit: number,
-  ) {
+  constructor(parts: Parts, limit: number) {
     this.#parts = parts;
     this.#limit = limit;
   }
 
   /** Callback for the fsck scan. Returns false only if the data is already known to be lost. */
-  readonly holders = (
-    { inode, writeId }: { readonly inode: InodeId; readonly writeId: WriteId },
-    live: readonly WorkerId[],
-  ): boolean => {
+  readonly holders = ({ inode, writeId }: BlockFileName, live: readonly WorkerId[]): boolean => {
     if (this.#isHeld(inode, writeId)) return true;
     const { registry } = this.#parts;
-    const standings = live.map((worker) => ({
+    const reports = live.map((worker) => ({
       worker,
-      standing: registry.reportProgressOf(worker),
+      report: registry.reportProgressOf(worker),
     }));
     // A worker that has not finished its full report may still have the data.
-    if (standings.some(({ standing }) => standing === undefined)) return true;
+    if (reports.some(({ report }) => report === undefined)) return true;
     if (live.length === 0) return false;
     if (this.#suspects.length >= this.#limit) return true;
-    const decidedBy = standings.map(({ worker, standing }) => ({
+    const decidedBy = reports.map(({ worker, report }) => ({
       worker,
       // The next report may already be in flight, so wait for the one after it.
-      sequence: standing!.nextSequence + 1,
+      sequence: report!.nextSequence + 1,
     }));
     this.#suspects.push({ inode, writeId, decidedBy });
     return true;
@@ -69,8 +64,8 @@ export class MissingReplicas {
     const endMs = clock.monotonicMs() + maxWaitMs;
     const isDecided = ({ decidedBy }: Suspect) =>
       decidedBy.every(({ worker, sequence }) => {
-        const standing = registry.reportProgressOf(worker);
-        return standing !== undefined && standing.completeSequence >= sequence;
+        const report = registry.reportProgressOf(worker);
+        return report !== undefined && report.completeSequence >= sequence;
       });
     while (!this.#suspects.every(isDecided) && clock.monotonicMs() < endMs) {
       for (const { worker } of this.#suspects.flatMap(({ decidedBy }) => decidedBy)) {

@@ -52,6 +52,8 @@ import {
   isNeverSynced,
   type MasterParts,
   readBarrier,
+  noInode,
+  existingInode,
 } from "./context.ts";
 import { dropReplicas } from "../replication/cached-replicas.ts";
 import {
@@ -63,7 +65,6 @@ import {
   requireSuperuser,
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
-import { noInode } from "./paths.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
@@ -115,8 +116,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ? loadAttributes(parts, [inode], call.signal).then(respond)
         : respond();
     const respond = () => {
-      const node = inodeOf(metastore, inode);
-      if (node === undefined) throw noInode(inode);
+      const node = existingInode(metastore, inode);
       if (access !== undefined) requireOpenable(metastore, caller, node, access);
       const status = statusForOpen(metastore, node);
       return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastPublished };
@@ -133,8 +133,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.getXattr, ({ inode, name, consistency, caller }, call) => {
     checkLength(name);
     return withReadBarrier(parts, consistency, call, () => {
-      const node = inodeOf(metastore, inode);
-      if (node === undefined) throw noInode(inode);
+      const node = existingInode(metastore, inode);
       const operation = `Cannot read attribute ${quoted(name)} of inode ${inode}`;
       const refusal = xattrRefusal(metastore, caller, node, { name, isWrite: false });
       if (refusal !== undefined)
@@ -148,8 +147,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.testLock, ({ inode, lock, wait }, call) =>
     withReadBarrier(parts, "linearizable", call, () => {
-      const node = inodeOf(metastore, inode);
-      if (node === undefined) throw noInode(inode);
+      const node = existingInode(metastore, inode);
       const { held, waiting } = locksOf(metastore, inode);
       return {
         ...{ appliedIndex: appliedIndex(), status: statusOf(node) },
@@ -172,8 +170,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.listXattrs, async ({ inode, consistency, caller }, { signal }) => {
     await readBarrier(parts, consistency, { signal });
-    const node = inodeOf(metastore, inode);
-    if (node === undefined) throw noInode(inode);
+    const node = existingInode(metastore, inode);
     const readAtIndex = appliedIndex();
     const names = node.xattrCount === undefined ? [] : await xattrNames(metastore, inode);
     return { appliedIndex: readAtIndex, names: names.filter((name) => isListed(caller, name)) };
@@ -183,17 +180,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const { directory, after, consistency, caller } = request;
     await readBarrier(parts, consistency, { signal });
     if (caller !== undefined) await loadAttributes(parts, [directory], signal);
-    const found = inodeOf(metastore, directory);
-    if (found === undefined) throw noInode(directory);
+    const found = existingInode(metastore, directory);
     if (found.kind !== "directory") {
-      throw new WeirError(
-        "NotDirectory",
-        `Cannot list inode ${String(directory)}: it is a ${found.kind}`,
-      );
+      throw new WeirError("NotDirectory", `Cannot list inode ${directory}: it is a ${found.kind}`);
     }
     // Entries include their attributes, which requires search permission.
     const needed = permission.read | permission.execute;
-    requireAccess(metastore, caller, found, needed, `Cannot list inode ${String(directory)}`);
+    requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
     // Only the first page of a listing can trigger a UFS sync.
     if (found.loaded && after === undefined && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
@@ -236,8 +229,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
     const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
-    for (let isOf = false; ; isOf = true) {
-      if (isOf) await sleepOn(clock, lostAgainMs, signal);
+    for (let isRetry = false; ; isRetry = true) {
+      if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
       if (length === 0 || !leader.layouts.isLost(layout)) {
@@ -284,9 +277,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
     if (caller !== undefined) await loadAttributes(parts, [inode], signal);
-    const node = inodeOf(metastore, inode);
-    if (node === undefined) throw noInode(inode);
-    requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${String(inode)}`);
+    const node = existingInode(metastore, inode);
+    requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${inode}`);
     const blockFiles = await dropCached(parts, inode, signal);
     return { blockFiles };
   });
@@ -308,10 +300,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const readAtIndex = appliedIndex();
     const page = await treeOpsPage(metastore);
     const shown =
-      caller === undefined ? page : page.filter(({ of }) => of.caller?.uid === caller.uid);
+      caller === undefined ? page : page.filter(({ op }) => op.caller?.uid === caller.uid);
     return {
       appliedIndex: readAtIndex,
-      treeOps: shown.map(({ id, of }) => treeOpInfoOf(metastore, id, of)),
+      treeOps: shown.map(({ id, op }) => treeOpInfoOf(metastore, id, op)),
     };
   });
 
@@ -346,12 +338,12 @@ const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: 
 async function syncChangedFile(
   parts: MasterParts,
   inode: InodeId,
-  known: string,
+  fingerprint: string,
   signal: AbortSignal,
 ): Promise<void> {
   const { metastore, logger } = parts;
   const link = primaryLinkOf(metastore, inode);
-  if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== known) return;
+  if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== fingerprint) return;
   const { loader } = await parts.leader(signal);
   try {
     await loader.syncName(link.parent, link.name, signal);
@@ -455,8 +447,7 @@ async function dropCached(
   signal: AbortSignal,
 ): Promise<number> {
   const { metastore, locations } = parts;
-  const file = inodeOf(metastore, inode);
-  if (file === undefined) throw noInode(inode);
+  const file = existingInode(metastore, inode);
   if (file.kind !== "file") return 0;
   if (file.persistence !== "persisted") {
     throw new WeirError(
@@ -475,22 +466,22 @@ function checkLength(path: string): void {
   if (path.length > maxPathBytes) {
     throw new WeirError(
       "NameTooLong",
-      `Cannot find ${quoted(path)}: it has ${String(path.length)} bytes, expected at most ${String(maxPathBytes)}`,
+      `Cannot find ${quoted(path)}: it has ${path.length} bytes, expected at most ${maxPathBytes}`,
     );
   }
   const long = path.split("/").find((name) => name.length > maxNameBytes);
   if (long === undefined) return;
   throw new WeirError(
     "NameTooLong",
-    `Cannot find ${quoted(path)}: a name in it has ${String(long.length)} bytes, expected at most ${String(maxNameBytes)}`,
+    `Cannot find ${quoted(path)}: a name in it has ${long.length} bytes, expected at most ${maxNameBytes}`,
   );
 }
 
 /** Throws `NotDirectory` if a path with a trailing slash does not resolve to a directory. */
 function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind }): void {
   if (kind === "directory" || !path.endsWith("/")) return;
-  const wanted = 'expected a directory, since the path ends in "/"';
-  throw new WeirError("NotDirectory", `Cannot find ${quoted(path)}: it is a ${kind}, ${wanted}`);
+  const hint = 'expected a directory, since the path ends in "/"';
+  throw new WeirError("NotDirectory", `Cannot find ${quoted(path)}: it is a ${kind}, ${hint}`);
 }
 
 type Missing = Extract<Found, { found: false }>["code"];

@@ -1,6 +1,5 @@
 /** RPC handlers for subtree usage and path policies. */
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileReplicas } from "../../rpc/protocol/namespace.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -18,7 +17,7 @@ import {
   treeOf,
 } from "../state/core/queries.ts";
 import { policiesPage } from "../reads/listings.ts";
-import { withReadBarrier, type MasterParts, readBarrier } from "./context.ts";
+import { withReadBarrier, type MasterParts, readBarrier, existingInode } from "./context.ts";
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 
@@ -39,8 +38,7 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.policyOf, ({ inode, consistency, caller }, call) =>
     withReadBarrier(parts, consistency, call, async () => {
-      const node = inodeOf(metastore, inode);
-      if (node === undefined) throw noInode(inode);
+      const node = existingInode(metastore, inode);
       requireReachable(metastore, caller, inode, "first");
       const response = {
         appliedIndex: metastore.appliedIndex,
@@ -53,16 +51,16 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
   );
 
   server.handle(masterApi.underReplicatedPaths, async ({ limit, caller }, { signal }) => {
-    const { short } = (await parts.leader(signal)).replicas;
+    const { underReplicated } = (await parts.leader(signal)).replicas;
     const files: { path: string; replicas: FileReplicas; reason: string }[] = [];
-    if (caller !== undefined) return { count: short.length, files };
-    for (const { inode, reason } of short.slice(0, Math.min(limit, maxPageSize))) {
+    if (caller !== undefined) return { count: underReplicated.length, files };
+    for (const { inode, reason } of underReplicated.slice(0, Math.min(limit, maxPageSize))) {
       const node = inodeOf(metastore, inode);
       const path = pathOf(metastore, inode);
       const replicas = node && (await fileReplicas(metastore, locations, node));
       if (path !== undefined && replicas !== undefined) files.push({ path, replicas, reason });
     }
-    return { count: short.length, files };
+    return { count: underReplicated.length, files };
   });
 
   server.handle(masterApi.ttlClock, async (_request, { signal }) => {
@@ -102,10 +100,6 @@ function checkBatchSize(count: number): void {
   if (count <= maxPageSize) return;
   throw new WeirError(
     "InvalidArgument",
-    `Cannot query ${String(count)} inodes at once: expected at most ${String(maxPageSize)}`,
+    `Cannot query ${count} inodes at once: expected at most ${maxPageSize}`,
   );
-}
-
-export function noInode(inode: InodeId): WeirError {
-  return new WeirError("NotFound", `Cannot find inode ${String(inode)}: it does not exist`);
 }

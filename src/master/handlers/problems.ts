@@ -12,11 +12,11 @@ import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { pathsOf } from "../writeback/mount-queue.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { requireSuperuser } from "../auth/read-permissions.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -44,10 +44,13 @@ const finders: readonly Finder[] = [
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
   const { metastore: reader, registry, config } = parts;
   const { workerTimeoutMs } = config.master;
-  serveConflicts(server, parts);
-  server.handle(masterApi.problems, async ({ caller }, { signal }) => {
+  server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
+    requireSuperuser(caller, "Cannot list conflicts");
     await readBarrier(parts, "linearizable", { signal });
-    const { writeback, staging } = await parts.leader(signal);
+    return conflictsPage(reader, after);
+  });
+  server.handle(masterApi.problems, async ({ caller }, { signal }) => {
+    const { writeback, staging } = await confirmedLeader(parts, signal);
     const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
     if (caller === undefined) return { problems };
     return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
@@ -84,7 +87,7 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
     const path = pathOf(reader, inode);
     if (path === undefined) continue;
     const detail = canBeRecomputed(reader, inodeOf(reader, inode)!)
-      ? "a recorded job made it, try: weir lineage recover"
+      ? "a recorded job can recompute it; run: weir lineage recover"
       : "no live replica";
     if (examples.set(inode, { path, detail }).size === maxLostFiles) break;
   }
@@ -159,14 +162,4 @@ function findFailingSpills({ reader, staging }: ProblemSources): Problem[] {
 
 function mountLabel(reader: StateReader, mount: Mount): string {
   return `mount "${Buffer.from(pathOf(reader, mount.root) ?? "/", "latin1").toString()}"`;
-}
-
-function serveConflicts(server: RpcServer, parts: MasterParts): void {
-  server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
-    if (caller !== undefined) {
-      throw new WeirError("NotPermitted", "Cannot list conflicts: only the superuser may");
-    }
-    await readBarrier(parts, "linearizable", { signal });
-    return conflictsPage(parts.metastore, after);
-  });
 }

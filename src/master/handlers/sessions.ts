@@ -69,7 +69,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     if (request.sequence >= sequencesEnd) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot accept sequence ${String(request.sequence)}: expected one below ${String(sequencesEnd)}`,
+        `Cannot accept sequence ${request.sequence}: expected one below ${sequencesEnd}`,
       );
     }
     const isReady =
@@ -172,17 +172,9 @@ function directoriesOf(
   commands: readonly Command[],
   absent: Absent = [],
 ): readonly InodeId[] {
-  let wanted: Set<InodeId> | undefined;
-  for (const command of commands) {
-    for (const directory of directoriesToLoad(parts.metastore, command, absent)) {
-      wanted ??= new Set();
-      wanted.add(directory);
-    }
-  }
-  return wanted === undefined ? none : [...wanted];
+  const unloaded = commands.flatMap((each) => directoriesToLoad(parts.metastore, each, absent));
+  return unloaded.length === 0 ? unloaded : [...new Set(unloaded)];
 }
-
-const none: readonly InodeId[] = [];
 
 type Absent = NonNullable<Request["absent"]>;
 
@@ -200,9 +192,9 @@ async function loadForCommands(
   );
   const absent = unknown.filter((_, place) => areLacking[place]);
   for (let round = 0; round < loadRounds; round++) {
-    const wanted = directoriesOf(parts, commands, absent);
-    if (wanted.length === 0) break;
-    await Promise.all(wanted.map((directory) => loader.load(directory, signal)));
+    const unloaded = directoriesOf(parts, commands, absent);
+    if (unloaded.length === 0) break;
+    await Promise.all(unloaded.map((directory) => loader.load(directory, signal)));
   }
   await attributes.load(pendingAttributesOf(metastore, commands), signal);
   return absent;
@@ -225,13 +217,13 @@ async function checkAgainstUfs(
   signal: AbortSignal,
 ): Promise<UfsRefusal | undefined> {
   for (const [place, command] of commands.entries()) {
-    const wanted = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
+    const ufs = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
     const { dispatcher, loader } = await parts.leader(signal);
     try {
       await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
-      if (wanted === undefined) continue;
-      await checkUfs({ reader: parts.metastore, dispatcher }, wanted, signal);
+      if (ufs === undefined) continue;
+      await checkUfs({ reader: parts.metastore, dispatcher }, ufs, signal);
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
       const { code, message: detail } = toWeirError(thrown, "Cannot check the UFS");
@@ -244,6 +236,6 @@ async function checkAgainstUfs(
 function expired(session: SessionId): WeirError {
   return new WeirError(
     "SessionExpired",
-    `Cannot use session ${String(session)}: it was closed or has expired`,
+    `Cannot use session ${session}: it was closed or has expired`,
   );
 }

@@ -9,11 +9,10 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf } from "../state/core/queries.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { noCounts } from "../ufs-sync/directory-sync.ts";
 import { directoriesBelow } from "../reads/listings.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, readBarrier, existingInode, confirmedLeader } from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
 
 /** Maximum entries scanned for one page of subdirectories. */
@@ -25,21 +24,19 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.syncDirectory, async (request, { signal }) => {
     const { directory, caller } = request;
-    await readBarrier(parts, "linearizable", { signal });
-    const { loader } = await parts.leader(signal);
-    const wanted = request.since ?? leadership.clusterTimeMs();
+    const { loader } = await confirmedLeader(parts, signal);
+    const requested = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
-    if (wanted < 0 && loaded) return { since: wanted, done: true, ...noCounts() };
+    if (requested < 0 && loaded) return { since: requested, done: true, ...noCounts() };
     // Any complete listing, however old, is enough to load the directory.
-    const since = Math.max(wanted, 0);
+    const since = Math.max(requested, 0);
     const waitMs = Math.min(request.waitMs, maxWaitMs);
     const synced = await loader.sync(directory, { since, waitMs }, signal);
     return { since, done: synced.isDone, ...synced.counts };
   });
 
   server.handle(masterApi.syncName, async ({ parent, name, caller }, { signal }) => {
-    await readBarrier(parts, "linearizable", { signal });
-    const { loader } = await parts.leader(signal);
+    const { loader } = await confirmedLeader(parts, signal);
     directoryFor(parts, caller, parent);
     return loader.syncName(parent, name, signal);
   });
@@ -68,14 +65,11 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 
 /** Returns the directory after checking that the caller may list it. */
 function directoryFor({ metastore }: MasterParts, caller: Caller | undefined, id: InodeId): Inode {
-  const found = inodeOf(metastore, id);
-  if (found === undefined) {
-    throw new WeirError("NotFound", `Cannot find inode ${String(id)}: it does not exist`);
-  }
+  const found = existingInode(metastore, id);
   if (found.kind !== "directory") {
-    throw new WeirError("NotDirectory", `Cannot use inode ${String(id)}: it is a ${found.kind}`);
+    throw new WeirError("NotDirectory", `Cannot use inode ${id}: it is a ${found.kind}`);
   }
   const needed = permission.read | permission.execute;
-  requireAccess(metastore, caller, found, needed, `Cannot list inode ${String(id)}`);
+  requireAccess(metastore, caller, found, needed, `Cannot list inode ${id}`);
   return found;
 }

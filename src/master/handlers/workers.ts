@@ -1,6 +1,6 @@
 /** RPC handlers for worker registration, heartbeats and tasks. */
 import { WeirError } from "../../lib/errors.ts";
-import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../../lib/ids.ts";
+import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
@@ -19,14 +19,10 @@ import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
-
-interface BlockFileName {
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
-}
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config, proofs } = parts;
@@ -160,7 +156,7 @@ function mastersOf(raft: MasterParts["raft"]): {
   ownAddress: string | undefined;
 } {
   const placed = raft.members().filter(({ rpcPort }) => rpcPort > 0);
-  const addressOf = ({ host, rpcPort }: (typeof placed)[number]) => `${host}:${String(rpcPort)}`;
+  const addressOf = ({ host, rpcPort }: (typeof placed)[number]) => `${host}:${rpcPort}`;
   const own = placed.find(({ nodeId }) => nodeId === raft.status.nodeId);
   return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
 }
@@ -200,7 +196,7 @@ function isReleased(
   const usage = blockFileOf(metastore, inode, writeId);
   if (usage === undefined || usage.holders.includes(worker)) return false;
   if (usage.staged !== undefined) return true;
-  if (parts.leading()?.replicas.isBeingCopied(worker, inode, writeId) === true) return false;
+  if (parts.leading()?.replicas.copier.isBeingCopied(worker, inode, writeId) === true) return false;
   // Require a complete replica, because a listed holder may have lost its data unnoticed.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
   return usage.references === 0 || others.some((other) => usage.holders.includes(other));

@@ -1,5 +1,5 @@
 /** RPC handlers for inspecting pending write-back. Only the leader knows its progress. */
-import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
 import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
@@ -7,9 +7,8 @@ import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.t
 import { inodeOf, mountsOf, pathOf, statusOf, ufsPathOf } from "../state/core/queries.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, noInode, confirmedLeader } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
-import { noInode } from "./paths.ts";
 
 /** Limits on operations per response, per metastore read, and scanned per request. */
 const maxPageSize = 1000;
@@ -22,8 +21,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.writeback, async (request, { signal }) => {
     const { after, onlyFailed, limit, caller } = request;
     requireSuperuser(caller, "Cannot list write-back operations");
-    await readBarrier(parts, "linearizable", { signal });
-    const { writeback: queue } = await parts.leader(signal);
+    const { writeback: queue } = await confirmedLeader(parts, signal);
     const now = leadership.clusterTimeMs();
     const writeback: WritebackEntry[] = [];
     const max = Math.min(limit, maxPageSize);
@@ -40,7 +38,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
         });
         for (const op of page) {
           if (writeback.length >= max || left-- <= 0)
-            return { writeback, next: cursorAt(mount.id, last) };
+            return { writeback, next: { mountId: mount.id, op: last ?? (0 as WritebackOpId) } };
           last = op.id;
           if (onlyFailed && op.failed === undefined) continue;
           const at = pathOf(metastore, mount.root) ?? "/";
@@ -55,8 +53,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
-    await readBarrier(parts, "linearizable", { signal });
-    const { writeback: queue, writebackDelay } = await parts.leader(signal);
+    const { writeback: queue, writebackDelay } = await confirmedLeader(parts, signal);
     writebackDelay.flush(inode);
     const node = inodeOf(metastore, inode);
     // The inode of a recursively deleted file may still exist, but it has no UFS path.
@@ -71,13 +68,6 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
     };
   });
-}
-
-function cursorAt(
-  mountId: MountId,
-  op: WritebackOpId | undefined,
-): { mountId: MountId; op: WritebackOpId } {
-  return { mountId, op: op ?? (0 as WritebackOpId) };
 }
 
 function pendingWritebackOf(

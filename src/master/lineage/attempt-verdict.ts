@@ -25,10 +25,10 @@ const unsuitableWorkerCodes: ReadonlySet<string> = new Set<ErrorCode>([
 export interface Fault {
   readonly code: ErrorCode;
   readonly error: string;
-  readonly exitCode: number | undefined;
+  readonly exitCode?: number | undefined;
   readonly blameless: boolean;
   /** If undefined, the duration measured by the leader is used. */
-  readonly durationMs: number | undefined;
+  readonly durationMs?: number;
 }
 
 type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>;
@@ -52,18 +52,11 @@ export function evaluateAttempt(
   if (result.kind === "failed") {
     const { code, message: error } = result;
     const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);
-    const fault = { code: knownCode(code), error, blameless };
-    return { ok: false, fault: { ...fault, exitCode: undefined, durationMs: undefined } };
+    return { ok: false, fault: { code: knownCode(code), error, blameless } };
   }
   if (result.kind !== "jobDone") {
     const error = `The worker returned an unexpected "${result.kind}" result`;
-    return {
-      ok: false,
-      fault: {
-        ...{ code: "Internal", error, blameless: false },
-        ...{ exitCode: undefined, durationMs: undefined },
-      },
-    };
+    return { ok: false, fault: { code: "Internal", error, blameless: false } };
   }
   const { exitCode, durationMs, outputs } = result;
   const [stdoutTail, stderrTail] = [result.stdoutTail?.trim() ?? "", result.stderrTail.trim()];

@@ -9,9 +9,8 @@
  *    `master.checkpointBytesPerSecond`. Each mount has a short queue, so a slow UFS blocks no
  *    other.
  */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import {
   type Bound,
   type EdgeChoice,
@@ -20,21 +19,19 @@ import {
   nearestPersistable,
 } from "../../lineage/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../lineage/recovery-time.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { canBeRecomputed, hasFormer, inodeOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { KnownJobs } from "./known-jobs.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { PersistHolds } from "../writeback/persist-holds.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import { outputsToPersist } from "./unpersisted-jobs.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 const everyMs = 500;
 /** Jobs scanned per step, during the initial scan and during later scans. */
@@ -56,9 +53,7 @@ const maxTurns = 30;
 /** A job waits at most this multiple of the recovery time bound for upstream checkpoints. */
 const maxWaitFactor = 10;
 
-export interface CheckpointsOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+export interface CheckpointsOptions extends Omit<LeaderContext, "leaderTerm"> {
   /** Returns the live workers' total job slots, or undefined until all workers have reported. */
   readonly slots: () => number | undefined;
   /** Returns whether a worker holds so much dirty data that job outputs may soon not fit. */
@@ -67,8 +62,6 @@ export interface CheckpointsOptions {
   readonly lostJobs: (mount: MountId) => number;
   readonly clusterTimeMs: () => number;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
-  readonly clock: Clock;
-  readonly logger: Logger;
   readonly recoveryTimeMaxMs: number;
   readonly checkpointBytesPerSecond: number;
 }
@@ -303,8 +296,7 @@ export class Checkpoints {
       for (const { size } of files) bytes += size;
       logger.debug({ lineage: id, files: files.length, bytes }, "checkpointing");
       this.#rateLimit.take(bytes, checkpointBytesPerSecond);
-      for (let from = 0; from < files.length; from += filesPerEntry) {
-        const some = files.slice(from, from + filesPerEntry);
+      for (const some of batchesOf(files, filesPerEntry)) {
         const commands = some.map(({ id: inode }) => ({ kind: "persist" as const, inode }));
         await propose(commands, leaderTerm.signal);
       }

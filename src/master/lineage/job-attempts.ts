@@ -201,8 +201,7 @@ export class JobAttempts {
 
 function faultOf({ code, message: error }: WeirError): Fault {
   // `InvalidArgument` means that the result is too large for a log entry, which is the job's fault.
-  const blameless = code !== "InvalidArgument";
-  return { code, error, exitCode: undefined, blameless, durationMs: undefined };
+  return { code, error, blameless: code !== "InvalidArgument" };
 }
 
 function cancelledError(lineage: LineageId): WeirError {

@@ -42,7 +42,7 @@ export interface JobSlot {
 }
 
 interface Waiting {
-  readonly wish: JobSlotRequest;
+  readonly request: JobSlotRequest;
   readonly sinceMs: number;
   resolve(slot: JobSlot | undefined): void;
   reject(error: Error): void;
@@ -93,7 +93,7 @@ export class JobScheduler {
    */
   take(request: JobSlotRequest): Promise<JobSlot | undefined> {
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ wish: request, sinceMs: this.#clock.monotonicMs(), resolve, reject });
+      this.#waiting.push({ request, sinceMs: this.#clock.monotonicMs(), resolve, reject });
       this.#planRound();
     });
   }
@@ -130,17 +130,17 @@ export class JobScheduler {
     });
     if (workers.length > 0) this.#servedMs = nowMs;
     const inOrder = [
-      ...this.#waiting.filter(({ wish }) => wish.isRead()),
-      ...this.#waiting.filter(({ wish }) => !wish.isRead()),
+      ...this.#waiting.filter(({ request }) => request.isRead()),
+      ...this.#waiting.filter(({ request }) => !request.isRead()),
     ];
     const served = new Set<Waiting>();
     for (const each of inOrder) {
       if (workers.length > 0 && workers.every(({ free }) => free <= 0)) break;
       const waitedMs = nowMs - each.sinceMs;
       const canEnforceLimits =
-        !isLimited(each.wish) || workers.some(({ limitsJobs }) => limitsJobs);
+        !isLimited(each.request) || workers.some(({ limitsJobs }) => limitsJobs);
       if (!canEnforceLimits && waitedMs < hostWaitMs && this.#expectsLimits()) continue;
-      const candidate = chooseWorker(each.wish, workers, waitedMs < preferenceMs);
+      const candidate = chooseWorker(each.request, workers, waitedMs < preferenceMs);
       if (candidate !== undefined) candidate.free--;
       else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
       served.add(each);

@@ -39,36 +39,32 @@ export interface Survey {
   readonly joined: readonly LineageId[];
 }
 
-const nothing = () => false;
-
 export class RecoverySurvey {
   readonly #reader: StateReader;
-  readonly #isLost: RecoverySurveyOptions["isMissing"];
-  readonly #formerLayoutOf: RecoverySurveyOptions["formerLayoutOf"];
+  readonly #options: RecoverySurveyOptions;
 
-  constructor({ reader, isMissing, formerLayoutOf }: RecoverySurveyOptions) {
-    this.#reader = reader;
-    this.#isLost = isMissing;
-    this.#formerLayoutOf = formerLayoutOf;
+  constructor(options: RecoverySurveyOptions) {
+    this.#reader = options.reader;
+    this.#options = options;
   }
 
   /**
-   * Plans the recovery of `wanted`. The walk stops at lineages for which `isInFlight` is true.
+   * Plans the recovery of `requested`. The walk stops at lineages for which `isInFlight` is true.
    * @throws WeirError `Lost`, with the reason
    */
-  async of(
-    wanted: readonly InodeId[],
-    isInFlight: (lineage: LineageId) => boolean = nothing,
+  async plan(
+    requested: readonly InodeId[],
+    isInFlight: (lineage: LineageId) => boolean = () => false,
   ): Promise<Survey> {
-    const { plan, why, awaited } = await this.#plan(wanted, isInFlight);
-    if (!plan.ok) throw this.#cannotRebuild(plan, why);
+    const { plan, reasons, awaited } = await this.#walk(requested, isInFlight);
+    if (!plan.ok) throw this.#cannotRebuild(plan, reasons);
     const producersOf = (inodes: readonly InodeId[]) =>
       new Set(inodes.flatMap((inode) => awaited.get(inode) ?? []));
     const steps = plan.steps.map(({ lineage, after }) => {
       const inputs = lineageOf(this.#reader, lineage)?.inputs ?? [];
       return { lineage, after: [...after, ...producersOf(inputs.map(({ inode }) => inode))] };
     });
-    const joined = [...producersOf(wanted)];
+    const joined = [...producersOf(requested)];
     return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
   }
 
@@ -76,7 +72,7 @@ export class RecoverySurvey {
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const found = inodeOf(this.#reader, inode);
     if (found === undefined || isUncomputed(this.#reader, found)) return true;
-    return this.#isLost(inode, first);
+    return this.#options.isMissing(inode, first);
   }
 
   /** Returns the file's quoted path, or its inode number, for messages. */
@@ -85,22 +81,22 @@ export class RecoverySurvey {
     return path === undefined ? `file ${inode}` : shownPath(path);
   }
 
-  /** `why` explains each unrecoverable file. `awaited` maps missing files to their running jobs. */
-  async #plan(
-    wanted: readonly InodeId[],
+  /** Also returns why files are unrecoverable, and the running jobs that produce missing ones. */
+  async #walk(
+    requested: readonly InodeId[],
     isInFlight: (lineage: LineageId) => boolean,
   ): Promise<{
     plan: Plan;
-    why: ReadonlyMap<InodeId, string>;
+    reasons: ReadonlyMap<InodeId, string>;
     awaited: ReadonlyMap<InodeId, LineageId>;
   }> {
     const reader = this.#reader;
     const missing = new Set<InodeId>();
-    const why = new Map<InodeId, string>();
+    const reasons = new Map<InodeId, string>();
     const awaited = new Map<InodeId, LineageId>();
     const nodes = new Map<LineageId, LineageNode>();
     const seen = new Set<InodeId>();
-    const open: InodeId[] = [...wanted];
+    const open: InodeId[] = [...requested];
     for (let inode = open.shift(); inode !== undefined; inode = open.shift()) {
       if (seen.has(inode)) continue;
       seen.add(inode);
@@ -113,11 +109,14 @@ export class RecoverySurvey {
       missing.add(inode);
       const record = id === undefined ? undefined : lineageOf(reader, id);
       if (id === undefined || record === undefined) {
-        why.set(inode, this.#lossReason(inode));
+        reasons.set(inode, this.#lossReason(inode));
         continue;
       }
       if (record.committed && record.job.deterministic === false) {
-        why.set(inode, "its job is not deterministic; remove the file and record the job again");
+        reasons.set(
+          inode,
+          "its job is not deterministic; remove the file and record the job again",
+        );
         continue;
       }
       if (nodes.has(id)) continue;
@@ -135,10 +134,10 @@ export class RecoverySurvey {
         if (found !== undefined && !isAsRecorded(found, input)) {
           // Use the same extent limit as the job will, or planning could repeat forever.
           const max = extentsPerInput(record);
-          if (this.#formerLayoutOf(input.inode, input, max) !== undefined) continue;
+          if (this.#options.formerLayoutOf(input.inode, input, max) !== undefined) continue;
           missing.add(input.inode);
           seen.add(input.inode);
-          why.set(
+          reasons.set(
             input.inode,
             `it is at version ${found.version}, but the job was recorded with version ${input.version}`,
           );
@@ -146,8 +145,8 @@ export class RecoverySurvey {
         open.push(input.inode);
       }
     }
-    const plan = planRecovery(buildGraph(nodes.values()), wanted, (inode) => missing.has(inode));
-    return { plan, why, awaited };
+    const plan = planRecovery(buildGraph(nodes.values()), requested, (inode) => missing.has(inode));
+    return { plan, reasons, awaited };
   }
 
   #lossReason(inode: InodeId): string {
@@ -157,14 +156,17 @@ export class RecoverySurvey {
       : "every worker that held it is lost, it is not in the UFS, and no recorded job produces it";
   }
 
-  #cannotRebuild(plan: Extract<Plan, { ok: false }>, why: ReadonlyMap<InodeId, string>): WeirError {
-    const wanted = this.shownFile(plan.chain[0]!);
+  #cannotRebuild(
+    plan: Extract<Plan, { ok: false }>,
+    reasons: ReadonlyMap<InodeId, string>,
+  ): WeirError {
+    const requested = this.shownFile(plan.chain[0]!);
     if (plan.reason === "cycle") {
-      return new WeirError("Lost", `Cannot rebuild ${wanted}: the file depends on itself`);
+      return new WeirError("Lost", `Cannot rebuild ${requested}: the file depends on itself`);
     }
-    const reason = why.get(plan.inode) ?? "it cannot be recomputed";
+    const reason = reasons.get(plan.inode) ?? "it cannot be recomputed";
     const through =
       plan.chain.length === 1 ? "" : `its job needs ${this.shownFile(plan.inode)}, and `;
-    return new WeirError("Lost", `Cannot rebuild ${wanted}: ${through}${reason}`);
+    return new WeirError("Lost", `Cannot rebuild ${requested}: ${through}${reason}`);
   }
 }

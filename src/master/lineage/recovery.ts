@@ -11,74 +11,53 @@
  *    leader term ends, waiters are redirected to the next leader.
  */
 import { backoffMs } from "../../lib/backoff.ts";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import type { PlanStep } from "../../lineage/plan.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { shownPath } from "./attempt-verdict.ts";
-import { type AttemptEnd, type JobAssignment, JobAttempts } from "./job-attempts.ts";
+import {
+  type AttemptEnd,
+  type JobAssignment,
+  JobAttempts,
+  type JobAttemptsOptions,
+} from "./job-attempts.ts";
 import { type JobHost, JobScheduler, type JobSlot, type JobSlotRequest } from "./job-scheduler.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
-import { extentsPerInput, RecoverySurvey } from "./recovery-survey.ts";
+import { extentsPerInput, RecoverySurvey, type RecoverySurveyOptions } from "./recovery-survey.ts";
 import { abortable } from "../runtime/signals.ts";
 
-export interface RecoveryOptions {
-  readonly reader: StateReader;
+export interface RecoveryOptions
+  extends RecoverySurveyOptions,
+    Omit<JobAttemptsOptions, "propose" | "pause"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
-  /**
-   * Runs an attempt on its worker; `cancel` aborts it there. Rejects with `Unavailable` if the
-   * worker stops responding, or `NotLeader` if the leader term ends.
-   */
-  runJob(assignment: JobAssignment, cancel: AbortSignal): Promise<TaskResult>;
-  /** Returns whether the worker may still be running a previous leader's attempts. */
-  mayResume(worker: WorkerId): Promise<boolean>;
   /** Returns the workers that currently accept jobs. */
   hosts(): readonly JobHost[];
   /** Returns whether a worker that can enforce resource limits is live or may return soon. */
   expectsLimits(): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
-  /** Returns the layout of an input's recorded version. Undefined if unmodified or unavailable. */
-  formerLayoutOf(
-    inode: InodeId,
-    input: { readonly version: number },
-    max: number,
-  ): FileLayout | undefined;
-  /**
-   * Returns whether any part of the file is absent from all live workers and the UFS. `first` is
-   * the current first layout page, if known.
-   */
-  isMissing(inode: InodeId, first?: FileLayout): Promise<boolean>;
   /** Delays a job's first run until its inputs can be recomputed within the recovery bound. */
   untilMayRun(lineage: LineageId): Promise<void>;
   /** Returns whether checkpoints may soon free space in full cache tiers. */
   readonly mayGetSpace: () => boolean;
-  /** Returns the number of write replicas for the outputs of a job with this duration. */
-  writeReplicasFor(lineage: LineageId, durationMs: number): number;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  /** Number of consecutive job-caused failures after which a lineage is marked failed. */
-  readonly jobAttempts: number;
 }
 
 /**
- * The outcome of a run. `inputsGone`: an input was lost and must be rebuilt first. `cutShort`:
+ * The outcome of a run. `inputsGone`: an input was lost and must be rebuilt first. `interrupted`:
  * attempts were interrupted through no fault of the job. `noWorker`: no worker accepted the job.
  */
-type RunResult = "done" | "inputsGone" | "cutShort" | "noWorker";
+type RunResult = "done" | "inputsGone" | "interrupted" | "noWorker";
 
 /** One execution of a lineage, including the wait for its parents and all retries. */
 interface JobRun {
@@ -123,9 +102,6 @@ export class RecoveryService {
     this.#attempts = new JobAttempts({
       ...options,
       propose: (command) => this.#propose(command),
-      runJob: (assignment, cancel) => options.runJob(assignment, cancel),
-      mayResume: (worker) => options.mayResume(worker),
-      writeReplicasFor: (lineage, durationMs) => options.writeReplicasFor(lineage, durationMs),
       pause: (delayMs) => this.#pause(delayMs),
     });
   }
@@ -210,7 +186,7 @@ export class RecoveryService {
 
   /** Returns the steps that `recover` would run, ignoring active runs. @throws WeirError `Lost` */
   async plan(inode: InodeId): Promise<readonly PlanStep[]> {
-    return (await this.#survey.of([inode])).steps;
+    return (await this.#survey.plan([inode])).steps;
   }
 
   /** Resumes all jobs that previous leaders left running. Resolves once each is tracked again. */
@@ -234,17 +210,17 @@ export class RecoveryService {
   }
 
   async #restore(
-    wanted: readonly InodeId[],
+    inodes: readonly InodeId[],
     signal: AbortSignal,
     { isRead }: { readonly isRead: boolean },
   ): Promise<{ jobs: number }> {
-    const file = this.#survey.shownFile(wanted[0]!);
+    const file = this.#survey.shownFile(inodes[0]!);
     const operation = `Cannot wait for the recovery of ${file} any longer`;
     const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
     const seenRuns = new Set<JobRun>();
     let wasDone = false;
     for (let pauseMs = firstPauseMs; ; ) {
-      const runs = await abortable(this.#runsFor(wanted), waiting, operation);
+      const runs = await abortable(this.#runsFor(inodes), waiting, operation);
       if (runs === undefined) {
         return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };
       }
@@ -271,10 +247,10 @@ export class RecoveryService {
   }
 
   /** Starts or joins the runs that the files need. Returns undefined if nothing is missing. */
-  #runsFor(wanted: readonly InodeId[]): Promise<readonly JobRun[] | undefined> {
+  #runsFor(inodes: readonly InodeId[]): Promise<readonly JobRun[] | undefined> {
     // Serialize planning, so that the next caller finds these runs and joins them.
     const runs = this.#surveyed.then(async () => {
-      const found = await this.#survey.of(wanted, (lineage) => this.#runs.has(lineage));
+      const found = await this.#survey.plan(inodes, (lineage) => this.#runs.has(lineage));
       if (found.isWhole) return undefined;
       const joined = found.joined.flatMap((lineage) => this.#runs.get(lineage) ?? []);
       return [...joined, ...this.#startRuns(found.steps)];
@@ -335,8 +311,8 @@ export class RecoveryService {
 
   /** Runs a job with retries. `own` returns this `JobRun`, which exists after the first await. */
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
-    const made = await this.#awaitParents(id, parents);
-    if (made !== "done") return made;
+    const parentResult = await this.#awaitParents(id, parents);
+    if (parentResult !== "done") return parentResult;
     const { committed, running } = this.#lineage(id);
     if (!committed && running === undefined) await this.#options.untilMayRun(id);
     let blameless = 0;
@@ -361,7 +337,7 @@ export class RecoveryService {
         if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
         // Continue if a reader is waiting, because it would only start another run.
         const shouldStop = persistentErrors >= this.#options.jobAttempts && !own().isRead;
-        if (++blameless >= maxBlameless || shouldStop) return "cutShort";
+        if (++blameless >= maxBlameless || shouldStop) return "interrupted";
       }
       avoid = slot.worker;
       const after = this.#lineage(id);
@@ -434,7 +410,7 @@ export class RecoveryService {
     const last = record.attempts.findLast((attempt) => attempt.error !== undefined);
     return new WeirError(
       "JobFailed",
-      `Cannot rebuild ${shownOutputs(record)}: its job failed ${record.failures} times, the last time: ${last?.error ?? "without a reason"}`,
+      `Cannot rebuild ${shownOutputs(record)}: its job failed ${record.failures} times, the last time: ${last?.error ?? "no error was recorded"}`,
     );
   }
 
@@ -468,7 +444,7 @@ export class RecoveryService {
 /** Returns a non-transient worker error that ended one of these runs, if any. */
 function persistentErrorOf(runs: Iterable<JobRun>): WeirError | undefined {
   for (const { result, interruption } of runs) {
-    if (result !== "cutShort" || interruption === undefined) continue;
+    if (result !== "interrupted" || interruption === undefined) continue;
     if (!transientCodes.includes(interruption.code)) return interruption;
   }
   return undefined;

@@ -209,12 +209,12 @@ export class Layouts {
   #fileOf(inode: InodeId): Inode {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined) {
-      throw new WeirError("NotFound", `Cannot locate inode ${String(inode)}: it does not exist`);
+      throw new WeirError("NotFound", `Cannot locate inode ${inode}: it does not exist`);
     }
     if (file.kind !== "file") {
       throw new WeirError(
         file.kind === "directory" ? "IsDirectory" : "InvalidArgument",
-        `Cannot locate inode ${String(inode)}: it is a ${file.kind}`,
+        `Cannot locate inode ${inode}: it is a ${file.kind}`,
       );
     }
     return file;
@@ -265,13 +265,8 @@ export class Layouts {
       const start = Math.max(extent.fileOffset, from);
       const end = Math.min(extent.fileOffset + extent.length, to);
       if (start >= end) continue;
-      extents.push({
-        fileOffset: start,
-        length: end - start,
-        writeId: extent.writeId,
-        blockIndex: extent.blockIndex,
-        offset: extent.offset + (start - extent.fileOffset),
-      });
+      const offset = extent.offset + (start - extent.fileOffset);
+      extents.push({ ...extent, fileOffset: start, length: end - start, offset });
     }
     return extents;
   }
@@ -280,12 +275,8 @@ export class Layouts {
     if (file.source === undefined) return undefined;
     const path = this.#locationInUfs(file);
     if (path === undefined) return undefined;
-    return {
-      mountId: file.mountId,
-      path,
-      fingerprint: file.source.fingerprint,
-      writeId: file.source.writeId,
-    };
+    const { fingerprint, writeId } = file.source;
+    return { mountId: file.mountId, path, fingerprint, writeId };
   }
 
   #locationInUfs(file: Inode): string | undefined {

@@ -15,7 +15,7 @@ import { hasLabels } from "../../rpc/protocol/job-labels.ts";
 import type { Extent, FileKind, FileStatus, LineageInfo } from "../../rpc/protocol/namespace.ts";
 import { maxXattrs } from "../../rpc/posix/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
-import { isInodeUnused } from "../state/content/block-files.ts";
+import { isInodeUnused, type BlockFileName } from "../state/content/block-files.ts";
 import { decodeExtent, extentsFrom } from "../state/content/extent-rows.ts";
 import { endOf } from "../state/content/extents.ts";
 import {
@@ -184,9 +184,9 @@ export async function listDirectory(
 }
 
 /** Returns all recorded tree operations, oldest first. Their number is bounded. */
-export async function treeOpsPage(reader: StateReader): Promise<{ id: TreeOpId; of: TreeOp }[]> {
+export async function treeOpsPage(reader: StateReader): Promise<{ id: TreeOpId; op: TreeOp }[]> {
   const page = await reader.iterate(treeOpRange, pageSize);
-  return page.map(([key, value]) => ({ id: treeOpOfKey(key), of: decode(treeOp, value, key) }));
+  return page.map(([key, value]) => ({ id: treeOpOfKey(key), op: decode(treeOp, value, key) }));
 }
 
 /** Returns unfinished directories of a tree operation, each with its last processed name. */
@@ -250,21 +250,15 @@ export async function blockFilesOf(
   return blockFiles;
 }
 
-/** Whether some of the file's bytes have lost all their holders. */
-export async function isLost(reader: StateReader, inode: InodeId): Promise<boolean> {
-  const blockFiles = await blockFilesOf(reader, inode);
-  return blockFiles.some((each) => isBlockFileLost(reader, each));
-}
-
 /** Returns a page of the block files that a worker must retain, in inode order. */
 export async function heldBlockFilesPage(
   reader: StateReader,
   worker: WorkerId,
   page: {
-    readonly after: { readonly inode: InodeId; readonly writeId: WriteId } | undefined;
+    readonly after: BlockFileName | undefined;
     readonly limit: number;
   },
-): Promise<{ inode: InodeId; writeId: WriteId }[]> {
+): Promise<BlockFileName[]> {
   const last =
     page.after === undefined
       ? undefined

@@ -37,9 +37,7 @@ export class PendingMoves {
 
   /** Renames of files and directories, in the order of their ids. */
   renamesOf(mount: MountId): readonly WritebackOp[] {
-    const moves = this.#moves.get(mount);
-    if (moves === undefined) return [];
-    return [...moves.values()]
+    return [...(this.#moves.get(mount)?.values() ?? [])]
       .filter(({ action }) => action.kind === "rename")
       .sort((a, b) => a.id - b.id);
   }

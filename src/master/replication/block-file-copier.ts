@@ -8,22 +8,20 @@
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block others forever.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { backoffMs } from "../../lib/backoff.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { clusterOf, blockFileOf, workerOf } from "../state/core/queries.ts";
-import type { PointReader } from "../metastore/types.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, blocksInRange, type Part } from "./under-replicated-ranges.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
 
 const maxConcurrent = 8;
 const initialBackoffMs = 1000;
@@ -50,22 +48,15 @@ export interface CopyTarget {
   readonly arriving: readonly BlockSpan[];
 }
 
-export interface CopierOptions {
-  readonly reader: PointReader;
+export interface CopierOptions extends LeaderContext {
   readonly locations: Locations;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /** Returns the file's UFS object. */
   readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   readonly targets: () => readonly CopyTarget[];
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
-export interface SizedBlockFile {
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
+export interface SizedBlockFile extends BlockFileName {
   readonly size: number;
 }
 
@@ -192,7 +183,7 @@ export class BlockFileCopier {
    * Adds one holder for an unpersisted part and returns that worker.
    * @throws WeirError if the copy fails or is cancelled
    */
-  async keep(inode: InodeId, part: Part, { signal }: ReplicaCopyOptions): Promise<WorkerId> {
+  async addHolder(inode: InodeId, part: Part, { signal }: ReplicaCopyOptions): Promise<WorkerId> {
     signal.throwIfAborted();
     const [target] = this.#targetsFor(inode, part, undefined);
     if (target === undefined) throw noTargetError(inode, part);
@@ -280,21 +271,15 @@ export class BlockFileCopier {
     const { target } = to;
     this.#count++;
     this.#begin(inode, part, to)
-      .finally(() => {
-        this.#count--;
-      })
-      .then(() => {
-        this.#failures.delete(name);
-      })
+      .finally(() => this.#count--)
+      .then(() => this.#failures.delete(name))
       .catch((thrown: unknown) => {
         if (leaderTerm.signal.aborted) return;
         const { message: reason } = toWeirError(thrown, "Cannot copy a block file");
         logger.info({ blockFile: name, worker: target, error: reason }, "replication postponed");
-        const pauseMs = Math.min(
-          2 * (this.#failures.get(name)?.pauseMs ?? initialBackoffMs / 2),
-          maxBackoffMs,
-        );
-        const targets = [...(this.#failures.get(name)?.targets ?? []).slice(-7), target];
+        const last = this.#failures.get(name);
+        const pauseMs = last ? backoffMs(1, last.pauseMs, maxBackoffMs) : initialBackoffMs;
+        const targets = [...(last?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
         const untilMs = clock.monotonicMs() + pauseMs;
         this.#failures.set(name, { reason, targets, pauseMs, untilMs });
@@ -344,7 +329,7 @@ export class BlockFileCopier {
       if (result.kind === "failed") {
         throw new WeirError(knownCode(result.code), `${operation}: ${result.message}`);
       }
-      throw new WeirError("Unavailable", `${operation}: it answered "${result.kind}"`);
+      throw new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
     }
     if (isStored) {
       // Record the replica without waiting for the worker's next block report.
@@ -360,7 +345,7 @@ export class BlockFileCopier {
   /** Runs a copy task with a size-based timeout. The worker may still finish after the timeout. */
   async #run(
     task: NewCopyTask,
-    { target: worker, range, signal: wanted }: Destination,
+    { target: worker, range, signal: callerSignal }: Destination,
     operation: string,
   ): Promise<TaskResult> {
     const { run, leaderTerm, clock } = this.#options;
@@ -375,7 +360,11 @@ export class BlockFileCopier {
     });
     try {
       const signal = AbortSignal.any([leaderTerm.signal, limit.signal]);
-      const placement = { only: worker, urgent: false, ...(wanted && { cancel: wanted }) };
+      const placement = {
+        only: worker,
+        urgent: false,
+        ...(callerSignal && { cancel: callerSignal }),
+      };
       return await run(task, placement, signal);
     } finally {
       cancel();

@@ -1,16 +1,15 @@
 /** Selects and drops cached replicas. */
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isKept } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 /** A clean, evictable replica of a block file on one worker. */
-export interface CachedReplica {
+export interface CachedReplica extends BlockFileName {
   readonly worker: WorkerId;
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
 }
 
 /** Returns the replicas of a persisted file, except those that workers must retain. */

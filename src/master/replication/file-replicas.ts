@@ -19,11 +19,11 @@ const retryMs = 500;
 export interface FileReplicasOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
-  readonly copier: Pick<BlockFileCopier, "load" | "keep">;
+  readonly copier: Pick<BlockFileCopier, "load" | "addHolder">;
 }
 
 /** Replication options from the data job that covers the file. */
-export interface ReplicasWanted {
+export interface ReplicationRequest {
   readonly replicas: number;
   /** Whether to replicate unpersisted data too. */
   readonly includeDirty: boolean;
@@ -58,13 +58,13 @@ interface Piece {
  */
 export async function copyFile(
   inode: InodeId,
-  wanted: ReplicasWanted,
+  request: ReplicationRequest,
   options: FileReplicasOptions,
 ): Promise<void> {
-  const { replicas, onProgress, signal } = wanted;
+  const { replicas, onProgress, signal } = request;
   let fewestLeft = Infinity;
   for (let attempt = 1; ; attempt++) {
-    const pieces = await piecesOf(inode, wanted, options);
+    const pieces = await piecesOf(inode, request, options);
     if (pieces.length === 0) return;
     let left = pieces.reduce((sum, { bytes, holders }) => {
       return sum + bytes * (replicas - holders.length);
@@ -73,8 +73,8 @@ export async function copyFile(
     fewestLeft = Math.min(left, fewestLeft);
     onProgress({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
     try {
-      await runConcurrently(pieces, wanted.tryAcquireSlot, (piece) =>
-        copyPiece(inode, piece, wanted, options, () => {
+      await runConcurrently(pieces, request.tryAcquireSlot, (piece) =>
+        copyPiece(inode, piece, request, options, () => {
           left -= piece.bytes;
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
@@ -92,17 +92,14 @@ export async function copyFile(
 
 async function piecesOf(
   inode: InodeId,
-  { replicas, includeDirty }: ReplicasWanted,
+  { replicas, includeDirty }: ReplicationRequest,
   { reader, locations }: FileReplicasOptions,
 ): Promise<Piece[]> {
   const pieces: Piece[] = [];
   for (const part of await partsOf(reader, locations, inode)) {
     if (part.isStored) {
-      for (const range of await underReplicatedRanges(reader, locations, {
-        inode,
-        part,
-        replicas,
-      })) {
+      const ranges = await underReplicatedRanges(reader, locations, { inode, part, replicas });
+      for (const range of ranges) {
         pieces.push({ part, range, bytes: range.bytes, holders: range.holders });
       }
     } else if (includeDirty && part.holders.length < replicas) {
@@ -116,7 +113,7 @@ async function piecesOf(
 async function copyPiece(
   inode: InodeId,
   { part, range, bytes, holders: before }: Piece,
-  { replicas, rateLimit, bytesPerSecond, signal }: ReplicasWanted,
+  { replicas, rateLimit, bytesPerSecond, signal }: ReplicationRequest,
   { copier }: FileReplicasOptions,
   done: () => void,
 ): Promise<void> {
@@ -126,7 +123,7 @@ async function copyPiece(
     const copyOptions = { bytesPerSecond, signal };
     const worker =
       range === undefined
-        ? await copier.keep(inode, { ...part, holders }, copyOptions)
+        ? await copier.addHolder(inode, { ...part, holders }, copyOptions)
         : await copier.load(inode, part, { ...range, holders }, copyOptions);
     holders.push(worker);
     done();
@@ -136,7 +133,7 @@ async function copyPiece(
 /** Processes the pieces with as much concurrency as is available. Stops at the first error. */
 async function runConcurrently(
   pieces: readonly Piece[],
-  widen: ReplicasWanted["tryAcquireSlot"],
+  tryAcquireSlot: ReplicationRequest["tryAcquireSlot"],
   work: (piece: Piece) => Promise<void>,
 ): Promise<void> {
   const waiting = [...pieces];
@@ -154,7 +151,7 @@ async function runConcurrently(
   };
   const openMore = () => {
     while (waiting.length > 0) {
-      const close = widen();
+      const close = tryAcquireSlot();
       if (close === undefined) return;
       open(close);
     }

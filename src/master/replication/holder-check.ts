@@ -12,9 +12,7 @@
  * 4. All dirty replicas are scanned periodically in bounded steps. Reported removals are checked
  *    immediately.
  */
-import type { Clock } from "../../lib/clock.ts";
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
+import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
@@ -28,13 +26,13 @@ import {
   liveHoldersOf,
   workersOf,
 } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { SizedBlockFile } from "./block-file-copier.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/registry.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
 
 /** Block files checked per event loop iteration, and pages per worker and step. */
 const pageSize = 1000;
@@ -48,14 +46,9 @@ const silentMs = 3000;
 /** Delay between scans of a worker's block files. */
 const walkEveryMs = 60_000;
 
-interface BlockFileName {
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
-}
-
 /** Scan state for one worker since its last full block report began. */
 interface Check {
-  readonly life: number;
+  readonly generation: number;
   /** Scan cursor. If undefined, a new scan starts at `walkAtMs`. */
   after: BlockFileName | undefined;
   walkAtMs: number;
@@ -63,16 +56,12 @@ interface Check {
   readonly suspects: Map<string, BlockFileName & { readonly decidedBy: number }>;
 }
 
-export interface HolderCheckOptions {
-  readonly reader: StateReader;
+export interface HolderCheckOptions extends Omit<LeaderContext, "propose"> {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly propose: (commands: readonly Command[]) => Promise<CommandResult[]>;
   /** Starts a background repair from other replicas. Returns false if that is impossible. */
   readonly repair: (worker: WorkerId, blockFileId: SizedBlockFile) => boolean;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  readonly leaderTerm: LeaderTerm;
 }
 
 export class HolderCheck {
@@ -102,12 +91,12 @@ export class HolderCheck {
 
   /** Returns a worker's scan state, or undefined while it is sending a full block report. */
   #checkOf(worker: WorkerId): Check | undefined {
-    const standing = this.#options.registry.reportProgressOf(worker);
-    if (standing === undefined) return undefined;
+    const progress = this.#options.registry.reportProgressOf(worker);
+    if (progress === undefined) return undefined;
     const known = this.#checks.get(worker);
-    if (known?.life === standing.life) return known;
+    if (known?.generation === progress.generation) return known;
     const check: Check = {
-      life: standing.life,
+      generation: progress.generation,
       after: undefined,
       walkAtMs: 0,
       suspects: new Map(),
@@ -126,9 +115,9 @@ export class HolderCheck {
         await this.#proposeGone(worker, gone.splice(0));
         await this.#time.rest(leaderTerm.signal);
       }
-      const standing = registry.reportProgressOf(worker);
-      if (standing?.life !== check.life) return;
-      if (standing.completeSequence < decidedBy) continue;
+      const progress = registry.reportProgressOf(worker);
+      if (progress?.generation !== check.generation) return;
+      if (progress.completeSequence < decidedBy) continue;
       check.suspects.delete(name);
       if (this.#isGone(worker, { inode, writeId })) gone.push({ inode, writeId });
     }
@@ -187,9 +176,9 @@ export class HolderCheck {
           blockFileKey(inode, writeId),
         ]),
       );
-      const standing = registry.reportProgressOf(worker);
-      if (standing?.life !== check.life) return;
-      for (const blockFile of page) this.#suspect(worker, blockFile, check, standing);
+      const progress = registry.reportProgressOf(worker);
+      if (progress?.generation !== check.generation) return;
+      for (const blockFile of page) this.#suspect(worker, blockFile, check, progress);
       if (page.length < pageSize) {
         check.after = undefined;
         check.walkAtMs = clock.monotonicMs() + walkEveryMs;
@@ -202,11 +191,11 @@ export class HolderCheck {
   /** Checks the replicas in an incremental report. The scan covers full reports. */
   #reported(beat: Heartbeat): void {
     const check = this.#checks.get(beat.worker);
-    const standing = this.#options.registry.reportProgressOf(beat.worker);
-    if (beat.full || check === undefined || standing?.life !== check.life) return;
+    const progress = this.#options.registry.reportProgressOf(beat.worker);
+    if (beat.full || check === undefined || progress?.generation !== check.generation) return;
     for (const blockFile of [...beat.removed, ...beat.changed]) {
       if (check.suspects.size >= maxSuspects) return;
-      this.#suspect(beat.worker, blockFile, check, standing);
+      this.#suspect(beat.worker, blockFile, check, progress);
     }
   }
 
@@ -214,13 +203,13 @@ export class HolderCheck {
     worker: WorkerId,
     blockFile: BlockFileName,
     check: Check,
-    standing: ReportProgress,
+    progress: ReportProgress,
   ): void {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
     if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;
     // The next report may already be in flight, so wait for the one after it.
-    check.suspects.set(name, { inode, writeId, decidedBy: standing.nextSequence + 1 });
+    check.suspects.set(name, { inode, writeId, decidedBy: progress.nextSequence + 1 });
   }
 
   /** Returns true if the worker must retain a finished block file but has not reported it whole. */

@@ -26,12 +26,11 @@ import {
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
-import { BlockFileCopier, type SizedBlockFile, type CopierOptions } from "./block-file-copier.ts";
+import { BlockFileCopier, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
-import { RateLimitedDrains } from "./rate-limited-drains.ts";
+import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import {
   minOf,
@@ -55,7 +54,6 @@ const loadTimeoutMs = 60_000;
 const maxShort = 10_000;
 
 export interface ReplicatorOptions extends CopierOptions {
-  readonly reader: StateReader;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Loads a directory's entries from the UFS. */
@@ -66,7 +64,7 @@ export interface ReplicatorOptions extends CopierOptions {
 }
 
 type Policies = ReturnType<typeof replicaPolicyOf>;
-type Files = AsyncGenerator<{ readonly of: Inode; readonly policies: Policies }, void>;
+type Files = AsyncGenerator<{ readonly node: Inode; readonly policies: Policies }, void>;
 
 /** An under-replicated file. */
 export interface UnderReplicatedFile {
@@ -76,7 +74,7 @@ export interface UnderReplicatedFile {
 
 export class Replicator {
   readonly #options: ReplicatorOptions;
-  readonly #copier: BlockFileCopier;
+  readonly copier: BlockFileCopier;
   /** Scans that take priority over the periodic round. */
   readonly #urgent: (() => Files)[] = [];
   /** Time of the next scan for dirty data with too few holders. */
@@ -87,8 +85,8 @@ export class Replicator {
 
   constructor(options: ReplicatorOptions) {
     this.#options = options;
-    this.#copier = new BlockFileCopier(options);
-    new RateLimitedDrains({
+    this.copier = new BlockFileCopier(options);
+    void runRateLimitedDrains({
       ...options,
       filesOf: (worker) => this.#heldBy(worker),
       take: (inode) => this.#takeOver(inode),
@@ -105,28 +103,8 @@ export class Replicator {
     });
   }
 
-  /** Returns true if the worker is receiving a replica that it may have to retain. */
-  isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
-    return this.#copier.isBeingCopied(worker, inode, writeId);
-  }
-
-  /** See `BlockFileCopier.repair`. */
-  repair(worker: WorkerId, blockFile: SizedBlockFile): boolean {
-    return this.#copier.repair(worker, blockFile);
-  }
-
-  /** See `BlockFileCopier.load`. */
-  load(...args: Parameters<BlockFileCopier["load"]>): Promise<WorkerId> {
-    return this.#copier.load(...args);
-  }
-
-  /** See `BlockFileCopier.keep`. */
-  keep(...args: Parameters<BlockFileCopier["keep"]>): Promise<WorkerId> {
-    return this.#copier.keep(...args);
-  }
-
   /** Files found under-replicated in the previous or the current round. */
-  get short(): readonly UnderReplicatedFile[] {
+  get underReplicated(): readonly UnderReplicatedFile[] {
     const all = new Map([...this.#short, ...this.#nextShort]);
     return [...all].map(([inode, reason]) => ({ inode, reason }));
   }
@@ -195,7 +173,7 @@ export class Replicator {
     const inode = inodeOf(reader, root);
     if (inode === undefined || inode.nlink === 0) return;
     if (inode.kind !== "directory") {
-      yield { of: inode, policies: replicaPolicyOf(reader, root) };
+      yield { node: inode, policies: replicaPolicyOf(reader, root) };
       return;
     }
     if (!isReachable(reader, root)) return;
@@ -204,11 +182,11 @@ export class Replicator {
     let seen = 0;
     for (let page = await walk.next(namesPerPage); page !== undefined; ) {
       const policies = replicaPolicyOf(reader, page.directory);
-      for (const { of: each } of page.found) {
+      for (const { node: each } of page.found) {
         if (each.kind === "directory") await this.#loadPinned(each);
         else if (each.kind === "file") {
           const inherits = each.policies === undefined && each.nlink === 1;
-          yield { of: each, policies: inherits ? policies : replicaPolicyOf(reader, each.id) };
+          yield { node: each, policies: inherits ? policies : replicaPolicyOf(reader, each.id) };
         }
       }
       seen += page.seen + 1;
@@ -223,25 +201,25 @@ export class Replicator {
   /** Yields dirty files that may have too few holders and for which more workers are available. */
   async *#underReplicated(): Files {
     const { reader, targets, locations } = this.#options;
-    yield* this.#rateLimited(new Set(locations.atRisk.inodes()));
+    yield* this.#throttled(new Set(locations.atRisk.inodes()));
     for (const id of [...locations.atRisk.incompleteWorkers]) yield* this.#heldBy(id);
     for (const { id } of workersOf(reader)) {
       if (!acceptsNewReplicas(reader, id)) yield* this.#heldBy(id);
     }
-    yield* this.#rateLimited(underReplicatedFiles(reader, targets().length));
+    yield* this.#throttled(underReplicatedFiles(reader, targets().length));
   }
 
   /** Yields the files that have dirty block files on the worker. */
   #heldBy(worker: WorkerId): Files {
-    return this.#rateLimited(filesHeldBy(this.#options.reader, worker));
+    return this.#throttled(filesHeldBy(this.#options.reader, worker));
   }
 
-  async *#rateLimited(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
+  async *#throttled(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Files {
     const { reader, clock, leaderTerm } = this.#options;
     let seen = 0;
     for await (const inode of inodes) {
       const node = inodeOf(reader, inode);
-      if (node !== undefined) yield { of: node, policies: replicaPolicyOf(reader, inode) };
+      if (node !== undefined) yield { node, policies: replicaPolicyOf(reader, inode) };
       if (++seen % namesPerPage === 0) await sleepOn(clock, pagePauseMs, leaderTerm.signal);
     }
   }
@@ -265,12 +243,12 @@ export class Replicator {
     const parts = await partsOf(reader, locations, inode);
     const node = inodeOf(reader, inode);
     if (node === undefined || isInodeUnused(node) || !isInformed()) return 0;
-    const wanted = targetReplicas(replicaPolicyOf(reader, inode), node, wallTime());
+    const target = targetReplicas(replicaPolicyOf(reader, inode), node, wallTime());
     let bytes = 0;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
-      const min = minOf(part, wanted);
+      const min = minOf(part, target);
       if (part.holders.length >= min) continue;
-      const reason = await this.#copier.copy(inode, part, { min, medium: wanted.medium });
+      const reason = await this.copier.copy(inode, part, { min, medium: target.medium });
       if (reason === undefined) bytes += part.size * (min - part.holders.length);
     }
     return bytes;
@@ -288,27 +266,27 @@ export class Replicator {
     }).length;
   }
 
-  async #reconcile({ of: { id }, policies }: { of: Inode; policies: Policies }): Promise<void> {
+  async #reconcile({ node: { id }, policies }: { node: Inode; policies: Policies }): Promise<void> {
     const { reader, locations, drop, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
     const inode = inodeOf(reader, id);
     if (inode === undefined || isInodeUnused(inode) || parts.length === 0) return;
-    const wanted = targetReplicas(policies, inode, wallTime());
+    const target = targetReplicas(policies, inode, wallTime());
     let reason: string | undefined;
     for (const part of parts) {
-      const min = minOf(part, wanted) - this.#countRateLimited(id, part);
+      const min = minOf(part, target) - this.#countRateLimited(id, part);
       if (part.holders.length < min && isInformed()) {
-        const reasonNow = await this.#copier.copy(id, part, { min, medium: wanted.medium });
+        const reasonNow = await this.copier.copy(id, part, { min, medium: target.medium });
         reason ??= reasonNow;
       }
     }
-    await this.#releaseLeaving(id, parts, wanted);
+    await this.#releaseLeaving(id, parts, target);
     this.#short.delete(id);
     this.#nextShort.delete(id);
     if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
-    if (wanted.max === undefined) return;
-    const spare = this.#surplusOf(inode, wanted.max);
-    if (spare.length > 0) await drop(spare, leaderTerm.signal);
+    if (target.max === undefined) return;
+    const surplus = this.#surplusOf(inode, target.max);
+    if (surplus.length > 0) await drop(surplus, leaderTerm.signal);
   }
 
   /**
@@ -318,19 +296,21 @@ export class Replicator {
   async #releaseLeaving(
     inode: InodeId,
     parts: readonly Part[],
-    wanted: TargetReplicas,
+    target: TargetReplicas,
   ): Promise<void> {
     const { reader, locations, propose, leaderTerm } = this.#options;
     for (const part of parts.filter(({ leaving }) => leaving.length > 0)) {
       const { writeId, size, holders, leaving } = part;
       const whole = wholeReplicas(reader, locations, { inode, writeId, size });
       const staying = workersOf(reader).filter(({ id }) => acceptsNewReplicas(reader, id)).length;
-      const min = Math.max(1, Math.min(minOf(part, wanted), staying));
+      const min = Math.max(1, Math.min(minOf(part, target), staying));
       if (holders.filter((each) => whole.includes(each)).length < min) continue;
       if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
       const blockFiles = [{ inode, writeId }];
       const commands = leaving.map((worker) => ({
-        ...{ kind: "holderGone" as const, worker, blockFiles },
+        kind: "holderGone" as const,
+        worker,
+        blockFiles,
       }));
       await propose(commands, leaderTerm.signal);
     }

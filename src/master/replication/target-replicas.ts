@@ -73,7 +73,15 @@ export function surplusReplicas(
     inode,
     clockOf(reader).wallTime,
   );
-  return replicasToFree(reader, locations, inode).slice(stored);
+  const replicas = replicasToFree(reader, locations, inode);
+  if (inode.source === undefined) return replicas.slice(stored);
+  const { writeId, size } = inode.source;
+  const retained = wholeReplicas(reader, locations, { inode: inode.id, writeId, size })
+    .filter((worker) => acceptsNewReplicas(reader, worker))
+    .slice(0, stored);
+  // Without enough complete replicas, partial ones are needed too: together they may hold the file.
+  const isNeeded = (worker: WorkerId) => retained.length < stored || retained.includes(worker);
+  return replicas.filter((each) => each.writeId !== writeId || !isNeeded(each.worker));
 }
 
 /** Returns the pin to send to workers, or undefined if the file's replicas may be evicted. */

@@ -9,28 +9,22 @@
  * 3. A block file is dropped only if the applied state is past its write id and does not reference
  *    it.
  */
-import { type Clock, timeoutSignal } from "../../lib/clock.ts";
-import {
-  indexOfPosition,
-  type InodeId,
-  type SessionId,
-  type WorkerId,
-  type WriteId,
-} from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
+import { timeoutSignal } from "../../lib/clock.ts";
+import { indexOfPosition, type SessionId, type WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import type { Session } from "../state/core/model.ts";
 import { blockFileUse, inodeOf, sessionOf, workerOf, workersOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { HolderCheck, type HolderCheckOptions } from "../replication/holder-check.ts";
-import { repeatWhileLeading } from "./leader-loop.ts";
-import type { Leadership, LeaderTerm } from "./leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "./leader-loop.ts";
+import type { Leadership } from "./leadership.ts";
 import { clearingsPage, recalledPage, sessionsPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 const intervalMs = 500;
 /** Maximum items that one cleanup task reads at a time. */
@@ -48,23 +42,16 @@ const sweepsPerStep = 10;
 /** Maximum replicas per batch, for files that have very many. */
 const maxSweptReplicas = 1000;
 
-interface Replica {
+interface Replica extends BlockFileName {
   readonly worker: WorkerId;
-  readonly inode: InodeId;
-  readonly writeId: WriteId;
 }
 
-export interface HousekeepingOptions {
-  readonly reader: StateReader;
+export interface HousekeepingOptions extends LeaderContext {
   readonly appliedIndex: () => number;
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly dispatcher: TaskDispatcher;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
   readonly workerTimeoutMs: number;
   /** See `HolderCheck`. */
   readonly repair: HolderCheckOptions["repair"];
@@ -124,11 +111,9 @@ export class Housekeeping {
     for (;;) {
       const page = await sessionsPage(reader, { after, limit: stepLimit });
       const expired = page.filter(({ session }) => isExpired(session)).map(({ id }) => id);
-      for (let from = 0; from < expired.length; from += sessionsPerEntry) {
+      for (const ids of batchesOf(expired, sessionsPerEntry)) {
         // Recheck: a session may have been renewed while earlier batches were closed.
-        const batch = expired
-          .slice(from, from + sessionsPerEntry)
-          .filter((id) => isExpired(sessionOf(reader, id)));
+        const batch = ids.filter((id) => isExpired(sessionOf(reader, id)));
         await this.#propose(batch.map((session) => ({ kind: "closeSession", session })));
       }
       if (page.length < stepLimit) return;
@@ -150,9 +135,7 @@ export class Housekeeping {
       );
       commands.push({ kind: "fenceLease", inode, writeId: lease.writeId });
     }
-    for (let from = 0; from < commands.length; from += leasesPerEntry) {
-      await this.#propose(commands.slice(from, from + leasesPerEntry));
-    }
+    for (const batch of batchesOf(commands, leasesPerEntry)) await this.#propose(batch);
   }
 
   /** Deletes obsolete extents with small commands, so that other requests can interleave. */
@@ -171,7 +154,7 @@ export class Housekeeping {
   async #dropOrphans(): Promise<void> {
     const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
     this.#sweep ??= replicasIn(locations);
-    const orphans = new Map<WorkerId, { inode: InodeId; writeId: WriteId }[]>();
+    const orphans = new Map<WorkerId, BlockFileName[]>();
     for (let i = 0; i < sweepsPerStep; i++) {
       const next = this.#sweep.next();
       if (next.done === true) {

@@ -10,10 +10,30 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { LeaderTerm } from "./leadership.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 
 /** Minimum pause after a failed step. */
 const failurePauseMs = 500;
 const logIntervalMs = 60_000;
+
+/** Proposes commands and resolves with one result for each, once they are applied. */
+export type Propose = (
+  commands: readonly Command[],
+  signal: AbortSignal,
+) => Promise<CommandResult[]>;
+
+/** The dependencies that most leader-only services share. */
+export interface LeaderContext {
+  readonly reader: StateReader;
+  readonly propose: Propose;
+  readonly leaderTerm: LeaderTerm;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+type LoopContext = { leaderTerm: Pick<LeaderTerm, "signal">; clock: Clock; logger: Logger };
 
 export interface LeaderLoop {
   /** Prefix for error messages, such as "Cannot run housekeeping". */
@@ -29,11 +49,7 @@ export interface LeaderLoop {
 
 /** Repeats `step` until the leader term ends or `isDone` returns true. */
 export async function repeatWhileLeading(
-  {
-    leaderTerm,
-    clock,
-    logger,
-  }: { leaderTerm: Pick<LeaderTerm, "signal">; clock: Clock; logger: Logger },
+  { leaderTerm, clock, logger }: LoopContext,
   { operation, pauseMs, beginsAtOnce = false, step, isDone = () => false }: LeaderLoop,
 ): Promise<void> {
   const { signal } = leaderTerm;

@@ -26,7 +26,7 @@ import type { Locations } from "../workers/locations.ts";
 import { persistOpenFiles } from "../writeback/open-file-writeback.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { PendingMoves } from "../reads/pending-moves.ts";
-import { PolicySchedule } from "../tree-ops/policy-schedule.ts";
+import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
 import type { Proposer } from "./proposer.ts";
 import { graceMs, Reaper } from "../gc/reaper.ts";
 import { RecoveryService } from "../lineage/recovery.ts";
@@ -85,9 +85,8 @@ export class LeaderServices {
   readonly #treeOps: TreeOps;
 
   constructor(options: LeaderServicesOptions) {
-    const { config, reader, appliedIndex, leaderTerm, clock, logger } = options;
+    const { config, reader, leaderTerm, clock } = options;
     const { proposer, leadership, locations, registry, moves } = options;
-    const { workerTimeoutMs } = config.master;
     const propose = proposer.propose.bind(proposer);
     /** True if dirty data fills more than half of any worker's capacity. */
     const isCrowded = () =>
@@ -95,45 +94,38 @@ export class LeaderServices {
         ({ id, state, tiers }) => state === "live" && registry.dirtyBytes(id) > quotaOf(tiers) / 2,
       );
     this.leaderTerm = leaderTerm;
-    this.dispatcher = new TaskDispatcher({
-      clock,
-      registry,
-      isLive: (worker) => workerOf(reader, worker)?.state === "live",
-      leaderTerm,
-    });
-    const dispatcher = this.dispatcher;
-    this.loader = new DirectoryLoader({
-      reader,
-      appliedIndex,
-      dispatcher,
+    const isLive = (worker: WorkerId) => workerOf(reader, worker)?.state === "live";
+    const dispatcher = new TaskDispatcher({ clock, registry, isLive, leaderTerm });
+    this.dispatcher = dispatcher;
+    const shared = {
+      ...options,
       propose,
-      moveOf: (mount, path) => moves.moveOf(mount, path),
-      leaderTerm,
-      clock,
+      dispatcher,
+      run: dispatcher.run.bind(dispatcher),
       clusterTimeMs: () => leadership.clusterTimeMs(),
-      logger,
+      workerTimeoutMs: config.master.workerTimeoutMs,
+    };
+    this.loader = new DirectoryLoader({
+      ...shared,
+      moveOf: (mount, path) => moves.moveOf(mount, path),
       syncWaitMs: config.master.syncWaitMs,
     });
     this.attributes = new AttributeLoader({
-      ...{ reader, dispatcher, propose, leaderTerm },
+      ...shared,
       renamesOf: (mount) => moves.renamesOf(mount),
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });
-    this.revalidation = new Revalidation({
-      ...{ reader, clock, logger },
-      loader: this.loader,
-      config: config.master,
-      clusterTimeMs: () => leadership.clusterTimeMs(),
-    });
-    this.layouts = new Layouts({
-      reader,
-      locations,
+    this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
+    const layouts = new Layouts({
+      ...shared,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
       silentMs: (worker) => registry.silentMs(worker),
     });
-    const layouts = this.layouts;
+    this.layouts = layouts;
+    const packedLayoutOf = layouts.packedLayoutOf.bind(layouts);
     this.checkpoints = new Checkpoints({
-      ...{ reader, propose, leaderTerm, clock, logger, ...config.master },
+      ...shared,
+      ...config.master,
       slots: () => {
         const live = workersOf(reader).filter(({ state }) => state === "live");
         if (live.some(({ id }) => registry.lastHeardMs(id) === undefined)) return undefined;
@@ -141,10 +133,9 @@ export class LeaderServices {
       },
       isCrowded,
       lostJobs: (mount) => this.writeback.lostJobs(mount),
-      clusterTimeMs: () => leadership.clusterTimeMs(),
     });
     this.recovery = new RecoveryService({
-      reader,
+      ...shared,
       propose: (commands) => proposer.propose(commands, leaderTerm.signal),
       runJob: ({ worker, ...assignment }, cancel) =>
         dispatcher.run(
@@ -153,16 +144,15 @@ export class LeaderServices {
           leaderTerm.signal,
         ),
       mayResume: async (worker) => {
-        const isLive = () => workerOf(reader, worker)?.state === "live";
         // After a master restart, wait until the worker sends a heartbeat or is declared lost.
         while (
-          isLive() &&
+          isLive(worker) &&
           registry.lastHeardMs(worker) === undefined &&
           !leaderTerm.signal.aborted
         ) {
           await sleepOn(clock, heartbeatPollMs, leaderTerm.signal);
         }
-        return isLive();
+        return isLive(worker);
       },
       hosts: () => jobHosts(reader, registry),
       expectsLimits: () =>
@@ -176,9 +166,6 @@ export class LeaderServices {
       layoutOf: (inode, max) => layouts.layoutOf(inode, 0, undefined, max),
       formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
       isMissing: (inode, first) => layouts.isMissing(inode, first),
-      leaderTerm,
-      clock,
-      logger,
       jobAttempts: config.master.jobAttempts,
     });
     void this.recovery.takeOver();
@@ -194,27 +181,21 @@ export class LeaderServices {
       );
     };
     this.writeback = new WritebackQueue({
-      reader,
-      dispatcher,
-      propose,
+      ...shared,
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
       recompute: (inode) => this.recovery.recover(inode, leaderTerm.signal),
       isAwaited: (op) => this.writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
-      endingElsewhere: () => fencedOps({ reader, registry, leaderTerm, clock, workerTimeoutMs }),
-      clusterTimeMs: () => leadership.clusterTimeMs(),
-      clock,
-      logger,
-      leaderTerm,
+      endingElsewhere: () => fencedOps(shared),
     });
     const stopListening = registry.onUfsRecovered((mount) => {
-      this.writeback.answers(mount);
+      this.writeback.retryNow(mount);
       this.revalidation.resume(mount);
     });
     const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
-    new PolicySchedule({ reader, propose, leaderTerm, clock, logger });
+    void scheduleDataPolicies(shared);
     const reachable = () =>
       workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
     const staying = () => reachable().filter(({ draining }) => draining !== true);
@@ -222,19 +203,12 @@ export class LeaderServices {
     const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
     const isInformed = () =>
       reachable().every(({ id }) => registry.hasFullReport(id, leaderTerm.term) || hangs(id));
-    const run = dispatcher.run.bind(dispatcher);
-    const copiers = () => staying().map(({ id }) => id);
-    const copying = { reader, propose, run, workers: copiers, leaderTerm, clock, logger };
+    const copying = { ...shared, workers: () => staying().map(({ id }) => id) };
     new Compactor({ ...copying, layoutOf: layouts.layoutOf.bind(layouts) });
-    new BlockFileCollector({ ...copying, packedLayoutOf: layouts.packedLayoutOf.bind(layouts) });
+    new BlockFileCollector({ ...copying, packedLayoutOf });
     const drop = (replicas: readonly CachedReplica[], signal: AbortSignal) => {
-      const attemptTimeout = timeoutSignal(dropTimeoutMs);
-      return dropReplicas(
-        dispatcher,
-        locations,
-        replicas,
-        AbortSignal.any([signal, attemptTimeout]),
-      );
+      const limited = AbortSignal.any([signal, timeoutSignal(dropTimeoutMs)]);
+      return dropReplicas(dispatcher, locations, replicas, limited);
     };
     const now = () => {
       const wallMs = clock.wallMs();
@@ -242,23 +216,10 @@ export class LeaderServices {
       return { clusterTimeMs: leadership.clusterTimeMs(), wallTime };
     };
     const isBacklogStuck = (mount: MountId) => this.writeback.isBacklogStuck(mount);
-    new TtlExpiry({
-      reader,
-      isBacklogStuck,
-      locations,
-      propose,
-      drop,
-      now,
-      leaderTerm,
-      clock,
-      logger,
-    });
+    new TtlExpiry({ ...shared, isBacklogStuck, drop, now });
     this.replicas = new Replicator({
-      reader,
-      locations,
-      propose,
+      ...shared,
       objectOf: async (inode) => (await layouts.layoutOf(inode, 0, 0)).ufs,
-      run,
       drop,
       load,
       wallTime: () => now().wallTime,
@@ -271,37 +232,23 @@ export class LeaderServices {
           media: tiers.map(({ medium }) => medium),
           arriving: registry.arriving(id),
         })),
-      leaderTerm,
-      clock,
-      logger,
     });
+    const { copier } = this.replicas;
     this.#treeOps = new TreeOps({
-      ...{ reader, isBacklogStuck, propose, leaderTerm, clock, logger },
+      ...shared,
+      isBacklogStuck,
       load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
       loadAttributes: this.attributes.load,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
-          ...{ reader, locations, propose, drop, load, isInformed, clock, logger },
+          ...{ ...shared, drop, load, isInformed },
           loadAttributes: this.attributes.load,
-          copier: this.replicas,
+          copier,
           workers: () => staying().length,
         }),
     });
-    void persistOpenFiles({ reader, propose, leaderTerm, clock, logger });
-    new Housekeeping({
-      reader,
-      appliedIndex,
-      locations,
-      registry,
-      dispatcher,
-      propose,
-      leadership,
-      leaderTerm,
-      clock,
-      logger,
-      workerTimeoutMs,
-      repair: (worker, blockFile) => this.replicas.repair(worker, blockFile),
-    });
+    void persistOpenFiles(shared);
+    new Housekeeping({ ...shared, repair: copier.repair.bind(copier) });
     const isRetained = (inode: InodeId) =>
       this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
     const isShortOfSpace = ({ id, tiers }: Worker) =>
@@ -310,26 +257,21 @@ export class LeaderServices {
       reachable()
         .filter(isShortOfSpace)
         .map(({ id }) => id);
-    const spilling = { reader, propose, run, registry, shortOfSpace, leaderTerm, clock, logger };
-    this.staging = new StagingObjects({
-      ...spilling,
-      workerTimeoutMs,
-      packedLayoutOf: layouts.packedLayoutOf.bind(layouts),
-    });
+    const spilling = { ...shared, shortOfSpace };
+    this.staging = new StagingObjects({ ...shared, packedLayoutOf });
     this.spiller = new Spiller({ ...spilling, staging: this.staging, writeback: this.writeback });
-    this.ufsFreeSpace = new UfsFreeSpace({ run, leaderTerm, clock });
+    this.ufsFreeSpace = new UfsFreeSpace(shared);
     void reclaimEarly({
       ...spilling,
       isRetained,
-      clusterTimeMs: () => leadership.clusterTimeMs(),
-      persistingMs: (inode) => this.writeback.persistingMsOf(inode),
+      persistingMs: (inode) => this.writeback.persistingMs(inode),
     });
     new Reaper({
-      ...{ reader, propose, leadership, leaderTerm, clock, logger },
+      ...shared,
       graceMs: () =>
         graceMs(config.master, {
           isCrowded: isCrowded(),
-          persistingMs: this.writeback.persistingMs,
+          persistingMs: this.writeback.persistingMs(),
         }),
       isRetained,
       busyMs: () => performance.eventLoopUtilization().active,

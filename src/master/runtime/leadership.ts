@@ -32,13 +32,22 @@ export interface LeaderTerm {
   readonly sinceMs: number;
 }
 
+interface LeadershipOptions {
+  clock: Clock;
+  logger: Logger;
+  /** Cluster time of the last applied entry. */
+  lastClusterTimeMs: () => number;
+  /** Whether the bootstrap command has been applied. */
+  isBootstrapped: () => boolean;
+  /** Proposes the bootstrap command for an empty cluster. Returns false if it was rejected. */
+  onEmpty: () => boolean;
+  /** Called when a leader term begins. */
+  onLeaderTerm: (leaderTerm: LeaderTerm) => void;
+}
+
 export class Leadership {
+  readonly #options: LeadershipOptions;
   readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #lastClusterTimeMs: () => number;
-  readonly #isBootstrapped: () => boolean;
-  readonly #onEmpty: () => boolean;
-  readonly #onLeaderTerm: (leaderTerm: LeaderTerm) => void;
   /** The term in which the bootstrap command was proposed. */
   #bootstrapTerm = 0;
   #status: RaftStatus | undefined;
@@ -50,24 +59,9 @@ export class Leadership {
   readonly #waiting = new Set<() => void>();
   readonly #released = new RateLimitedCalls();
 
-  constructor(options: {
-    clock: Clock;
-    logger: Logger;
-    /** Cluster time of the last applied entry. */
-    lastClusterTimeMs: () => number;
-    /** Whether the bootstrap command has been applied. */
-    isBootstrapped: () => boolean;
-    /** Proposes the bootstrap command for an empty cluster. Returns false if it was rejected. */
-    onEmpty: () => boolean;
-    /** Called when a leader term begins. */
-    onLeaderTerm: (leaderTerm: LeaderTerm) => void;
-  }) {
+  constructor(options: LeadershipOptions) {
+    this.#options = options;
     this.#clock = options.clock;
-    this.#logger = options.logger;
-    this.#lastClusterTimeMs = options.lastClusterTimeMs;
-    this.#isBootstrapped = options.isBootstrapped;
-    this.#onEmpty = options.onEmpty;
-    this.#onLeaderTerm = options.onLeaderTerm;
   }
 
   /** Handles a change of this node's Raft status. */
@@ -79,7 +73,7 @@ export class Leadership {
       (status.role !== "leader" || status.term !== running.leaderTerm.term)
     ) {
       this.#leaderTerm = undefined;
-      this.#logger.info({ term: running.leaderTerm.term }, "leadership ended");
+      this.#options.logger.info({ term: running.leaderTerm.term }, "leadership ended");
       running.controller.abort(this.error());
     }
     this.#begin();
@@ -165,23 +159,15 @@ export class Leadership {
   #change(signal: AbortSignal, timeoutMs: number | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const wake = () => {
+        this.#waiting.delete(wake);
         cancel();
         signal.removeEventListener("abort", onAbort);
         resolve();
       };
-      const forget = () => {
-        this.#waiting.delete(wake);
-      };
-      const cancel =
-        timeoutMs === undefined
-          ? () => undefined
-          : this.#clock.after(timeoutMs, () => {
-              forget();
-              wake();
-            });
+      const cancel = timeoutMs === undefined ? () => undefined : this.#clock.after(timeoutMs, wake);
       const onAbort = () => {
         cancel();
-        forget();
+        this.#waiting.delete(wake);
         reject(abortError(signal, "Cannot wait for the leader"));
       };
       if (signal.aborted) {
@@ -195,7 +181,7 @@ export class Leadership {
 
   /** Returns cluster time in milliseconds. Followers return that of the last applied entry. */
   clusterTimeMs(): number {
-    const applied = this.#lastClusterTimeMs();
+    const applied = this.#options.lastClusterTimeMs();
     const running = this.#leaderTerm;
     if (running === undefined) return applied;
     const elapsedMs = Math.floor(this.#clock.monotonicMs() - running.leaderTerm.sinceMs);
@@ -220,9 +206,9 @@ export class Leadership {
     ) {
       return;
     }
-    if (!this.#isBootstrapped()) {
+    if (!this.#options.isBootstrapped()) {
       if (this.#bootstrapTerm === status.term) return;
-      if (this.#onEmpty()) this.#bootstrapTerm = status.term;
+      if (this.#options.onEmpty()) this.#bootstrapTerm = status.term;
       else this.#clock.after(bootstrapPauseMs, () => this.#begin());
       return;
     }
@@ -234,9 +220,9 @@ export class Leadership {
       signal: controller.signal,
       sinceMs: this.#clock.monotonicMs(),
     };
-    this.#leaderTerm = { leaderTerm, controller, clusterTimeMs: this.#lastClusterTimeMs() };
-    this.#logger.info({ term: leaderTerm.term }, "leadership began");
-    this.#onLeaderTerm(leaderTerm);
+    this.#leaderTerm = { leaderTerm, controller, clusterTimeMs: this.#options.lastClusterTimeMs() };
+    this.#options.logger.info({ term: leaderTerm.term }, "leadership began");
+    this.#options.onLeaderTerm(leaderTerm);
     this.#release();
   }
 

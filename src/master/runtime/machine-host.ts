@@ -65,7 +65,12 @@ export class MachineHost implements StateMachineHost {
   async apply(entries: readonly Entry[]): Promise<void> {
     for (const entry of entries) {
       if (entry.kind !== "command") {
-        this.#onApplied(this.#skip(entry));
+        if (entry.kind === "configuration") {
+          // Membership is stored so that snapshots include it.
+          const stored = { index: entry.index, payload: new Uint8Array(entry.payload) };
+          this.#metastore.write(storedConfiguration, configurationKey, stored);
+        }
+        this.#finish(entry);
         continue;
       }
       const payload = decode(entryPayload, entry.payload, "entry");
@@ -79,7 +84,7 @@ export class MachineHost implements StateMachineHost {
         const more = this.#metastore.readAhead(keys);
         if (more !== undefined) await more;
       }
-      this.#onApplied(this.#applyCommand(entry, payload));
+      this.#finish(entry, payload, applyEntry(this.#metastore, entry.index, payload));
       if (ranges.length > 0) this.#metastore.release(ranges);
     }
     this.#wake();
@@ -135,22 +140,10 @@ export class MachineHost implements StateMachineHost {
     this.#wake();
   }
 
-  #applyCommand({ index, term }: Entry, payload: EntryPayload): AppliedEvent {
-    const applied = applyEntry(this.#metastore, index, payload);
+  #finish({ index, term }: Entry, payload?: EntryPayload, applied?: AppliedEntry): void {
     this.#metastore.applied(index, term);
     this.#appliedTerm = term;
-    return { index, term, payload, applied };
-  }
-
-  /** Applies a non-command entry. Membership is stored so that snapshots include it. */
-  #skip({ index, term, kind, payload: configuration }: Entry): AppliedEvent {
-    if (kind === "configuration") {
-      const payload = new Uint8Array(configuration);
-      this.#metastore.write(storedConfiguration, configurationKey, { index, payload });
-    }
-    this.#metastore.applied(index, term);
-    this.#appliedTerm = term;
-    return { index, term, payload: undefined, applied: undefined };
+    this.#onApplied({ index, term, payload, applied });
   }
 
   #wake(): void {

@@ -14,11 +14,11 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, maxCommandsPerEntry, type Position, type SessionId } from "../../lib/ids.ts";
 import { encode } from "../../lib/codec/schema.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command, Request } from "../../rpc/protocol/commands.ts";
-import { entryPayload } from "../../rpc/protocol/commands.ts";
+import { type Command, type Request, entryPayload } from "../../rpc/protocol/commands.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { Leadership } from "./leadership.ts";
 import { abortError } from "./signals.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Maximum entry size. Larger entries would delay heartbeats and other entries. */
 const maxEntryBytes = 1024 * 1024;
@@ -49,14 +49,23 @@ interface Waiting {
   reject(error: WeirError): void;
 }
 
+interface ProposerOptions {
+  clock: Clock;
+  leadership: Leadership;
+  propose: (payload: Uint8Array) => { index: number; term: number };
+  /** Returns the file whose extents a command accesses. */
+  contentOf: (command: Command) => InodeId | undefined;
+  isMetastoreFull: () => boolean;
+  /** Whether a leadership transfer is in progress, during which Raft rejects proposals. */
+  isHandingOver: () => boolean;
+  /** Schedules a callback after pending input is read and before the next Raft iteration. */
+  beforeTurn: (callback: () => void) => void;
+}
+
 export class Proposer {
+  readonly #options: ProposerOptions;
   readonly #clock: Clock;
   readonly #leadership: Leadership;
-  readonly #propose: (payload: Uint8Array) => { index: number; term: number };
-  readonly #contentOf: (command: Command) => InodeId | undefined;
-  readonly #isMetastoreFull: () => boolean;
-  readonly #isHandingOver: () => boolean;
-  readonly #beforeTurn: (callback: () => void) => void;
   readonly #flushArrived = () => this.#flush();
   /** Requests received since the last Raft iteration. */
   #arrived: Waiting[] = [];
@@ -67,25 +76,10 @@ export class Proposer {
   #lastClusterTimeMs = 0;
   #requestsTaken = 0;
 
-  constructor(options: {
-    clock: Clock;
-    leadership: Leadership;
-    propose: (payload: Uint8Array) => { index: number; term: number };
-    /** Returns the file whose extents a command accesses. */
-    contentOf: (command: Command) => InodeId | undefined;
-    isMetastoreFull: () => boolean;
-    /** Whether a leadership transfer is in progress, during which Raft rejects proposals. */
-    isHandingOver: () => boolean;
-    /** Schedules a callback after pending input is read and before the next Raft iteration. */
-    beforeTurn: (callback: () => void) => void;
-  }) {
+  constructor(options: ProposerOptions) {
+    this.#options = options;
     this.#clock = options.clock;
     this.#leadership = options.leadership;
-    this.#propose = options.propose;
-    this.#contentOf = options.contentOf;
-    this.#isMetastoreFull = options.isMetastoreFull;
-    this.#isHandingOver = options.isHandingOver;
-    this.#beforeTurn = options.beforeTurn;
   }
 
   /** Number of client requests accepted since startup. */
@@ -104,11 +98,11 @@ export class Proposer {
       if (request.commands.length > maxCommandsPerEntry) {
         throw new WeirError(
           "InvalidArgument",
-          `Cannot accept a request of ${String(request.commands.length)} commands: expected at most ${String(maxCommandsPerEntry)}`,
+          `Cannot accept a request of ${request.commands.length} commands: expected at most ${maxCommandsPerEntry}`,
         );
       }
       if (this.#leadership.leaderTerm === undefined) throw this.#leadership.error();
-      if (this.#isMetastoreFull()) {
+      if (this.#options.isMetastoreFull()) {
         throw new WeirError(
           "Busy",
           "Cannot accept a command: metastore writes to disk are falling behind",
@@ -116,7 +110,7 @@ export class Proposer {
       }
       if (request.session !== 0) this.#requestsTaken++;
       this.#arrived.push({ request, caller, resolve, reject });
-      if (this.#arrived.length === 1) this.#beforeTurn(this.#flushArrived);
+      if (this.#arrived.length === 1) this.#options.beforeTurn(this.#flushArrived);
     });
   }
 
@@ -146,12 +140,8 @@ export class Proposer {
 
   /** Proposes the leader's own commands in as few entries as possible. Results are in order. */
   async propose(commands: readonly Command[], signal: AbortSignal): Promise<CommandResult[]> {
-    const pages: Promise<Outcome>[] = [];
-    for (let from = 0; from < commands.length; from += maxCommandsPerEntry) {
-      const page = commands.slice(from, from + maxCommandsPerEntry);
-      pages.push(this.submit(ownRequest(page), signal));
-    }
-    const outcomes = await Promise.all(pages);
+    const pages = batchesOf(commands, maxCommandsPerEntry);
+    const outcomes = await Promise.all(pages.map((page) => this.submit(ownRequest(page), signal)));
     return outcomes.flatMap((outcome) => outcome.results);
   }
 
@@ -188,9 +178,7 @@ export class Proposer {
 
   /** Rejects held requests, and fails pending entries unless they are decided soon. */
   leadershipLost(): void {
-    const held = this.#held;
-    this.#held = [];
-    for (const waiting of held) waiting.reject(this.#leadership.error());
+    for (const waiting of this.#held.splice(0)) waiting.reject(this.#leadership.error());
     // Track entries by identity, because a later leader term may reuse their indexes.
     const open = new Set(this.#undecided.values());
     if (open.size > 0)
@@ -238,7 +226,9 @@ export class Proposer {
         continue;
       }
       const more = waiting.request.commands.length;
-      const changed = waiting.request.commands.flatMap((command) => this.#contentOf(command) ?? []);
+      const changed = waiting.request.commands.flatMap(
+        (command) => this.#options.contentOf(command) ?? [],
+      );
       const isFull =
         commands + more > commandsPerGroup || changed.some((each) => contents.has(each));
       if (group.length > 0 && isFull) {
@@ -271,7 +261,7 @@ export class Proposer {
         if (group.length === 1) {
           throw new WeirError(
             "InvalidArgument",
-            `Cannot accept a request of ${String(payload.length)} bytes: expected at most ${String(maxEntryBytes)}`,
+            `Cannot accept a request of ${payload.length} bytes: expected at most ${maxEntryBytes}`,
           );
         }
         const middle = group.length >>> 1;
@@ -279,7 +269,7 @@ export class Proposer {
         this.#proposeGroup(group.slice(middle));
         return;
       }
-      const { index, term } = this.#propose(payload);
+      const { index, term } = this.#options.propose(payload);
       this.#lastClusterTimeMs = clusterTimeMs;
       // A reused index means the log was truncated, so the earlier entry was never committed.
       for (const lost of this.#undecided.get(index)?.requests ?? []) {
@@ -289,7 +279,7 @@ export class Proposer {
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot propose");
       const isLeaving =
-        error.code === "NotLeader" || (error.code === "Busy" && this.#isHandingOver());
+        error.code === "NotLeader" || (error.code === "Busy" && this.#options.isHandingOver());
       if (isLeaving && this.#leadership.leaderTerm !== undefined) {
         this.#hold(group);
         return;
@@ -301,11 +291,5 @@ export class Proposer {
 }
 
 function ownRequest(commands: readonly Command[]): Request {
-  return {
-    session: 0 as SessionId,
-    sequence: 0,
-    acknowledgedBelow: 0,
-    atomic: false,
-    commands,
-  };
+  return { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
 }

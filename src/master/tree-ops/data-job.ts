@@ -27,7 +27,7 @@ import {
   namesBelow,
   openTreeDirectories,
 } from "../reads/listings.ts";
-import { pathBetween } from "../reads/relative-path.ts";
+import { pathBetween } from "../reads/tree-walk.ts";
 
 const maxAhead = 2000;
 const namesPerPage = 500;
@@ -50,7 +50,7 @@ export interface DataJobOptions extends FileActionsOptions {
 type Step = Extract<Command, { kind: "stepTreeOp" }>;
 
 type FileOutcome =
-  | { readonly kind: "passed" }
+  | { readonly kind: "skipped" }
   | { readonly kind: "done" }
   | { readonly kind: "failed"; readonly code: string; readonly detail: string };
 
@@ -75,7 +75,7 @@ interface OpenDirectory {
   /** True once the subdirectories are queued and only files remain. */
   isFilePhase: boolean;
   /** Scanned but uncommitted entries, in order. */
-  looked: ScannedEntry[];
+  entries: ScannedEntry[];
   isReading: boolean;
   /** True once all entries are read, or reading failed with `error`. */
   isWhole: boolean;
@@ -97,18 +97,18 @@ export async function runDataJob(
 
 /** Predicates for the relative paths that match a job, and the directories that may contain any. */
 interface Selection {
-  readonly fits: (path: string) => boolean;
-  readonly leadsOn: (directory: string) => boolean;
+  readonly matches: (path: string) => boolean;
+  readonly mayContainMatch: (directory: string) => boolean;
 }
 
 function selectionOf(pattern: string | undefined): Selection {
-  if (pattern === undefined) return { fits: () => true, leadsOn: () => true };
+  if (pattern === undefined) return { matches: () => true, mayContainMatch: () => true };
   try {
-    const fits = compileGlob(pattern, { isOfPaths: true });
-    return { fits, leadsOn: compileGlobAbove(pattern) };
+    const matches = compileGlob(pattern, { isOfPaths: true });
+    return { matches, mayContainMatch: compileGlobAbove(pattern) };
   } catch {
     // Clients validate the pattern. An invalid one matches nothing.
-    return { fits: () => false, leadsOn: () => false };
+    return { matches: () => false, mayContainMatch: () => false };
   }
 }
 
@@ -116,11 +116,11 @@ class Run {
   readonly #id: TreeOpId;
   readonly #root: InodeId;
   readonly #selection: Selection;
-  readonly #bytes: FileActions;
+  readonly #actions: FileActions;
   readonly #signal: AbortSignal;
   readonly #options: DataJobOptions;
   readonly #open = new Map<InodeId, OpenDirectory>();
-  #waiting: { readonly open: OpenDirectory; readonly looked: ScannedEntry }[] = [];
+  #waiting: { readonly open: OpenDirectory; readonly entry: ScannedEntry }[] = [];
   #inFlight = 0;
   #committedMs = 0;
   /** True if an entry was scanned or finished since the last check. */
@@ -140,7 +140,11 @@ class Run {
     this.#id = params.id;
     this.#root = params.root;
     this.#selection = selectionOf(params.job.pattern);
-    this.#bytes = new FileActions(options, { ...params, onSlotFreed: () => this.#work() }, signal);
+    this.#actions = new FileActions(
+      options,
+      { ...params, onSlotFreed: () => this.#work() },
+      signal,
+    );
     this.#signal = signal;
     this.#options = options;
     signal.addEventListener("abort", () => this.#wake(), { once: true });
@@ -172,7 +176,7 @@ class Run {
       let open = this.#open.get(directory);
       if (open === undefined) {
         open = {
-          ...{ directory, after, aheadBytes, movedBytes: 0, isFilePhase, looked: [] },
+          ...{ directory, after, aheadBytes, movedBytes: 0, isFilePhase, entries: [] },
           ...{ isReading: false, isWhole: false, error: undefined },
         };
         this.#open.set(directory, open);
@@ -184,7 +188,7 @@ class Run {
 
   get #ahead(): number {
     let names = 0;
-    for (const { looked } of this.#open.values()) names += looked.length;
+    for (const { entries } of this.#open.values()) names += entries.length;
     return names;
   }
 
@@ -201,21 +205,21 @@ class Run {
         open.isWhole = true;
         return;
       }
-      const { fits, leadsOn } = this.#selection;
+      const { matches, mayContainMatch } = this.#selection;
       const above = pathBetween(reader, this.#root, directory);
       if (!inode.loaded) {
         open.error = await this.#loadNames(directory);
         open.isWhole = open.error !== undefined;
       }
       if (!open.isWhole && !open.isFilePhase) {
-        await this.#openBelow(open, (name) => leadsOn(`${above}${name}`));
+        await this.#openBelow(open, (name) => mayContainMatch(`${above}${name}`));
       }
       while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
-        const after = open.looked.at(-1)?.name ?? open.after;
+        const after = open.entries.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
-        await this.#loadAttributes(page.filter(({ name }) => fits(`${above}${name}`)));
+        await this.#loadAttributes(page.filter(({ name }) => matches(`${above}${name}`)));
         open.isWhole = page.length < namesPerPage;
-        this.#enqueue(open, page, (name) => fits(`${above}${name}`));
+        this.#enqueue(open, page, (name) => matches(`${above}${name}`));
       }
     } catch {
       // A transient error, such as a failed proposal. Restart from the committed position.
@@ -245,7 +249,7 @@ class Run {
   }
 
   /** Queues a directory's subdirectories before processing its files, which may take long. */
-  async #openBelow(open: OpenDirectory, leadsOn: (name: string) => boolean): Promise<void> {
+  async #openBelow(open: OpenDirectory, mayContainMatch: (name: string) => boolean): Promise<void> {
     const { reader, propose } = this.#options;
     const { directory } = open;
     for (;;) {
@@ -253,8 +257,8 @@ class Run {
       const found = await directoriesBelow(reader, directory, maxTreeStep, after);
       const { directories, scanned: upTo } = found;
       const last = upTo === undefined;
-      await this.#loadAttributes(directories.filter(({ name }) => leadsOn(name)));
-      const names = directories.map(({ name }) => name).filter(leadsOn);
+      await this.#loadAttributes(directories.filter(({ name }) => mayContainMatch(name)));
+      const names = directories.map(({ name }) => name).filter(mayContainMatch);
       if (last && after === undefined && names.length === 0) break;
       const step = { kind: "stepTreeOp", treeOp: this.#id, directory, after, names } as const;
       const rest = { upTo, scanned: 0, last, error: undefined };
@@ -266,28 +270,32 @@ class Run {
     open.isFilePhase = true;
   }
 
-  #enqueue(open: OpenDirectory, page: readonly NameBelow[], fits: (name: string) => boolean): void {
+  #enqueue(
+    open: OpenDirectory,
+    page: readonly NameBelow[],
+    matches: (name: string) => boolean,
+  ): void {
     for (const { name, child: inode, kind } of page) {
-      const looked: ScannedEntry = { name, inode, settledBytes: 0, end: undefined };
-      open.looked.push(looked);
-      if (kind !== "file" || !fits(name)) looked.end = { kind: "passed" };
-      else this.#waiting.push({ open, looked });
+      const entry: ScannedEntry = { name, inode, settledBytes: 0, end: undefined };
+      open.entries.push(entry);
+      if (kind !== "file" || !matches(name)) entry.end = { kind: "skipped" };
+      else this.#waiting.push({ open, entry });
     }
     this.#work();
   }
 
   #work(): void {
-    while (this.#bytes.hasFreeSlot && !this.#signal.aborted) {
+    while (this.#actions.hasFreeSlot && !this.#signal.aborted) {
       const next = this.#waiting.shift();
       if (next === undefined) return;
       this.#inFlight++;
-      const { open, looked } = next;
-      const { inode } = looked;
-      void this.#bytes
+      const { open, entry } = next;
+      const { inode } = entry;
+      void this.#actions
         .settle(inode, ({ bytes, leftBytes }) => {
           open.movedBytes += bytes;
           const { size = 0 } = inodeOf(this.#options.reader, inode) ?? {};
-          looked.settledBytes = Math.max(0, size - leftBytes);
+          entry.settledBytes = Math.max(0, size - leftBytes);
           if (leftBytes > 0) this.#notifyProgress();
         })
         .then(
@@ -299,8 +307,8 @@ class Run {
         )
         .then((end) => {
           this.#inFlight--;
-          looked.end = end;
-          looked.settledBytes = inodeOf(this.#options.reader, inode)?.size ?? 0;
+          entry.end = end;
+          entry.settledBytes = inodeOf(this.#options.reader, inode)?.size ?? 0;
           this.#notifyProgress();
         });
     }
@@ -338,7 +346,7 @@ class Run {
       return;
     }
     for (const { open, step } of pending) {
-      open.looked.splice(0, step.scanned);
+      open.entries.splice(0, step.scanned);
       open.after = step.upTo ?? open.after;
       open.aheadBytes = step.files?.ahead?.is ?? 0;
       open.movedBytes -= step.files?.movedBytes ?? 0;
@@ -348,15 +356,15 @@ class Run {
 
   /** Splits a directory's uncommitted progress into commands. */
   #stepsOf(open: OpenDirectory): { readonly open: OpenDirectory; readonly step: Step }[] {
-    const { directory, looked, isWhole, isReading, error } = open;
-    const unsettled = looked.findIndex(({ end }) => end === undefined);
-    const settled = unsettled === -1 ? looked.length : unsettled;
+    const { directory, entries, isWhole, isReading, error } = open;
+    const unsettled = entries.findIndex(({ end }) => end === undefined);
+    const settled = unsettled === -1 ? entries.length : unsettled;
     const isEnd = isWhole && !isReading && unsettled === -1;
-    const laterBytes = bytesOf(looked.slice(settled));
+    const laterBytes = bytesOf(entries.slice(settled));
     const steps: { readonly open: OpenDirectory; readonly step: Step }[] = [];
     let { after, aheadBytes: was, movedBytes } = open;
     const add = (from: number, to: number, ending: Pick<Step, "last" | "error">) => {
-      const part = looked.slice(from, to);
+      const part = entries.slice(from, to);
       const sum = sumOf(part);
       // A previous leader may have committed more bytes than this one has processed.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
@@ -373,21 +381,21 @@ class Run {
     for (let from = 0; from < settled; from += maxTreeStep) {
       const to = Math.min(from + maxTreeStep, settled);
       add(from, to, {
-        last: isEnd && error === undefined && to === looked.length,
+        last: isEnd && error === undefined && to === entries.length,
         error: undefined,
       });
     }
     if (settled === 0 && laterBytes > was) add(0, 0, { last: false, error: undefined });
     // Report a read error in a separate step, because a failed step's counts are ignored.
-    if (isEnd && (error !== undefined || looked.length === 0)) {
+    if (isEnd && (error !== undefined || entries.length === 0)) {
       add(settled, settled, { last: true, error });
     }
     return steps;
   }
 }
 
-function bytesOf(looked: readonly ScannedEntry[]): number {
-  return looked.reduce((sum, { settledBytes }) => sum + settledBytes, 0);
+function bytesOf(entries: readonly ScannedEntry[]): number {
+  return entries.reduce((sum, { settledBytes }) => sum + settledBytes, 0);
 }
 
 /** Totals the entries' results, except for transferred bytes. */

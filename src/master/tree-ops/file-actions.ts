@@ -3,8 +3,7 @@ import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
@@ -18,6 +17,7 @@ import {
 } from "../replication/file-replicas.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
 
 /** Concurrent loads per worker: half of its background capacity, or more for small files. */
 const loadsPerWorker = 8;
@@ -30,7 +30,7 @@ const pollIntervalMs = 100;
 
 export interface FileActionsOptions extends FileReplicasOptions {
   readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly propose: Propose;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the number of workers available for loading. */
@@ -43,7 +43,7 @@ export class FileActions {
   readonly #job: DataJob;
   readonly #caller: Caller | undefined;
   readonly #signal: AbortSignal;
-  readonly #onSpace: () => void;
+  readonly #onSlotFreed: () => void;
   readonly #rateLimit: RateLimiter;
   /** Fraction of the concurrency budget in use. */
   #share = 0;
@@ -63,7 +63,7 @@ export class FileActions {
     this.#options = options;
     this.#job = params.job;
     this.#caller = params.caller;
-    this.#onSpace = params.onSlotFreed;
+    this.#onSlotFreed = params.onSlotFreed;
     this.#rateLimit = new RateLimiter(options.clock);
     this.#signal = signal;
   }
@@ -93,7 +93,7 @@ export class FileActions {
     this.#share += share;
     return () => {
       this.#share -= share;
-      this.#onSpace();
+      this.#onSlotFreed();
     };
   }
 
@@ -126,13 +126,13 @@ export class FileActions {
     const { what, replicas = 1, bytesPerSecond } = this.#job;
     if (replicas > 1) this.#checkReplicaLimit(inode, replicas);
     const share = this.#shareOf(inode);
-    const wanted = {
-      ...{ replicas, includeDirty: what === "replicate", bytesPerSecond, onProgress: onProgress },
+    const request = {
+      ...{ replicas, includeDirty: what === "replicate", bytesPerSecond, onProgress },
       rateLimit: (bytes: number) => this.#rateLimited(bytes),
       tryAcquireSlot: () => (this.hasFreeSlot ? this.#begin(share) : undefined),
       signal: this.#signal,
     };
-    await copyFile(inode.id, wanted, this.#options);
+    await copyFile(inode.id, request, this.#options);
   }
 
   /** Rejects a count above the policy's maximum, since the surplus would be dropped again. */

@@ -8,33 +8,27 @@
  *    individually only if that is rejected.
  * 2. One proposal is in flight at a time, followed by an equally long pause to favor clients.
  */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import { permission } from "../../rpc/posix/access.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
 import { directoriesBelow, namesBelow } from "../reads/listings.ts";
 import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Directory entries deleted per log entry, and read per page. */
 const namesPerStep = 64;
 const namesPerPage = 1000;
 const failurePauseMs = 1000;
 
-export interface TreeRemovalOptions extends BacklogOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads a directory's entries from the UFS. */
+export interface TreeRemovalOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {
+  /** Loads a directory from the UFS. Reloads it if it was since renamed in a union mount. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 /** Runs or resumes a removal until it is complete or `signal` is aborted. */
@@ -134,8 +128,7 @@ class TreeRemoval {
   }
 
   async #stepAll(directory: InodeId, all: readonly Directory[], last: boolean): Promise<void> {
-    for (let from = 0; from < all.length; from += namesPerStep) {
-      const part = all.slice(from, from + namesPerStep);
+    for (const part of batchesOf(all, namesPerStep)) {
       if (this.#treeOp.caller !== undefined) {
         await this.#options.loadAttributes(
           part.map(({ child }) => child),
@@ -165,9 +158,9 @@ class TreeRemoval {
   }
 
   /** Whether the caller has these permissions on the directory. False for mount points. */
-  #may(directory: InodeId, wanted: number): boolean {
+  #may(directory: InodeId, access: number): boolean {
     const { reader } = this.#options;
     const inode = inodeOf(reader, directory);
-    return inode?.mountPoint === false && may(reader, this.#treeOp.caller, inode, wanted);
+    return inode?.mountPoint === false && may(reader, this.#treeOp.caller, inode, access);
   }
 }

@@ -8,12 +8,10 @@
  * 2. An operation is suspended while it waits for directory loading, a write-back backlog or its
  *    rate limit. Other operations continue meanwhile.
  */
-import { type Clock, sleep } from "../../lib/clock.ts";
+import { sleep } from "../../lib/clock.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import type { StateEvent } from "../state/core/context.ts";
@@ -26,13 +24,12 @@ import {
 import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
-import { pathBetween } from "../reads/relative-path.ts";
-import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
-import { removeTree } from "./removal.ts";
+import { isUfsBehind } from "../writeback/backlog.ts";
+import { removeTree, type TreeRemovalOptions } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
+import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { pathBetween } from "../reads/tree-walk.ts";
 
 /** Directory entries per proposal. Kept small, because applying them blocks the event loop. */
 const namesPerTurn = 100;
@@ -44,17 +41,9 @@ const failurePauseMs = 1000;
 const rateLimitTurnMs = 1000;
 const maxSuspendMs = 3_600_000;
 
-export interface TreeOpsOptions extends BacklogOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  /** Loads a directory from the UFS. Reloads it if it was since renamed in a union mount. */
-  readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
-  readonly loadAttributes: LoadAttributes;
+export interface TreeOpsOptions extends TreeRemovalOptions {
   /** Runs a data job until it is complete or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 type Step = Extract<Command, { kind: "stepTreeOp" }>;
@@ -71,7 +60,7 @@ export class TreeOps {
 
   constructor(options: TreeOpsOptions) {
     this.#options = options;
-    void this.#begin();
+    void this.#resume();
   }
 
   /** Handles the events of an applied log entry. */
@@ -112,16 +101,20 @@ export class TreeOps {
     this.#start();
   }
 
-  async #begin(): Promise<void> {
-    const { reader, leaderTerm, logger } = this.#options;
-    try {
-      for (const { id, of } of await treeOpsPage(reader)) {
-        if (of.openDirectories > 0) this.#add(id);
-      }
-    } catch (thrown) {
-      if (leaderTerm.signal.aborted) return;
-      logger.error({ error: String(thrown) }, "cannot read tree operations");
-    }
+  /** Resumes the operations that earlier leaders left unfinished. */
+  #resume(): Promise<void> {
+    let isDone = false;
+    return repeatWhileLeading(this.#options, {
+      operation: "Cannot read the unfinished tree operations",
+      pauseMs: 0,
+      isDone: () => isDone,
+      step: async () => {
+        for (const { id, op } of await treeOpsPage(this.#options.reader)) {
+          if (op.openDirectories > 0) this.#add(id);
+        }
+        isDone = true;
+      },
+    });
   }
 
   #start(): void {
@@ -154,9 +147,8 @@ export class TreeOps {
   }
 
   async #rest(ms: number): Promise<void> {
-    await sleep(Math.min(Math.max(ms, 1), failurePauseMs), this.#options.leaderTerm.signal).catch(
-      () => undefined,
-    );
+    const { signal } = this.#options.leaderTerm;
+    await sleep(Math.min(Math.max(ms, 1), failurePauseMs), signal).catch(() => undefined);
   }
 
   /** Proposes an operation's next steps. Returns false when it has no open directories left. */
@@ -262,11 +254,11 @@ export class TreeOps {
     } catch (thrown) {
       return { ...step, ...nothing, error: toWeirError(thrown, "Cannot load attributes").message };
     }
-    const isWanted = wantedNames(reader, operation, directory);
-    const scanned = this.#withinRateLimit(treeOp, operation, page.slice(0, limit), isWanted);
+    const isSelected = entryFilter(reader, operation, directory);
+    const scanned = this.#withinRateLimit(treeOp, operation, page.slice(0, limit), isSelected);
     return {
       ...step,
-      names: scanned.filter(isWanted).map(({ name }) => name),
+      names: scanned.filter(isSelected).map(({ name }) => name),
       upTo: scanned.at(-1)?.name,
       scanned: scanned.length,
       last: page.length === scanned.length,
@@ -281,7 +273,7 @@ export class TreeOps {
     id: TreeOpId,
     { work }: TreeOp,
     names: readonly NameBelow[],
-    isWanted: (below: NameBelow) => boolean,
+    isSelected: (below: NameBelow) => boolean,
   ): readonly NameBelow[] {
     const { reader, clock } = this.#options;
     const { bytesPerSecond } = work.kind === "migrate" && !work.isTrial ? work.migration : {};
@@ -289,7 +281,7 @@ export class TreeOps {
     const rateLimit = this.#rateLimits.get(id) ?? new RateLimiter(clock);
     this.#rateLimits.set(id, rateLimit);
     const last = names.findIndex((below) => {
-      if (below.kind !== "file" || !isWanted(below)) return false;
+      if (below.kind !== "file" || !isSelected(below)) return false;
       rateLimit.take(inodeOf(reader, below.child)?.size ?? 0, bytesPerSecond);
       return rateLimit.restMs >= rateLimitTurnMs;
     });
@@ -298,7 +290,7 @@ export class TreeOps {
 }
 
 /** Returns the operation's entry filter. A migration selects directories and matching files. */
-function wantedNames(
+function entryFilter(
   reader: StateReader,
   { root, work }: TreeOp,
   directory: InodeId,
@@ -311,7 +303,7 @@ function wantedNames(
     if (kind === "directory") return true;
     const file = inodeOf(reader, child);
     if (file === undefined) return false;
-    const isFit = isDeferred(file, work) || (mayMigrate(file) && fitsMigration(file, work));
-    return isFit && fits(`${above}${name}`);
+    const isEligible = isDeferred(file, work) || (mayMigrate(file) && fitsMigration(file, work));
+    return isEligible && fits(`${above}${name}`);
   };
 }

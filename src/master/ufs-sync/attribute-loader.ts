@@ -6,8 +6,6 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
@@ -26,6 +24,7 @@ import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
 
 const inodesPerTask = 64;
 const tasksPerMount = 4;
@@ -42,7 +41,7 @@ export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) =
 export interface AttributeLoaderOptions {
   readonly reader: StateReader;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly propose: Propose;
   /** Returns the mount's renames that are not written back yet, in order. */
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly syncName: (directory: InodeId, name: string, signal: AbortSignal) => Promise<unknown>;
@@ -69,9 +68,9 @@ export class AttributeLoader {
   readonly load: LoadAttributes = async (inodes, signal) => {
     const { reader } = this.#options;
     const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
-    const wanted = new Set(inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)]));
+    const needed = new Set(inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)]));
     for (let attempt = 0; ; attempt++) {
-      const pending = [...wanted].filter(isPending);
+      const pending = [...needed].filter(isPending);
       if (pending.length === 0) return;
       if (attempt === maxAttempts) {
         throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);

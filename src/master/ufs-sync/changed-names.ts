@@ -18,7 +18,7 @@ export class ChangedNames {
   #young = new Map<string, number>();
   #old = new Map<string, number>();
   #oldUpToIndex = 0;
-  #forgottenUpToIndex = 0;
+  #evictedUpToIndex = 0;
 
   constructor(reader: PointReader) {
     this.#reader = reader;
@@ -33,7 +33,7 @@ export class ChangedNames {
       }
     }
     if (this.#young.size < namesPerGeneration) return;
-    this.#forgottenUpToIndex = this.#oldUpToIndex;
+    this.#evictedUpToIndex = this.#oldUpToIndex;
     this.#oldUpToIndex = index;
     this.#old = this.#young;
     this.#young = new Map();
@@ -42,7 +42,7 @@ export class ChangedNames {
   /** Whether write-back changed a loaded directory after `index` and every change is tracked. */
   covers(directory: InodeId, index: number): boolean {
     const found = inodeOf(this.#reader, directory);
-    if (found?.loaded !== true || index < this.#forgottenUpToIndex) return false;
+    if (found?.loaded !== true || index < this.#evictedUpToIndex) return false;
     return index < found.removedIndex && found.removedIndex <= this.#changedAt(directory, "");
   }
 

@@ -11,10 +11,7 @@
 import pMap from "p-map";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import { edgeOf, primaryLinkOf, inodeOf, ufsPathOf } from "../state/core/queries.ts";
 import { ChangedNames } from "./changed-names.ts";
@@ -25,10 +22,10 @@ import {
   type SyncCounts,
   type SyncEnd,
 } from "./directory-sync.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import { directoriesBelow, namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { pageLength, UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
 
 /** Prefetch budget: enough to hide UFS latency without loading a large tree. */
 const defaultPrefetch = { directories: 256, names: 4096 };
@@ -58,11 +55,8 @@ interface Flight {
   isEnded: boolean;
 }
 
-export interface DirectoryLoaderOptions extends UfsListerOptions {
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly leaderTerm: LeaderTerm;
+export interface DirectoryLoaderOptions extends UfsListerOptions, LeaderContext {
   readonly clusterTimeMs: () => number;
-  readonly logger: Logger;
   /** How long a reader waits for a sync before it gets the cached metadata. */
   readonly syncWaitMs: number;
   /** The prefetch budget. */
@@ -80,10 +74,10 @@ export class DirectoryLoader {
     cacheCapacity,
   );
   /** Cluster time of the last UFS lookup of each individually queried name. */
-  readonly #asked = lru<string, number>(cacheCapacity);
+  readonly #lookedUpAtMs = lru<string, number>(cacheCapacity);
   /** Number of attempted creations in each unloaded directory. */
   readonly #creations = lru<InodeId, number>(cacheCapacity);
-  readonly #askedNow = new Map<string, Promise<void>>();
+  readonly #lookups = new Map<string, Promise<void>>();
   /** Results of recently completed syncs. */
   readonly #done = lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(cacheCapacity);
   /** Monotonic end of the backoff for directories that failed to sync. */
@@ -185,20 +179,20 @@ export class DirectoryLoader {
   /** Syncs a directory or one name if it is older than `maxAgeMs`. Waits at most `syncWaitMs`. */
   async freshen(
     directory: InodeId,
-    wanted: { readonly name?: string | undefined; readonly maxAgeMs: number },
+    request: { readonly name?: string | undefined; readonly maxAgeMs: number },
     signal: AbortSignal,
   ): Promise<void> {
     const { clock, clusterTimeMs, logger, syncWaitMs } = this.#options;
-    const since = clusterTimeMs() - wanted.maxAgeMs;
+    const since = clusterTimeMs() - request.maxAgeMs;
     const inode = inodeOf(this.#options.reader, directory);
     if (inode?.kind !== "directory" || !inode.loaded || (inode.syncedAtMs ?? -1) >= since) return;
     // The directory does not exist in the UFS yet.
     if (!inode.mountPoint && inode.persistence !== "persisted") return;
     if ((this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
-    const { name } = wanted;
-    const isAlone = name !== undefined && inode.childCount > pageLength;
-    const work = isAlone
+    const { name } = request;
+    const isSingleLookup = name !== undefined && inode.childCount > pageLength;
+    const work = isSingleLookup
       ? this.#lookUpSince(directory, name, since)
       : this.#runSince(directory, since).then(() => undefined);
     const settled = work.catch((thrown: unknown) => {
@@ -373,18 +367,18 @@ export class DirectoryLoader {
   }
 
   async #lookUpSince(directory: InodeId, name: string, since: number): Promise<void> {
-    const key = askedKey(directory, name);
-    if ((this.#asked.get(key) ?? -1) >= since) return;
-    const inFlight = this.#askedNow.get(key);
+    const key = lookupKey(directory, name);
+    if ((this.#lookedUpAtMs.get(key) ?? -1) >= since) return;
+    const inFlight = this.#lookups.get(key);
     if (inFlight !== undefined) await inFlight.catch(() => undefined);
-    if ((this.#asked.get(key) ?? -1) >= since) return;
+    if ((this.#lookedUpAtMs.get(key) ?? -1) >= since) return;
     const { signal } = this.#options.leaderTerm;
-    const asking = this.#lookUp(directory, name, signal).then(() => undefined);
-    this.#askedNow.set(key, asking);
+    const lookup = this.#lookUp(directory, name, signal).then(() => undefined);
+    this.#lookups.set(key, lookup);
     try {
-      await asking;
+      await lookup;
     } finally {
-      if (this.#askedNow.get(key) === asking) this.#askedNow.delete(key);
+      if (this.#lookups.get(key) === lookup) this.#lookups.delete(key);
     }
   }
 
@@ -398,7 +392,7 @@ export class DirectoryLoader {
     const startedAtMs = this.#options.clusterTimeMs();
     const run = { directory, startedAtMs, counts, onPage: () => true };
     const end = await this.#sync.one(run, name, signal);
-    this.#asked.set(askedKey(directory, name), startedAtMs);
+    this.#lookedUpAtMs.set(lookupKey(directory, name), startedAtMs);
     return end;
   }
 
@@ -442,6 +436,6 @@ export class DirectoryLoader {
   }
 }
 
-function askedKey(directory: InodeId, name: string): string {
-  return `${String(directory)}/${name}`;
+function lookupKey(directory: InodeId, name: string): string {
+  return `${directory}/${name}`;
 }

@@ -13,7 +13,6 @@ import { sleep } from "../../lib/clock.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
@@ -29,6 +28,7 @@ import type { StateReader } from "../metastore/types.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { type Listing, pageLength, type UfsLister } from "./ufs-lister.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -74,7 +74,7 @@ interface DirectorySyncOptions {
   readonly reader: StateReader;
   readonly lister: UfsLister;
   readonly changed: ChangedNames;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+  readonly propose: Propose;
 }
 
 /** A directory entry in the metastore. */
@@ -147,7 +147,7 @@ export class DirectorySync {
     if (retries >= maxStaleRetries) {
       throw new WeirError(
         "Stale",
-        `Cannot load directory ${String(directory)}: concurrent changes through Weir keep invalidating the UFS listing; retry later`,
+        `Cannot load directory ${directory}: concurrent changes through Weir keep invalidating the UFS listing; retry later`,
       );
     }
     await sleep(backoffMs(retries, 20, 1000), signal);
@@ -195,7 +195,9 @@ export class DirectorySync {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
     for (const { name, child } of known) {
-      const entry = listed.get(name) ?? (await this.#lookUpIfEscaped(run.directory, name, signal));
+      let entry = listed.get(name);
+      // Escaping may have sorted the name into another page.
+      if (mayListOutOfOrder(name)) entry ??= await this.#lookUp(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
@@ -236,22 +238,13 @@ export class DirectorySync {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
 
-  /** Looks up a name individually if escaping may have sorted it into another page. */
-  async #lookUpIfEscaped(
-    directory: InodeId,
-    name: string,
-    signal: AbortSignal,
-  ): Promise<UfsEntry | undefined> {
-    return mayListOutOfOrder(name) ? this.#lookUp(directory, name, signal) : undefined;
-  }
-
   async #lookUp(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
   ): Promise<UfsEntry | undefined> {
-    const alone = await this.#options.lister.list(directory, { only: name }, signal);
-    return alone?.entries.find((entry) => entry.name === name);
+    const listing = await this.#options.lister.list(directory, { only: name }, signal);
+    return listing?.entries.find((entry) => entry.name === name);
   }
 
   async #runBelow(above: SyncRun, directory: InodeId, signal: AbortSignal): Promise<void> {
@@ -328,7 +321,7 @@ export class DirectorySync {
     if (result?.code === "Stale" || result?.code === "NotFound") return true;
     throw new WeirError(
       knownCode(result?.code ?? "Internal"),
-      `Cannot load directory ${String(directory)}: ${result?.detail ?? "no answer"}`,
+      `Cannot load directory ${directory}: ${result?.detail ?? "no answer"}`,
     );
   }
 }

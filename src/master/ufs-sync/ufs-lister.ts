@@ -61,7 +61,7 @@ export class UfsLister {
    */
   async list(
     directory: InodeId,
-    wanted: { readonly after?: string | undefined; readonly only?: string | undefined },
+    request: { readonly after?: string | undefined; readonly only?: string | undefined },
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
     const { appliedIndex, dispatcher, clock, moveOf } = this.#options;
@@ -84,9 +84,9 @@ export class UfsLister {
         kind: "listDirectory",
         mount: mountTargetOf(mount),
         path,
-        after: wanted.after,
+        after: request.after,
         limit: pageLength,
-        only: wanted.only,
+        only: request.only,
       },
       // Prefetches are urgent too, because a client may start waiting for one.
       { urgent: true },
@@ -153,7 +153,7 @@ function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): We
     failed === undefined ? "has not reached the UFS yet" : `failed permanently: ${failed.error}`;
   return new WeirError(
     "Unavailable",
-    `Cannot list "${mount.uri}/${path}": it is waiting for operation ${String(id)} (writeback ls), which ${reason}`,
+    `Cannot list "${mount.uri}/${path}": it is waiting for operation ${id} (writeback ls), which ${reason}`,
   );
 }
 
@@ -164,7 +164,7 @@ function isMissing(result: TaskResult): boolean {
 /** Converts a failed or unexpected task result to an error. */
 export function failureOf(result: TaskResult, operation: string): WeirError {
   if (result.kind !== "failed") {
-    return new WeirError("Internal", `${operation}: the worker answered "${result.kind}"`);
+    return new WeirError("Internal", `${operation}: unexpected result "${result.kind}"`);
   }
   return new WeirError(knownCode(result.code), `${operation}: ${result.message}`);
 }

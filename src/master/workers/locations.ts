@@ -12,6 +12,7 @@
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
 import { LocationIndex } from "./location-index.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 const chunkLength = 65_536;
 const none = -1;
@@ -128,13 +129,13 @@ export class Locations {
   }
 
   /** Returns true if a worker's dirty replica is, or may be, on a failing or hung disk. */
-  isEndangered(worker: WorkerId, blockFile: { inode: InodeId; writeId: WriteId }): boolean {
+  isEndangered(worker: WorkerId, blockFile: BlockFileName): boolean {
     if (this.atRisk.has(worker, blockFile)) return true;
     return this.atRisk.incompleteWorkers.has(worker) && !this.workersOf(blockFile).includes(worker);
   }
 
   /** Returns the workers that reported any part of a block file. */
-  workersOf({ inode, writeId }: { inode: InodeId; writeId: WriteId }): WorkerId[] {
+  workersOf({ inode, writeId }: BlockFileName): WorkerId[] {
     return Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker);
   }
 
@@ -164,12 +165,7 @@ export class Locations {
   }
 
   /** Returns true if the worker has reported bytes [0, size) of a block file. */
-  holds(
-    worker: WorkerId,
-    blockFile: { readonly inode: InodeId; readonly writeId: WriteId },
-    size: number,
-    blockSizeBytes: number,
-  ): boolean {
+  holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
     for (const replica of this.#replicasOf(blockFile.inode, blockFile.writeId)) {
       const { chunk, row } = this.#at(replica.slot);
       if (replica.worker !== worker) continue;
@@ -187,11 +183,10 @@ export class Locations {
   blockFilesOf(
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
-    const found: { worker: WorkerId; writeId: WriteId }[] = [];
-    for (const { slot, worker } of this.#allReplicasOf(inode)) {
-      found.push({ worker, writeId: this.#writeIdAt(slot) });
-    }
-    return found;
+    return Array.from(this.#allReplicasOf(inode), ({ slot, worker }) => ({
+      worker,
+      writeId: this.#writeIdAt(slot),
+    }));
   }
 
   /**

@@ -37,7 +37,7 @@ export interface ReportProgress {
   /**
    * Changes with each full report. Sequence numbers are comparable only while it stays the same.
    */
-  readonly life: number;
+  readonly generation: number;
   /** Sequence of the next report. */
   readonly nextSequence: number;
   /** Sequence of the last report that left no changes unreported. */
@@ -52,18 +52,12 @@ interface WorkerReport {
   incarnation: string;
   /** Sequence of the next report; undefined after a gap, until a full report begins. */
   nextSequence: number | undefined;
-  life: number;
+  generation: number;
   completeSequence: number | undefined;
   /** The leader term that the worker knew when it sent report `completeSequence`. */
   completeTerm: number | undefined;
-  jobs: boolean;
-  limitsJobs: boolean;
-  jobMountPoint: string | undefined;
-  jobSlots: number | undefined;
-  arriving: readonly BlockSpan[];
-  /** The worker's leader term, and its write-back operations still running from earlier terms. */
-  term: number | undefined;
-  ending: readonly WritebackOpId[];
+  /** The latest heartbeat, without its block report. */
+  latest: Omit<Heartbeat, "changed" | "removed">;
   /**
    * Write-back operations whose task failed but may still be running on the worker. The value is
    * the number of heartbeats that may omit the operation before it counts as ended.
@@ -71,12 +65,6 @@ interface WorkerReport {
   readonly stillRunning: Map<WritebackOpId, number>;
   /** Monotonic time of the last heartbeat. */
   lastMs: number;
-  usedBytes: readonly number[];
-  disks: DiskTrouble | undefined;
-  dirtyBytes: number | undefined;
-  isFull?: boolean | undefined;
-  unhealthy: readonly UnhealthyMount[];
-  misplaced: readonly MisplacedPins[];
   poll: Poll | undefined;
 }
 
@@ -88,7 +76,7 @@ export class WorkerRegistry {
   readonly #reportListeners = new Set<(beat: Heartbeat) => void>();
   readonly #recoveryListeners = new Set<(mount: MountId) => void>();
   readonly #slots: ReportSlots;
-  #lives = 0;
+  #lastGeneration = 0;
 
   constructor(options: { clock: Clock; locations: Locations }) {
     this.#clock = options.clock;
@@ -100,25 +88,14 @@ export class WorkerRegistry {
   report(beat: Heartbeat): boolean {
     const state = this.#reports.get(beat.worker) ?? this.#firstOf(beat);
     state.lastMs = this.#clock.monotonicMs();
-    state.usedBytes = beat.usedBytes;
-    state.disks = beat.disks;
-    state.dirtyBytes = beat.dirtyBytes;
-    state.isFull = beat.isFull;
-    const recovered = missingFrom(beat.unhealthy ?? [], state.unhealthy);
-    state.unhealthy = beat.unhealthy ?? [];
+    const { changed, removed, ...latest } = beat;
+    const recovered = missingFrom(beat.unhealthy ?? [], state.latest.unhealthy ?? []);
+    state.latest = latest;
     for (const { mount } of recovered) {
       for (const listener of this.#recoveryListeners) listener(mount);
     }
-    state.misplaced = beat.misplaced ?? [];
-    state.jobs = beat.jobs !== false;
-    state.limitsJobs = beat.limitsJobs === true;
-    state.jobMountPoint = beat.jobMountPoint;
-    state.jobSlots = beat.jobSlots;
-    state.arriving = beat.arriving ?? [];
-    state.term = beat.term;
-    state.ending = beat.ending ?? [];
     for (const [op, reports] of state.stillRunning) {
-      if (reports === 0 || state.ending.includes(op)) state.stillRunning.delete(op);
+      if (reports === 0 || beat.ending?.includes(op)) state.stillRunning.delete(op);
       else state.stillRunning.set(op, reports - 1);
     }
     if (beat.slot === "wanted") {
@@ -135,7 +112,7 @@ export class WorkerRegistry {
     // Reset even if the first page is a retry: a full report does not list removed replicas.
     if (begins) {
       this.#locations.removeWorker(beat.worker);
-      state.life = ++this.#lives;
+      state.generation = ++this.#lastGeneration;
       state.completeSequence = undefined;
     } else if (isNew || !(follows || repeats)) {
       state.incarnation = beat.incarnation;
@@ -148,11 +125,11 @@ export class WorkerRegistry {
       state.completeSequence = beat.sequence;
       state.completeTerm = beat.term;
     }
-    for (const { inode, writeId, blocks, length, isEndangered = false } of beat.changed) {
+    for (const { inode, writeId, blocks, length, isEndangered = false } of changed) {
       this.#locations.put(beat.worker, inode, writeId, blocks, length);
       this.#locations.atRisk.note(beat.worker, { inode, writeId }, isEndangered);
     }
-    for (const { inode, writeId } of beat.removed) {
+    for (const { inode, writeId } of removed) {
       this.#locations.remove(beat.worker, inode, writeId);
     }
     const hangs = beat.disks?.failing.some((each) => each.hangs) === true;
@@ -220,11 +197,11 @@ export class WorkerRegistry {
 
   /** Returns the worker's report progress, or undefined until its full report is complete. */
   reportProgressOf(worker: WorkerId): ReportProgress | undefined {
-    const { life, nextSequence, completeSequence } = this.#reports.get(worker) ?? {};
-    if (life === undefined || nextSequence === undefined || completeSequence === undefined) {
+    const { generation, nextSequence, completeSequence } = this.#reports.get(worker) ?? {};
+    if (generation === undefined || nextSequence === undefined || completeSequence === undefined) {
       return undefined;
     }
-    return { life, nextSequence, completeSequence };
+    return { generation, nextSequence, completeSequence };
   }
 
   /**
@@ -238,23 +215,23 @@ export class WorkerRegistry {
 
   /** How many jobs the worker runs at once, or the default until it has reported. */
   jobSlots(worker: WorkerId): number {
-    const { jobs = true, jobSlots = defaultJobSlots } = this.#reports.get(worker) ?? {};
+    const { jobs = true, jobSlots = defaultJobSlots } = this.#reports.get(worker)?.latest ?? {};
     return jobs ? jobSlots : 0;
   }
 
   /** Whether the worker can enforce CPU and memory limits on jobs. */
   limitsJobs(worker: WorkerId): boolean {
-    return this.#reports.get(worker)?.limitsJobs === true;
+    return this.#reports.get(worker)?.latest.limitsJobs === true;
   }
 
   /** Returns the path at which the worker's jobs see the Weir namespace. */
   jobMountPoint(worker: WorkerId): string | undefined {
-    return this.#reports.get(worker)?.jobMountPoint;
+    return this.#reports.get(worker)?.latest.jobMountPoint;
   }
 
   /** Returns the block ranges that the worker may still be copying for earlier leaders. */
   arriving(worker: WorkerId): readonly BlockSpan[] {
-    return this.#reports.get(worker)?.arriving ?? [];
+    return this.#reports.get(worker)?.latest.arriving ?? [];
   }
 
   /**
@@ -263,10 +240,8 @@ export class WorkerRegistry {
    */
   endingAt(worker: WorkerId, term: number): readonly WritebackOpId[] | undefined {
     const state = this.#reports.get(worker);
-    if (state === undefined || (state.term !== undefined && state.term < term)) return undefined;
-    return state.stillRunning.size === 0
-      ? state.ending
-      : [...state.ending, ...state.stillRunning.keys()];
+    if (state === undefined || (state.latest.term ?? term) < term) return undefined;
+    return [...(state.latest.ending ?? []), ...state.stillRunning.keys()];
   }
 
   /** Marks an operation as still running, even if the heartbeat already in flight omits it. */
@@ -300,42 +275,42 @@ export class WorkerRegistry {
 
   /** Bytes in use per tier, as last reported. */
   usedBytes(worker: WorkerId): readonly number[] {
-    return this.#reports.get(worker)?.usedBytes ?? [];
+    return this.#reports.get(worker)?.latest.usedBytes ?? [];
   }
 
   /** Returns the disk problems that the worker last reported. */
   disks(worker: WorkerId): DiskTrouble | undefined {
-    return this.#reports.get(worker)?.disks;
+    return this.#reports.get(worker)?.latest.disks;
   }
 
   /** Whether the worker has just refused a write for lack of space. */
   isFull(worker: WorkerId): boolean {
-    return this.#reports.get(worker)?.isFull === true;
+    return this.#reports.get(worker)?.latest.isFull === true;
   }
 
   /** Returns the worker's unevictable bytes, as last reported. */
   dirtyBytes(worker: WorkerId): number {
-    const { dirtyBytes, usedBytes = [] } = this.#reports.get(worker) ?? {};
+    const { dirtyBytes, usedBytes = [] } = this.#reports.get(worker)?.latest ?? {};
     return dirtyBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
   }
 
   /** Returns the worker's pinned replicas that are not in their requested medium. */
   misplaced(worker: WorkerId): readonly MisplacedPins[] {
-    return this.#reports.get(worker)?.misplaced ?? [];
+    return this.#reports.get(worker)?.latest.misplaced ?? [];
   }
 
   /** Returns false if the worker has reported the mount's UFS as unreachable. */
   reaches(worker: WorkerId, mount: MountId): boolean {
-    const unhealthy = this.#reports.get(worker)?.unhealthy ?? [];
+    const unhealthy = this.#reports.get(worker)?.latest.unhealthy ?? [];
     return !unhealthy.some((each) => each.mount === mount && each.layer === undefined);
   }
 
   /** Returns a mount's outage reports from the workers with a heartbeat within `withinMs`. */
   unhealthyAt(mount: MountId, withinMs: number): UnhealthyAt[] {
-    return [...this.#reports].flatMap(([worker, { unhealthy }]) => {
+    return [...this.#reports].flatMap(([worker, { latest }]) => {
       const silentMs = this.silentMs(worker);
       if (silentMs > withinMs) return [];
-      return unhealthy
+      return (latest.unhealthy ?? [])
         .filter((each) => each.mount === mount)
         .map(({ forMs, reason, layer }) => ({
           ...{ worker, forMs: forMs + silentMs, reason },
@@ -348,23 +323,12 @@ export class WorkerRegistry {
     const state: WorkerReport = {
       incarnation: beat.incarnation,
       nextSequence: undefined,
-      life: 0,
+      generation: 0,
       completeSequence: undefined,
       completeTerm: undefined,
-      jobs: beat.jobs !== false,
-      limitsJobs: beat.limitsJobs === true,
-      jobMountPoint: beat.jobMountPoint,
-      jobSlots: beat.jobSlots,
-      arriving: beat.arriving ?? [],
-      term: beat.term,
-      ending: beat.ending ?? [],
+      latest: beat,
       stillRunning: new Map(),
       lastMs: this.#clock.monotonicMs(),
-      usedBytes: beat.usedBytes,
-      disks: beat.disks,
-      dirtyBytes: beat.dirtyBytes,
-      unhealthy: beat.unhealthy ?? [],
-      misplaced: beat.misplaced ?? [],
       poll: undefined,
     };
     this.#reports.set(beat.worker, state);

@@ -257,22 +257,18 @@ export class TaskDispatcher {
         poll,
         tasks: [],
         slots,
+        running: 0,
         urgent: urgentPerWorker,
         mounts: new Map(),
       });
     }
-    const remainingSlots = new Map<WorkerId, number>();
     for (const { worker, queued } of this.#assigned.values()) {
       const load = loads.get(worker);
       if (load === undefined) continue;
       countMount(load, queued);
       if (queued.placement.urgent) load.urgent--;
       else if (takesSlot(queued))
-        remainingSlots.set(worker, (remainingSlots.get(worker) ?? tasksPerWorker) - 1);
-    }
-    for (const [worker, left] of remainingSlots) {
-      const load = loads.get(worker)!;
-      load.slots = Math.min(load.slots, left);
+        load.slots = Math.min(load.slots, tasksPerWorker - ++load.running);
     }
     const now = this.#clock.monotonicMs();
     const left: Queued[] = [];
@@ -351,6 +347,8 @@ interface Load {
   readonly poll: Poll;
   readonly tasks: Task[];
   slots: number;
+  /** Tasks from earlier rounds that occupy a slot. */
+  running: number;
   urgent: number;
   /** Task counts per mount. */
   readonly mounts: Map<MountId, { urgent: number; others: number }>;
@@ -397,7 +395,7 @@ function forResend({ queued, worker }: Assigned): Queued {
 }
 
 function gone(worker: WorkerId, reason: string): WeirError {
-  return new WeirError("Unavailable", `Cannot finish a task: worker ${String(worker)} ${reason}`, {
+  return new WeirError("Unavailable", `Cannot finish a task: worker ${worker} ${reason}`, {
     outcome: "unknown",
   });
 }

@@ -364,7 +364,7 @@ function blocksOthers({ action }: WritebackOp): boolean {
 
 /** Returns a synthetic path per inode, which orders its persists across renames and hard links. */
 function contentPathOf({ action }: WritebackOp): readonly string[] {
-  return action.kind === "persist" ? [`\0${String(action.inode)}`] : [];
+  return action.kind === "persist" ? [`\0${action.inode}`] : [];
 }
 
 export function pathsOf({ action }: WritebackOp): readonly string[] {

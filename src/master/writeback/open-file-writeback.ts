@@ -7,17 +7,11 @@
  *
  * The timers are in the leader's memory and restart after a leader change.
  */
-import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { leasedInodes } from "../reads/listings.ts";
 
 const scanIntervalMs = 10_000;
@@ -26,14 +20,6 @@ const minIntervalMs = 60_000;
 const bytesPerSecond = 16 * 1024 ** 2;
 /** Approximate limit on hard links per log entry. Each queues one write-back operation. */
 const linksPerEntry = 64;
-
-export interface OpenFileWritebackOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
-}
 
 /** A file that is being written. */
 interface Written {
@@ -44,7 +30,7 @@ interface Written {
 }
 
 /** Runs until the leader term ends. */
-export function persistOpenFiles(options: OpenFileWritebackOptions): Promise<void> {
+export function persistOpenFiles(options: LeaderContext): Promise<void> {
   const { reader, propose, leaderTerm, clock } = options;
   let written = new Map<InodeId, Written>();
 

@@ -6,11 +6,9 @@
  * whether for this leader or an earlier one.
  */
 import { isDeepStrictEqual } from "node:util";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
-import { toWeirError, type WeirError } from "../../lib/errors.ts";
+import { sleepOn } from "../../lib/clock.ts";
+import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
@@ -28,13 +26,13 @@ import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
 import { type WritebackWork, isStillRead, laterVersion, workOf } from "./task-builder.ts";
-import { isPermanentUfsError, isNothingToDo } from "./errors.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { deleteFileBatch } from "./batch-delete.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { MountQueue, pathsOf, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Maximum operations in flight per mount. */
 const inFlightPerMount = 64;
@@ -59,6 +57,14 @@ const stuckPerCheck = 500;
 const deleteDelayMs = 2000;
 const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
+/** UFS errors that no retry can fix. */
+const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+  "InvalidArgument",
+  "NotSupported",
+  "NameTooLong",
+  "ReadOnly",
+  "TooLarge",
+]);
 /** Attempts before an operation with a permanent error is marked as failed. */
 const permanentErrorAttempts = 5;
 /** Delay before recomputing a lost file, since a restarting worker may still have its data. */
@@ -93,10 +99,8 @@ interface MountState {
 /** Interval for rechecking a delayed operation. */
 const awaitedPauseMs = 500;
 
-export interface WritebackQueueOptions {
-  readonly reader: StateReader;
+export interface WritebackQueueOptions extends LeaderContext {
   readonly dispatcher: TaskDispatcher;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
   /**
    * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
    */
@@ -114,9 +118,6 @@ export interface WritebackQueueOptions {
   /** Starts a background sync of one path with the UFS. */
   readonly resync: (mount: MountId, path: string) => void;
   readonly clusterTimeMs: () => number;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  readonly leaderTerm: LeaderTerm;
 }
 
 /** Verbs for error messages. */
@@ -164,10 +165,10 @@ export class WritebackQueue {
         this.#planRound();
       } else if (event.kind === "mountUpdated") {
         // Operations that failed with the old options may succeed now.
-        this.#tryAgain(this.#queues.get(event.mount));
+        this.retryNow(event.mount);
       } else if (event.kind === "workerRegistered") {
         // The worker may have the only replica of data that seemed lost.
-        for (const queue of this.#queues.values()) this.#tryAgain(queue);
+        for (const mount of this.#queues.keys()) this.retryNow(mount);
       } else if (event.kind === "unmounted") {
         this.#queues.delete(event.mount);
       } else if (event.kind === "treeOpCancelled") {
@@ -191,8 +192,9 @@ export class WritebackQueue {
   }
 
   /** Retries a mount's failing operations now, typically because its UFS is reachable again. */
-  answers(mount: MountId): void {
-    this.#tryAgain(this.#queues.get(mount));
+  retryNow(mount: MountId): void {
+    this.#queues.get(mount)?.writeback.tryAgain();
+    this.#planRound();
   }
 
   /** Returns an operation's progress, or undefined if it is not loaded yet. */
@@ -225,20 +227,15 @@ export class WritebackQueue {
     return jobs.size;
   }
 
-  /** Age of the oldest persist in flight, or 0 if there is none. */
-  get persistingMs(): number {
-    const now = this.#options.clock.monotonicMs();
-    const started = [...this.#queues.values()].flatMap(({ writeback }) => [...writeback.started]);
-    const persists = started.filter(({ op }) => op.action.kind === "persist");
-    return persists.reduce((max, { beganMs }) => Math.max(max, now - beganMs), 0);
-  }
-
-  /** As `persistingMs`, for the persists of one file. */
-  persistingMsOf(inode: InodeId): number {
+  /** Age of the oldest persist in flight, for one file or for all. 0 if there is none. */
+  persistingMs(inode?: InodeId): number {
     const now = this.#options.clock.monotonicMs();
     return [...this.#queues.values()]
       .flatMap(({ writeback }) => [...writeback.started])
-      .filter(({ op: { action } }) => action.kind === "persist" && action.inode === inode)
+      .filter(
+        ({ op: { action } }) =>
+          action.kind === "persist" && (inode === undefined || action.inode === inode),
+      )
       .reduce((max, { beganMs }) => Math.max(max, now - beganMs), 0);
   }
 
@@ -246,12 +243,6 @@ export class WritebackQueue {
   quietMs(mount: MountId): number {
     const now = this.#options.clock.monotonicMs();
     return Math.floor(now - (this.#queues.get(mount)?.endedMs ?? now));
-  }
-
-  /** Retries the failing operations immediately and resets their backoff. */
-  #tryAgain(queue: MountState | undefined): void {
-    queue?.writeback.tryAgain();
-    this.#planRound();
   }
 
   #queued(mount: MountId, id: WritebackOpId): void {
@@ -515,17 +506,21 @@ export class WritebackQueue {
     }
     try {
       const ops = files.map(({ op }) => op);
-      const { errors, ...ends } = await deleteFileBatch(ops, mount, this.#options);
+      const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
       this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
-      for (let from = 0; from < gone.length; from += resultsPerEntry) {
-        const batch = gone.slice(from, from + resultsPerEntry);
-        await this.#propose(batch, endsOf(batch, ends));
+      for (const batch of batchesOf(gone, resultsPerEntry)) {
+        const removed = batch.map(({ op: { id } }) => ({
+          op: id,
+          aside: aside.has(id),
+          skipped: skipped.has(id),
+        }));
+        await this.#propose(batch, [{ kind: "filesRemoved", files: removed }]);
       }
       for (const pending of files) {
         const error = errors.get(pending.op.id);
         if (error !== undefined) this.#failed(pending, error);
-        if (ends.skipped.has(pending.op.id)) this.#resync(pending.op);
+        if (skipped.has(pending.op.id)) this.#resync(pending.op);
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) return;
@@ -537,11 +532,11 @@ export class WritebackQueue {
   }
 
   /** Records whether the UFS responded. An unreachable UFS gets a lower concurrency limit. */
-  #setReachable({ mountId }: WritebackOp, answers: boolean): void {
+  #setReachable({ mountId }: WritebackOp, isReachable: boolean): void {
     const queue = this.#queues.get(mountId);
     if (queue === undefined) return;
-    queue.isUfsUnreachable = !answers;
-    if (answers) queue.endedMs = this.#options.clock.monotonicMs();
+    queue.isUfsUnreachable = !isReachable;
+    if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
   }
 
   #failed(pending: PendingWriteback, error: WeirError): void {
@@ -557,7 +552,7 @@ export class WritebackQueue {
     // The file changed before the worker had its whole layout. Dropping the operation lets
     // compaction run, and open-file-writeback.ts queues the file again later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
-    if (isTooQuick || isNothingToDo(reader, op, error.code)) {
+    if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
       return;
     }
@@ -577,7 +572,7 @@ export class WritebackQueue {
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
       return;
     }
-    const isPermanent = isPermanentUfsError(error.code) && attempts >= permanentErrorAttempts;
+    const isPermanent = permanentCodes.has(error.code) && attempts >= permanentErrorAttempts;
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;
@@ -658,19 +653,6 @@ export class WritebackQueue {
   }
 }
 
-/** Builds the command that completes a batch of deletions. */
-function endsOf(
-  files: readonly PendingWriteback[],
-  { aside, skipped }: Record<"aside" | "skipped", ReadonlySet<WritebackOpId>>,
-): readonly Command[] {
-  const all = files.map(({ op }) => ({
-    op: op.id,
-    aside: aside.has(op.id),
-    skipped: skipped.has(op.id),
-  }));
-  return [{ kind: "filesRemoved", files: all }];
-}
-
 function done(
   { id }: WritebackOp,
   result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
@@ -697,4 +679,14 @@ function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | u
 
 function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
   return action.kind === "persist" && !((inodeOf(reader, action.inode)?.nlink ?? 0) > 0);
+}
+
+/**
+ * Returns true for a deletion in S3, where an overlong key cannot exist. A local UFS can contain an
+ * overlong path after an ancestor was renamed.
+ */
+function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
+  if (action.kind !== "delete") return false;
+  const mount = mountOf(reader, mountId);
+  return mount?.layers === undefined && mount?.uri.startsWith("s3:") === true;
 }

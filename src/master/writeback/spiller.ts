@@ -5,25 +5,21 @@
  * Spilled bytes cross the network three times, so nothing is spilled while workers have space, or
  * when write-back or reclamation is about to free the block file anyway.
  */
-import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import { type BlockFileName, isInodeUnused } from "../state/content/block-files.ts";
 import { blockFileKey, blockFileOfKey, inodeKey, holderIndexRange } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";
 import { blockFileOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { earlyGraceMs } from "../gc/early-reclaim.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { isAnyWritebackOpAlive } from "../reads/listings.ts";
-import { RangeWalk } from "../reads/range-walk.ts";
 import type { StagingObjects } from "./staging-objects.ts";
 import type { WritebackQueue } from "./queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
+import { RangeWalk } from "../reads/tree-walk.ts";
 
 const intervalMs = 200;
 /** Concurrent uploads per mount for each worker that is short of space. */
@@ -35,16 +31,12 @@ const maxDeferred = 100_000;
 const minProgressBytes = 1024 * 1024;
 const progressLifetimeMs = 2000;
 
-export interface SpillerOptions {
-  readonly reader: StateReader;
+export interface SpillerOptions extends Omit<LeaderContext, "propose"> {
   readonly staging: StagingObjects;
   readonly writeback: Pick<WritebackQueue, "progressOf" | "quietMs">;
   readonly registry: Pick<WorkerRegistry, "pollOf" | "isFull">;
   /** Workers that have refused a write, or are about to. */
   readonly shortOfSpace: () => readonly WorkerId[];
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 export class Spiller {

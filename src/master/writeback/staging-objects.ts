@@ -6,9 +6,8 @@
  * committed. Only the leader that started an upload can commit it, and that leader tracks it.
  */
 import { randomUUID } from "node:crypto";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import { stagingPath } from "../../lib/reserved-names.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -18,12 +17,10 @@ import { wholeBlocks } from "../state/content/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
 import { clusterOf, blockFileOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import type { LeaderTerm } from "../runtime/leadership.ts";
-import { RangeWalk } from "../reads/range-walk.ts";
+import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
+import { RangeWalk } from "../reads/tree-walk.ts";
 
 const sweepEveryMs = 500;
 const retryMs = 2000;
@@ -31,15 +28,10 @@ const deletesAtOnce = 8;
 /** How long `errorOf` reports a failed upload, unless a later upload to the mount succeeds. */
 const failureLifetimeMs = 60_000;
 
-export interface StagingObjectsOptions {
-  readonly reader: StateReader;
-  readonly propose: (commands: readonly Command[], signal: AbortSignal) => Promise<CommandResult[]>;
+export interface StagingObjectsOptions extends LeaderContext {
   readonly run: TaskDispatcher["run"];
   readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
   readonly workerTimeoutMs: number;
-  readonly leaderTerm: LeaderTerm;
-  readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 interface Unused extends BlockFileName {

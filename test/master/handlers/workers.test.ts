@@ -32,7 +32,7 @@ function answering(machine: ObservedMachine, locations: Locations) {
       raft: { members: () => [], status: {} },
       leading: () => ({
         releases,
-        replicas: { isBeingCopied: () => false },
+        replicas: { copier: { isBeingCopied: () => false } },
         dispatcher: { cancelledOf: () => [] },
       }),
     } as unknown as MasterParts,

@@ -3,12 +3,12 @@ import type { InodeId, LineageId, WorkerId, WriteId } from "../../../src/lib/ids
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import { isLost } from "../../../src/master/reads/listings.ts";
 import type { Heartbeat } from "../../../src/master/workers/registry.ts";
 import { blockFileOf } from "../../../src/master/state/core/queries.ts";
 import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { isLost } from "../support/lost-files.ts";
 
 interface Copy {
   readonly inode: InodeId;

@@ -174,14 +174,14 @@ describe("replication policies", () => {
       blockFileOf(fixture.machine.state, inodeId, at)!.holders;
     answer = ({ taskId }) => {
       assert.deepEqual(holders(), all.slice(0, 2));
-      assert.equal(replicas.isBeingCopied(all[2]!, inode, writeId), true);
+      assert.equal(replicas.copier.isBeingCopied(all[2]!, inode, writeId), true);
       return { kind: "copied", taskId };
     };
     await pass();
     fixture.machine.done({ kind: "workerLost", worker: all[0]! });
     await pass(1);
     assert.deepEqual(holders(), [all[1], all[2]]);
-    assert.equal(replicas.isBeingCopied(all[2]!, inode, writeId), false);
+    assert.equal(replicas.copier.isBeingCopied(all[2]!, inode, writeId), false);
     assert.deepEqual(
       holders(free.inode, free.writeId),
       all.slice(0, 2),
@@ -224,7 +224,7 @@ describe("replication policies", () => {
     const file = unstored("/a/x", all, 2);
     const replicas = start(all);
     await pass();
-    assert.deepEqual([tasks.length, replicas.short], [0, []]);
+    assert.deepEqual([tasks.length, replicas.underReplicated], [0, []]);
     all.push(...workers("v"));
     await pass(1);
     const { inode, writeId } = file;
@@ -272,7 +272,7 @@ describe("replication policies", () => {
       [u, v],
     ]);
     assert.deepEqual(
-      replicas.short.map(({ inode }) => inode),
+      replicas.underReplicated.map(({ inode }) => inode),
       [files[1]!.inode],
       "there is no third worker",
     );
@@ -353,18 +353,18 @@ describe("replication policies", () => {
     const succeed = answer;
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "it is full" });
     await pass();
-    assert.equal(replicas.short.length, 1);
-    assert.equal(replicas.short[0]!.inode, inode);
-    assert.match(replicas.short[0]!.reason, /to worker 2: it is full/);
+    assert.equal(replicas.underReplicated.length, 1);
+    assert.equal(replicas.underReplicated[0]!.inode, inode);
+    assert.match(replicas.underReplicated[0]!.reason, /to worker 2: it is full/);
     const { length } = tasks;
     assert.ok(length >= 2 && length < 5, `${String(length)} attempts`);
     answer = succeed;
     await pass(10);
     assert.equal(holdersOf(inode).length, 2);
-    assert.deepEqual(replicas.short, []);
+    assert.deepEqual(replicas.underReplicated, []);
     set({ replication: { min: 3, max: undefined } });
     await pass();
-    assert.deepEqual(replicas.short, [{ inode, reason: "no other worker is reachable" }]);
+    assert.deepEqual(replicas.underReplicated, [{ inode, reason: "no other worker is reachable" }]);
   });
 
   it("repair from other replicas, and stop if none exist or failures repeat", async () => {
@@ -375,10 +375,10 @@ describe("replication policies", () => {
     const replicas = start(all);
     const { machine, locations } = fixture;
     locations.put(damaged, inode, writeId, []);
-    assert.equal(replicas.repair(damaged, of), true);
-    assert.equal(replicas.isBeingCopied(damaged, inode, writeId), true);
-    assert.equal(replicas.repair(damaged, of), true);
-    assert.equal(replicas.repair(without, of), false, "there is nothing to be repaired");
+    assert.equal(replicas.copier.repair(damaged, of), true);
+    assert.equal(replicas.copier.isBeingCopied(damaged, inode, writeId), true);
+    assert.equal(replicas.copier.repair(damaged, of), true);
+    assert.equal(replicas.copier.repair(without, of), false, "there is nothing to be repaired");
     await pass(1);
     assert.deepEqual(
       tasks.map(({ from, ufs }) => ({ from, ufs })),
@@ -388,10 +388,10 @@ describe("replication policies", () => {
 
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "Unavailable", message: "no" });
     let asked = 0;
-    for (; replicas.repair(damaged, of) && asked < 100; asked++) await pass(1);
+    for (; replicas.copier.repair(damaged, of) && asked < 100; asked++) await pass(1);
     assert.ok(tasks.length > 2 && asked < 100, `${String(tasks.length)} attempts`);
     locations.remove(other, inode, writeId);
-    assert.equal(replicas.repair(damaged, of), false, "nobody else has it");
+    assert.equal(replicas.copier.repair(damaged, of), false, "nobody else has it");
   });
 
   it("reassign stuck copies after a timeout that grows with size [slow]", async () => {
@@ -403,7 +403,7 @@ describe("replication policies", () => {
     const replicas = start(all);
     const waitedFor = () =>
       [large, ...small].filter(({ inode, writeId }) =>
-        replicas.isBeingCopied(hung, inode, writeId),
+        replicas.copier.isBeingCopied(hung, inode, writeId),
       );
     // All tasks start at the same time.
     for (let i = 0; i < 100 && waitedFor().length < 8; i++) {

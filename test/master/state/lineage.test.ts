@@ -7,7 +7,7 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../src/lib/ids.ts";
-import { extentsOf, isLost, lineagesPage } from "../../../src/master/reads/listings.ts";
+import { extentsOf, lineagesPage } from "../../../src/master/reads/listings.ts";
 import {
   blockFileOf,
   blockFileUse,
@@ -28,6 +28,7 @@ import {
   Machine,
   pageOf,
 } from "./machine-fixture.ts";
+import { isLost } from "../support/lost-files.ts";
 
 type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 

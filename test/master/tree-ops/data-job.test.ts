@@ -10,6 +10,7 @@ import { blockFileOf, treeOpOf } from "../../../src/master/state/core/queries.ts
 import type { DataJob } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blocksInRange } from "../../../src/master/replication/under-replicated-ranges.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { eventually } from "../../support/eventually.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
@@ -213,6 +214,25 @@ describe("data jobs", () => {
     assert.deepEqual({ done, movedBytes }, { done: 3, movedBytes: 20 });
     assert.deepEqual([holdersOf("/t/a/1"), holdersOf("/t/a/2")], [[], []]);
     assert.equal(holdersOf("/t/kept").length, 2);
+  });
+
+  it("free no replica that a pinned file needs to stay fully cached", async () => {
+    const { machine, locations } = fixture;
+    const [first, second] = workers as [WorkerId, WorkerId];
+    stored(["/t/whole", "/t/spread"], [], 2 * rangeBytes);
+    const cache = (path: string, worker: WorkerId, from: number, to: number) => {
+      const { id, source } = machine.at(path);
+      locations.add(worker, id, source!.writeId, { from: from * perRange, to: to * perRange });
+    };
+    cache("/t/whole", first, 0, 1);
+    cache("/t/whole", second, 0, 2);
+    cache("/t/spread", first, 0, 1);
+    cache("/t/spread", second, 1, 2);
+    const policy = { ...noPolicy, pin: {} };
+    machine.done({ kind: "setPathPolicy", inode: machine.at("/t").id, policy });
+    leaderTerm();
+    await end(start("/t", { what: "free" }));
+    assert.deepEqual([holdersOf("/t/whole"), holdersOf("/t/spread")], [[second], workers]);
   });
 
   it("persist dirty files and wait for completion", async () => {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { InodeId, TreeOpId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { PolicySchedule } from "../../../src/master/tree-ops/policy-schedule.ts";
+import { scheduleDataPolicies } from "../../../src/master/tree-ops/policy-schedule.ts";
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
 import { dataPoliciesOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
 import { treeOpInfoOf } from "../../../src/master/state/tree-ops/info.ts";
@@ -81,6 +81,19 @@ describe("operations on trees", () => {
     slow.catchUp();
     clock.advance(1000);
     for (const id of waiting) await isOver(id);
+  });
+
+  it("are resumed even if the new leader's first read fails", async () => {
+    const { machine, clock } = fixture;
+    machine.mkdir("/t");
+    const id = start("/t");
+    const iterate = machine.state.iterate.bind(machine.state);
+    machine.state.iterate = () => Promise.reject(new Error("read failed"));
+    leaderTerm();
+    await turn();
+    machine.state.iterate = iterate;
+    clock.advance(1000);
+    await isOver(id);
   });
 
   it("of an earlier leader are finished by the next one, each inode once", async () => {
@@ -218,7 +231,7 @@ describe("runs of data policies", () => {
   it("start only on schedule", async () => {
     const { machine, propose, clock, leaderTerm } = fixture;
     set({}, day);
-    new PolicySchedule({
+    void scheduleDataPolicies({
       reader: machine.state,
       ...{ propose, leaderTerm, clock, logger: silentLogger },
     });

@@ -404,7 +404,7 @@ describe("WritebackQueue", () => {
       if (count < 7) clock.advance(60_000);
     }
     isAway = false;
-    queue.answers(machine.pending()[0]!.mountId);
+    queue.retryNow(machine.pending()[0]!.mountId);
     await drained();
   });
 
@@ -533,10 +533,10 @@ describe("WritebackQueue", () => {
     machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
     await eventually("it to begin", () => seen.length === 1);
     clock.advance(700);
-    assert.equal(queue.persistingMs, 700);
+    assert.equal(queue.persistingMs(), 700);
     end();
     await drained();
-    assert.equal(queue.persistingMs, 0);
+    assert.equal(queue.persistingMs(), 0);
   });
 
   it("backs off if it cannot commit a completion", async () => {

@@ -18,7 +18,6 @@ import {
   blockFilesOf,
   extentsOf,
   garbageBefore,
-  isLost,
   heldBlockFilesPage,
   lostFilesOf,
 } from "../../../../src/master/reads/listings.ts";
@@ -33,6 +32,7 @@ import {
   blockSizeBytes,
 } from "../machine-fixture.ts";
 import { withSource } from "../../../../src/master/state/content/extents.ts";
+import { isLost } from "../../support/lost-files.ts";
 
 interface Written {
   readonly machine: Machine;

@@ -27,8 +27,8 @@ import type { Config } from "../lib/config/config.ts";
 
 /** A fuse-native callback. The first argument is a negative errno or the result. */
 type Reply = (result: number, ...values: unknown[]) => void;
-/** Resolves to the arguments of its reply. Any other result is reported as plain success. */
-type PathOperation = (...values: never[]) => Promise<Parameters<Reply> | FileStatus | void>;
+/** Resolves to an array of reply arguments. Any other result is reported as plain success. */
+type PathOperation = (...values: never[]) => Promise<unknown>;
 type Handler = (...values: never[]) => void;
 
 /** Replies with a negative errno or a byte count, and returns the binding's buffer. */
@@ -79,7 +79,7 @@ export async function mountNative(
   const handlers: Record<string, Handler> = {};
   for (const [name, operation] of Object.entries(pathOperationsOf(operations))) {
     handlers[name] = (...values) => {
-      const reply = values.pop() as unknown as Reply;
+      const reply = (values as unknown[]).pop() as Reply;
       const startedMs = activity.nowMs();
       const finish: Reply = (result, ...more) => {
         const [errno, size] = [Math.min(result, 0), Math.max(result, 0)];
@@ -87,7 +87,7 @@ export async function mountNative(
         reply(result, ...more);
       };
       operation(...values).then(
-        (result) => (Array.isArray(result) ? finish(...result) : finish(0)),
+        (result) => (Array.isArray(result) ? finish(...(result as Parameters<Reply>)) : finish(0)),
         (thrown: unknown) => finish(errnoFor(thrown, name, logger)),
       );
     };

@@ -264,7 +264,7 @@ describe("Recorded jobs", function () {
       const said = async (script: string) => (await trace("--shell", script)).stderr;
       assert.match(
         await said("date +%s%N > now"),
-        /"\/project\/now" is made: a second run made other/,
+        /"\/project\/now": a second run produced different content/,
       );
       assert.match(await said("sed -i s/^/at/ now"), /it changed its input "\/project\/now"/);
       // Open read-write without writing, as a database does for a query.

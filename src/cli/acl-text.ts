@@ -82,8 +82,8 @@ function parseEntry(
   }
   const shown = fields.slice(hasQualifier ? 2 : 1);
   if (shown.length > 1 || (options.isRemoval ? shown.length > 0 : shown.length === 0)) {
-    const wanted = options.isRemoval ? "without permissions" : "with permissions";
-    throw invalidEntry(text, `expected an entry ${wanted}`);
+    const form = options.isRemoval ? "without permissions" : "with permissions";
+    throw invalidEntry(text, `expected an entry ${form}`);
   }
   const id = hasQualifier && qualifier !== "" ? parseId(text, qualifier) : undefined;
   return {
@@ -143,9 +143,9 @@ function isSame(a: AclEntry, b: AclEntry): boolean {
  * the union of the permissions of all groups and named users.
  */
 export function withEntries(acl: Acl, entries: readonly AclEntry[], keepsMask: boolean): Acl {
-  const kept = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
+  const others = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
   const setsMask = entries.some(({ tag }) => tag === "mask");
-  return masked([...kept, ...entries], keepsMask || setsMask);
+  return masked([...others, ...entries], keepsMask || setsMask);
 }
 
 /** Removes entries. @throws WeirError `InvalidArgument` if one of them is not in the ACL */
@@ -154,8 +154,8 @@ export function withoutEntries(acl: Acl, entries: readonly AclEntry[], keepsMask
     if (acl.some((each) => isSame(entry, each))) continue;
     throw invalidEntry(`${wordOf[entry.tag]}:${entry.id ?? ""}`, "the list has no such entry");
   }
-  const kept = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
-  return masked(kept, keepsMask);
+  const others = acl.filter((each) => !entries.some((entry) => isSame(entry, each)));
+  return masked(others, keepsMask);
 }
 
 /** Returns the entries for the owner, the owning group and others. */
@@ -174,7 +174,7 @@ function masked(entries: Acl, keepsMask: boolean): Acl {
   }
   const place = ({ tag, id }: AclEntry) => aclTags.indexOf(tag) * 2 ** 32 + (id ?? 0);
   const sorted = [...all].sort((a, b) => place(a) - place(b));
-  const fault = validateAcl(sorted);
-  if (fault === undefined) return sorted;
-  throw new WeirError("InvalidArgument", `Cannot build the access control list: ${fault}`);
+  const problem = validateAcl(sorted);
+  if (problem === undefined) return sorted;
+  throw new WeirError("InvalidArgument", `Cannot build the access control list: ${problem}`);
 }

@@ -5,19 +5,16 @@
  * Paths in messages are latin1 strings (one character per byte), including those added here.
  */
 import type { WeirClient } from "../client/client.ts";
-import { partsOf, toWeirError, WeirError } from "../lib/errors.ts";
+import { partsOf, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import { type CliContext, type CommonOptions, withClient } from "./context.ts";
 import type { Output } from "./output.ts";
-import { lastPart } from "./paths.ts";
+import { lastPart, showMessage } from "./paths.ts";
+import { fromText } from "../client/path-names.ts";
 
 /** Names an operation in error messages: `create "/a"` or `rename "/a" to "/b"`. */
-export interface OperationName {
-  readonly verb: string;
-  /** One or two operands, as the user typed them. */
-  readonly subjects: readonly string[];
-  /** The word between two operands; "and" by default. */
-  readonly preposition?: string;
-}
+export type OperationName =
+  | readonly [verb: string, operand: string]
+  | readonly [verb: string, operand: string, preposition: string, target: string];
 
 /** Runs `use` and prefixes any error with the operation, keeping its code and outcome. */
 export async function attempt<T>(operation: OperationName, use: () => Promise<T>): Promise<T> {
@@ -42,8 +39,9 @@ export function withPaths<T>(
 
 /** Builds the error that `attempt` throws. Exported for tests. */
 export function operationError(operation: OperationName, thrown: unknown): WeirError {
-  const subjects = operation.subjects.map((each) => Buffer.from(each, "utf8").toString("latin1"));
-  const prefix = `Cannot ${operation.verb} ${subjects.map((each) => `"${each}"`).join(` ${operation.preposition ?? "and"} `)}`;
+  const [verb, operand, preposition, target] = operation;
+  const subjects = (target === undefined ? [operand] : [operand, target]).map(fromText);
+  const prefix = `Cannot ${verb} "${subjects.join(`" ${preposition ?? ""} "`)}"`;
   const error = toWeirError(thrown, prefix);
   if (error.message.startsWith(`${prefix}: `)) return error;
   const { code, outcome } = error;
@@ -72,4 +70,36 @@ function reasonOf(message: string, subjects: readonly string[]): string {
 
 function lowerFirst(message: string): string {
   return message.charAt(0).toLowerCase() + message.slice(1);
+}
+
+/**
+ * Calls `use` on each item in order and, like POSIX tools, continues after a failure. Prints every
+ * failure except the last. Stops early if the cluster is unreachable or the command is cancelled.
+ * @throws WeirError the last failure, which determines the exit status
+ */
+export async function forEachOperand<T, R>(
+  { stderr }: Pick<CliContext, "stderr">,
+  items: readonly T[],
+  operation: (item: T) => OperationName,
+  use: (item: T) => Promise<R>,
+): Promise<R[]> {
+  const done: R[] = [];
+  let failure: Error | undefined;
+  for (const item of items) {
+    try {
+      done.push(await attempt(operation(item), () => use(item)));
+    } catch (thrown) {
+      if (failure !== undefined) stderr.write(`${showMessage(failure.message)}\n`);
+      failure = thrown as Error;
+      if (hasCode(thrown, "Unavailable", "DeadlineExceeded", "Cancelled", "NotLeader")) break;
+    }
+  }
+  if (failure !== undefined) throw failure;
+  return done;
+}
+
+/** A rejection handler that turns "no such path" into undefined and rethrows other errors. */
+export function ignoreMissing(error: unknown): undefined {
+  if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
+  return undefined;
 }

@@ -35,14 +35,14 @@ export interface CommonOptions {
   readonly as?: string;
 }
 
+export const configOption = [
+  "-c, --config <file>",
+  "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
+] as const;
+
 /** Adds --json and --config to a command. */
 export function withCommonOptions(command: Command): Command {
-  return command
-    .option("--json", "Print JSON instead of text")
-    .option(
-      "-c, --config <file>",
-      "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
-    );
+  return command.option("--json", "Print JSON instead of text").option(...configOption);
 }
 
 /** Adds `--as` to a command that connects by `withClient`. */
@@ -53,19 +53,43 @@ export function withActingAs(command: Command): Command {
   );
 }
 
-/** Returns a factory for subcommands with the common options. `path` prefixes each example. */
-export function commandsBelow(
-  parent: Command,
-  path: string,
-  { defaultCommand }: { readonly defaultCommand?: string } = {},
-): (name: string, description: string, examples: readonly string[]) => Command {
+/** Adds a subcommand with the common options. Examples omit the names of its parent commands. */
+export type AddCommand = (
+  name: string,
+  description: string,
+  examples: readonly string[],
+) => Command;
+
+export function commandsBelow(parent: Command, defaultCommand?: string): AddCommand {
   return (name, description, examples) =>
     withCommonOptions(parent.command(name, { isDefault: name === defaultCommand }))
       .description(description)
-      .addHelpText(
-        "after",
-        `\nExamples:\n${examples.map((each) => `  $ ${path} ${each}`).join("\n")}`,
-      );
+      .addHelpText("after", examplesText(parent, examples));
+}
+
+/** Adds a command that only groups subcommands. */
+export function addGroup(
+  parent: Command,
+  name: string,
+  description: string,
+  examples: readonly string[],
+): Command {
+  const group = parent.command(name).helpCommand(false).description(description);
+  return group.addHelpText("after", examplesText(group, examples));
+}
+
+export function examplesText(parent: Command, examples: readonly string[]): string {
+  return `\nExamples:\n${examples.map((each) => `  $ ${fullName(parent)} ${each}`).join("\n")}`;
+}
+
+/** Returns a command as the user types it, such as `weir fs ls`. */
+export function fullName(command: Command): string {
+  return command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
+}
+
+/** Writes to standard output and waits, so that a slow reader applies backpressure. */
+export function writeStdout(context: CliContext, data: string | Uint8Array): Promise<void> {
+  return new Promise((resolve) => void context.stdout.write(data, resolve));
 }
 
 export function outputOf(context: CliContext, options: CommonOptions): Output {

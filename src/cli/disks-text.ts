@@ -12,21 +12,21 @@ export function disksText(workers: readonly Pick<WorkerInfo, "id" | "disks">[]):
 function troubleText(worker: number, trouble: DiskTrouble): string {
   const { damagedBlocks, repairedBlocks, failing } = trouble;
   const found = countOf(damagedBlocks, "corrupt block", "corrupt blocks");
-  const repaired = repairedBlocks === 0 ? "" : `, and repaired ${String(repairedBlocks)}`;
+  const repaired = repairedBlocks === 0 ? "" : `, and repaired ${repairedBlocks}`;
   const damaged =
     damagedBlocks === 0
       ? ""
-      : `Worker ${String(worker)} has found ${found}${repaired} since it started: see its log\n`;
+      : `Worker ${worker} has found ${found}${repaired} since it started: see its log\n`;
   const failed = failing.map(({ path, reason, blockFiles, hangs }) => {
     if (hangs === true) {
-      const kept = blockFiles === 0 ? "" : `; it holds ${countOf(blockFiles, "block file")}`;
-      return `Worker ${String(worker)} does not use "${path}" for now (${reason})${kept}\n`;
+      const held = blockFiles === 0 ? "" : `; it holds ${countOf(blockFiles, "block file")}`;
+      return `Worker ${worker} does not use "${path}" for now (${reason})${held}\n`;
     }
     const left =
       blockFiles === 0
         ? "all needed data has been moved"
         : `still to be moved: ${countOf(blockFiles, "block file")}`;
-    return `Worker ${String(worker)} does not use "${path}" any more (${reason}); ${left}\n`;
+    return `Worker ${worker} does not use "${path}" any more (${reason}); ${left}\n`;
   });
   return `${damaged}${failed.join("")}`;
 }

@@ -2,10 +2,9 @@
 import { WeirClient } from "../client/client.ts";
 import { WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
-import { packageVersion } from "../lib/package.ts";
+import { packageVersion, programFile } from "../lib/package.ts";
 import type { CliContext } from "./context.ts";
 import { runProgram } from "./program.ts";
-import { mainOf } from "./start/programs.ts";
 
 let interrupted = false;
 // A closed pipe, as in `weir fs cat … | head`, is not an error.
@@ -37,13 +36,13 @@ const context: CliContext = {
     WeirClient.connect({
       config,
       logger: silentLogger,
-      name: `weir-cli-${String(process.pid)}`,
+      name: `weir-cli-${process.pid}`,
       onRecoveryWait: ({ progress }) =>
         process.stderr.write(`Recomputing a lost file: ${progress}\n`),
     }),
   runPart: async (part, args) => {
     isServer = true;
-    process.argv = [process.execPath, mainOf(part), ...args];
+    process.argv = [process.execPath, programFile(`${part}/main`), ...args];
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
     else await import("../fuse/main.ts");

@@ -82,7 +82,7 @@ export function durationText(durationMs: number): string {
   if (durationMs < 1000) return `${durationMs.toFixed(0)} ms`;
   if (durationMs < 120_000) return `${(durationMs / 1000).toFixed(2)} s`;
   const seconds = Math.round(durationMs / 1000);
-  return `${String(Math.floor(seconds / 60))} min ${String(seconds % 60)} s`;
+  return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
 }
 
 /** Formats a throughput: `412 MB/s`. */
@@ -103,5 +103,18 @@ export function countOf(count: number, one: string, many = `${one}s`): string {
 const colours = { green: 32, red: 31, dim: 2, bold: 1 } as const;
 
 export function paint(output: Output, colour: keyof typeof colours, text: string): string {
-  return output.colour ? `\u001b[${String(colours[colour])}m${text}\u001b[0m` : text;
+  return output.colour ? `\u001b[${colours[colour]}m${text}\u001b[0m` : text;
+}
+
+/** Quotes text as a single shell word, if necessary. */
+export function shellWord(text: string): string {
+  return /^[\w./@%+=:,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/** Joins the non-empty strings among `parts`, so that a part can be `condition && text`. */
+export function joinParts(
+  parts: readonly (string | false | undefined)[],
+  separator = ", ",
+): string {
+  return parts.filter(Boolean).join(separator);
 }

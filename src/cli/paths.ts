@@ -3,6 +3,7 @@
  * strings (one character per byte).
  */
 import { WeirError } from "../lib/errors.ts";
+import { fromText } from "../client/path-names.ts";
 
 /**
  * Converts user input to a namespace path, dropping empty and `.` components.
@@ -19,7 +20,7 @@ export function parsePath(text: string): string {
   if (parts.includes("..")) {
     throw new WeirError("InvalidArgument", `Cannot use the path "${text}": it contains ".."`);
   }
-  return Buffer.from(`/${parts.join("/")}`, "utf8").toString("latin1");
+  return fromText(`/${parts.join("/")}`);
 }
 
 const strictUtf8 = new TextDecoder("utf-8", { fatal: true });
@@ -52,13 +53,16 @@ export function lastPart(path: string): string {
 
 /** Decodes the namespace paths in an error message for display. */
 export function showMessage(message: string): string {
-  for (let i = 0; i < message.length; i++) {
-    // A character above 0xff means that the message is already decoded.
-    if (message.charCodeAt(i) > 0xff) return message;
-  }
+  // A character above 0xff means that the message is already decoded.
+  if (/[\u0100-\uffff]/.test(message)) return message;
   try {
     return strictUtf8.decode(Buffer.from(message, "latin1"));
   } catch {
     return message;
   }
+}
+
+/** Returns whether `path` is `directory` or lies inside it. */
+export function isWithin(path: string, directory: string): boolean {
+  return path === directory || path.startsWith(joinPath(directory, ""));
 }

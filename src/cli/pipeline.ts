@@ -89,9 +89,7 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
   const refuse = (
     validationErrors: readonly { readonly line: number; readonly message: string }[],
   ) => {
-    const details = validationErrors.map(
-      ({ line, message }) => `  line ${String(line)}: ${message}`,
-    );
+    const details = validationErrors.map(({ line, message }) => `  line ${line}: ${message}`);
     return new WeirError("InvalidArgument", `Cannot use "${source}":\n${details.join("\n")}`);
   };
   if (document.errors.length > 0) {

@@ -19,7 +19,7 @@ import { registerStatus } from "./commands/cluster/status.ts";
 import { registerStop } from "./commands/cluster/stop.ts";
 import { registerTree } from "./commands/policy/tree.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
-import type { CliContext } from "./context.ts";
+import { type CliContext, fullName } from "./context.ts";
 import { showMessage } from "./paths.ts";
 
 const usageExitCode = 64;
@@ -69,7 +69,7 @@ Examples:
         const [first = "", ...hints] = text.trim().split("\n");
         const hint = hints.length === 0 ? "" : ` ${hints.join(" ")}`;
         write(
-          `Cannot run weir: ${first.replace(/^error: /, "")}${hint} (see ${pathOf(command)} --help)\n`,
+          `Cannot run weir: ${first.replace(/^error: /, "")}${hint} (see ${fullName(command)} --help)\n`,
         );
       },
     });
@@ -99,8 +99,4 @@ export async function runProgram(
 function forEach(command: Command, visit: (command: Command) => void): void {
   visit(command);
   for (const below of command.commands) forEach(below, visit);
-}
-
-function pathOf(command: Command): string {
-  return command.parent === null ? command.name() : `${pathOf(command.parent)} ${command.name()}`;
 }

@@ -2,15 +2,18 @@
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import { type MasterView, viewCluster } from "../client/admin/cluster-view.ts";
+import { RpcClient } from "../rpc/transport/client.ts";
+import { silentLogger } from "../lib/logger.ts";
 
 /** A follower counts as up to date if it lags by at most this many entries. */
 const freshEntries = 1000;
 
-/** Returns the address of the master named `from`, or of the best source by default. */
-export async function sourceOf(
+/** Runs `use` with a connection to the master named `from`, or to the best source by default. */
+export async function withSourceMaster<T>(
   config: Config,
   from: string | undefined,
-): Promise<{ host: string; port: number }> {
+  use: (client: RpcClient) => Promise<T>,
+): Promise<T> {
   const named = config.masters.find((master) => master.name === from);
   if (from !== undefined && named === undefined) {
     const known = config.masters.map((master) => master.name).join(", ");
@@ -24,7 +27,8 @@ export async function sourceOf(
   if (found === undefined) {
     throw new WeirError("Unavailable", "No master responds; see weir status");
   }
-  return { host: found.host, port: found.rpcPort };
+  const client = new RpcClient({ host: found.host, port: found.rpcPort, logger: silentLogger });
+  return await use(client).finally(() => client.close());
 }
 
 /** Returns an up-to-date follower if there is one, otherwise the leader. */

@@ -1,4 +1,4 @@
-/** Parses sizes, numbers and durations with unit suffixes. */
+/** Parses option values, such as sizes, numbers and durations with unit suffixes. */
 import { InvalidArgumentError } from "commander";
 
 const sizes: Readonly<Record<string, number>> = {
@@ -35,12 +35,16 @@ export function parseNumber(text: string): number {
   return scaled(text, numbers, "a number such as 7, 250k or 1M");
 }
 
-/** Parses a replica count from 1 to 8. */
-export function parseReplicas(text: string): number {
-  const count = Number(text);
-  if (Number.isInteger(count) && count >= 1 && count <= 8) return count;
-  throw new InvalidArgumentError("expected a number from 1 to 8");
+/** Returns a parser for the integers from 1 to `max`. `noun` names the value in errors. */
+export function integerUpTo(max: number, noun = "number"): (text: string) => number {
+  return (text) => {
+    const value = Number(text);
+    if (Number.isInteger(value) && value >= 1 && value <= max) return value;
+    throw new InvalidArgumentError(`expected a ${noun} from 1 to ${max}`);
+  };
 }
+
+export const parseReplicas = integerUpTo(8);
 
 /** Parses `500ms`, `90s`, `10min`, `12h` or `7d` into milliseconds. */
 export function parseDuration(text: string): number {
@@ -73,5 +77,9 @@ export function parseMode(text: string): number {
 export function spanText(durationMs: number): string {
   const fitting = Object.entries(durations).filter(([, scale]) => durationMs % scale === 0);
   const [unit, scale] = fitting[fitting.length - 1]!;
-  return `${String(durationMs / scale)} ${unit}`;
+  return `${durationMs / scale} ${unit}`;
 }
+
+/** The values accepted by --write-type and --read-type. */
+export const writeTypes = ["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"] as const;
+export const readTypes = ["CACHE", "CACHE_PROMOTE", "NO_CACHE"] as const;

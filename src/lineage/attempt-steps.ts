@@ -16,10 +16,7 @@ const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
  * Builds a job's command, directory and environment, without resolving the program's path.
  * @throws WeirError `InvalidArgument` for a missing program name or an unmatched placeholder
  */
-export function startOf(
-  attempt: JobAttempt,
-  searchPath = defaultPath,
-): JobStart & { readonly searchPath: string } {
+export function startOf(attempt: JobAttempt): JobStart & { readonly searchPath: string } {
   const { job } = attempt;
   const mount = mountTreeOf(attempt);
   const files = {
@@ -28,7 +25,7 @@ export function startOf(
   };
   // Fixed defaults make results reproducible on any machine. The job can override them.
   const environment = {
-    PATH: searchPath,
+    PATH: defaultPath,
     ...{ HOME: attempt.directory, TMPDIR: attempt.directory, LANG: "C.UTF-8", TZ: "UTC" },
     ...job.environment,
   };
@@ -44,7 +41,7 @@ export function startOf(
 }
 
 /** Creates the job's working directory and makes `user`, if given, the owner of its files. */
-export async function handOver(
+export async function prepareDirectory(
   attempt: JobAttempt,
   startsIn: string,
   user: JobUser | undefined,
@@ -55,12 +52,12 @@ export async function handOver(
   const paths =
     mount === undefined
       ? ownPaths(attempt, startsIn)
-      : [...(await allOf(mount.tree)), attempt.directory];
+      : [...(await listRootLast(mount.tree)), attempt.directory];
   for (const path of paths) await chown(path, user.uid, user.gid);
 }
 
 /** Lists a tree with its root last, so that the user cannot enter it during the chown. */
-async function allOf(tree: string): Promise<string[]> {
+async function listRootLast(tree: string): Promise<string[]> {
   return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
 }
 
@@ -92,7 +89,7 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
   if (outcome.exitCode !== 0 || attempt.signal.aborted) {
     await removeOutputs(attempt);
     // A terminated program may exit with 0 without having finished.
-    refuseIfAborted(attempt);
+    throwIfCancelled(attempt);
     return outcome;
   }
   const program = programOf(attempt.job);
@@ -140,7 +137,7 @@ async function requireOutput(output: string, program: string, stderrTail: string
 }
 
 /** @throws WeirError `Cancelled` if the attempt was aborted */
-export function refuseIfAborted({ job, signal }: JobAttempt): void {
+export function throwIfCancelled({ job, signal }: JobAttempt): void {
   if (!signal.aborted) return;
   const cause: unknown = signal.reason;
   throw new WeirError("Cancelled", `Cannot run "${programOf(job)}": the attempt was cancelled`, {

@@ -29,7 +29,7 @@ const fewReaders = 2;
 const maxCuts = 16;
 /** Limit on the graph nodes visited while choosing which ancestors of a job to checkpoint. */
 const visitsPerCut = 10_000;
-const fewestCuts = 4;
+const minCuts = 4;
 /** Maximum number of jobs that one scan picks for each reason to checkpoint (urgent, hot, etc.). */
 const maxChosen = 1000;
 
@@ -75,13 +75,13 @@ export function cheapestCut(
   const recovery = recoveryOf(jobs, lineage, isStored);
   const max = Math.min(maxCuts, Math.floor(visitsPerCut / recovery.visits));
   // The graph is too large to compare cuts, so take the nearest one.
-  if (max < fewestCuts) return [...nearestPersistable(jobs, lineage, isStored)];
+  if (max < minCuts) return [...nearestPersistable(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
-  const restMs = restsOf(recovery);
-  const places = [...new Set(restMs.values())].sort((a, b) => a - b);
+  const remainingMs = remainingTimes(recovery);
+  const places = [...new Set(remainingMs.values())].sort((a, b) => a - b);
   const stride = Math.ceil(places.length / max);
   for (let at = 0; at < places.length; at += stride) {
-    const stored = cutAt(recovery, restMs, places[at]!);
+    const stored = cutAt(recovery, remainingMs, places[at]!);
     const isPresent = (id: LineageId) => stored.has(id) || isStored(id);
     const timeMs = recoveryTimeMs(recoveryOf(jobs, lineage, isPresent), slots);
     let bytes = 0;
@@ -113,40 +113,40 @@ export function* nearestPersistable(
     if (++visits > maxJobs) return;
     const job = isStored(id) ? undefined : jobs.get(id);
     if (job === undefined) continue;
-    if (canStore(job)) yield id;
+    if (canPersist(job)) yield id;
     else for (const parent of job.parents) seen.add(parent);
   }
 }
 
 /** Returns whether persisting the job's outputs would make rerunning it unnecessary. */
-function canStore({ bytes, isStorable }: UnpersistedJob): boolean {
+function canPersist({ bytes, isStorable }: UnpersistedJob): boolean {
   return bytes > 0 && isStorable;
 }
 
 /** Returns, for each job, the minimum time from its end to the end of the recovery. */
-function restsOf({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
-  const restMs = new Map<LineageId, number>();
+function remainingTimes({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
+  const remainingMs = new Map<LineageId, number>();
   for (const { job, ownMs } of jobs) {
-    const ownRestMs = restMs.get(job.id) ?? 0;
-    restMs.set(job.id, ownRestMs);
+    const ownRestMs = remainingMs.get(job.id) ?? 0;
+    remainingMs.set(job.id, ownRestMs);
     for (const parent of job.parents) {
-      restMs.set(parent, Math.max(restMs.get(parent) ?? 0, ownRestMs + ownMs));
+      remainingMs.set(parent, Math.max(remainingMs.get(parent) ?? 0, ownRestMs + ownMs));
     }
   }
-  return restMs;
+  return remainingMs;
 }
 
-/** Picks, on each path to the ancestors, the first persistable job with `restMs` >= `placeMs`. */
+/** Picks, on each ancestor path, the first persistable job with `remainingMs` >= `placeMs`. */
 function cutAt(
   { jobs }: Recovery,
-  restMs: ReadonlyMap<LineageId, number>,
+  remainingMs: ReadonlyMap<LineageId, number>,
   placeMs: number,
 ): ReadonlyMap<LineageId, UnpersistedJob> {
   const stored = new Map<LineageId, UnpersistedJob>();
   const needed = new Set([jobs[0]?.job.id]);
   for (const { job } of jobs) {
     if (!needed.has(job.id)) continue;
-    if (restMs.get(job.id)! >= placeMs && canStore(job)) stored.set(job.id, job);
+    if (remainingMs.get(job.id)! >= placeMs && canPersist(job)) stored.set(job.id, job);
     else for (const parent of job.parents) needed.add(parent);
   }
   return stored;
@@ -185,7 +185,7 @@ export class EdgeSurvey {
   readonly #rest: Iterator<UnpersistedJob>;
   readonly #urgent: LineageId[] = [];
   readonly #forBound = new Set<LineageId>();
-  readonly #inTheWay: LineageId[] = [];
+  readonly #blockingEviction: LineageId[] = [];
   readonly #leaves: LineageId[] = [];
   readonly #hot: LineageId[] = [];
   /** Recovery times of the jobs that exceed the bound. */
@@ -232,8 +232,12 @@ export class EdgeSurvey {
       visits += isStillBeyond ? left.visits + visitsPerCut : left.visits;
       for (const id of cut) this.#forBound.add(id);
     }
-    if (job.bytes > 0 && blocksEviction?.(job.id) === true && this.#inTheWay.length < maxChosen) {
-      this.#inTheWay.push(job.id);
+    if (
+      job.bytes > 0 &&
+      blocksEviction?.(job.id) === true &&
+      this.#blockingEviction.length < maxChosen
+    ) {
+      this.#blockingEviction.push(job.id);
     }
     if (job.bytes > 0 && isSettled(job.id)) {
       if (job.readers === 0 && this.#leaves.length < maxChosen) this.#leaves.push(job.id);
@@ -257,11 +261,13 @@ export class EdgeSurvey {
   }
 
   #choice(): EdgeChoice {
-    const needed = new Set([...this.#urgent, ...this.#forBound, ...this.#inTheWay]);
+    const needed = new Set([...this.#urgent, ...this.#forBound, ...this.#blockingEviction]);
     const next = [...new Set([...needed, ...this.#leaves, ...this.#hot])];
     return {
-      ...{ longest: this.#longest, beyondBound: this.#beyondBound },
-      ...{ next, needed: needed.size },
+      longest: this.#longest,
+      beyondBound: this.#beyondBound,
+      next,
+      needed: needed.size,
     };
   }
 }

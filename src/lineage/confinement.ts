@@ -197,7 +197,7 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 const narrowView = `
 set -e
 umask 022
-trap 'echo "weir: the job could not be given a view of its own" >&2' EXIT
+trap 'echo "weir: cannot set up the sandbox of the job" >&2' EXIT
 new="$0/view" tree=$1 point=$2
 shift 2
 mkdir -p "$new"

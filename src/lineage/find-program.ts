@@ -35,7 +35,7 @@ export async function findProgram(program: string, search: ProgramSearch): Promi
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
   const reason = isPresent
-    ? "it may not be executed"
+    ? "it is not executable"
     : `there is no such program on this worker${where}`;
   throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`);
 }

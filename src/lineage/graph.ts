@@ -58,28 +58,6 @@ export function childrenOf(graph: LineageGraph, id: LineageId): LineageId[] {
   return [...children].sort((a, b) => a - b);
 }
 
-/** All lineages that `id` depends on, without itself (unless it is on a cycle), ascending. */
-export function ancestorsOf(graph: LineageGraph, id: LineageId): LineageId[] {
-  return reachable(id, (each) => parentsOf(graph, each));
-}
-
-/** All lineages that depend on `id`, without itself (unless it is on a cycle), ascending. */
-export function descendantsOf(graph: LineageGraph, id: LineageId): LineageId[] {
-  return reachable(id, (each) => childrenOf(graph, each));
-}
-
-function reachable(from: LineageId, next: (id: LineageId) => LineageId[]): LineageId[] {
-  const seen = new Set<LineageId>();
-  const open = next(from);
-  while (open.length > 0) {
-    const at = open.pop()!;
-    if (seen.has(at)) continue;
-    seen.add(at);
-    open.push(...next(at));
-  }
-  return [...seen].sort((a, b) => a - b);
-}
-
 /**
  * Sorts lineages with producers first, breaking ties by id. `cyclic` lists those that cannot be
  * sorted because they are on a cycle or depend on one.
@@ -105,10 +83,4 @@ export function topologicalOrder(graph: LineageGraph): {
     if (freed.length > 0) ready = [...ready, ...freed].sort((a, b) => a - b);
   }
   return { order, cyclic: [...waiting.keys()] };
-}
-
-/** True when adding `node` would make a lineage depend on itself, directly or through others. */
-export function wouldCycle(graph: LineageGraph, node: LineageNode): boolean {
-  const changed = buildGraph([...graph.nodes.values(), node]);
-  return ancestorsOf(changed, node.id).includes(node.id);
 }

@@ -22,15 +22,6 @@ const periodMicros = 100_000;
 const emptyWaitMs = 2000;
 const emptyPollMs = 10;
 
-/** The cgroup of one job attempt. */
-export interface JobGroup {
-  readonly path: string;
-  /** Returns a message if a process was killed for exceeding a limit. */
-  limitHit(): Promise<string | undefined>;
-  /** Kills the remaining processes and removes the cgroup. */
-  remove(): Promise<void>;
-}
-
 export class JobGroups {
   readonly #prefix: string;
   readonly #setupError: WeirError | undefined;
@@ -48,13 +39,13 @@ export class JobGroups {
     const prefix = join(directory, `${owner}.`);
     try {
       await enableControllers(dirname(directory));
-      await mkdir(directory).catch(unlessThere);
+      await mkdir(directory).catch(ignoreExisting);
       await enableControllers(directory);
       for (const name of await readdir(directory)) {
         const path = join(directory, name);
         // A cgroup that cannot be removed does not affect new jobs.
         if (path.startsWith(prefix))
-          await new Group(path, undefined).remove().catch(() => undefined);
+          await new JobGroup(path, undefined).remove().catch(() => undefined);
       }
       return new JobGroups(prefix, undefined);
     } catch (thrown) {
@@ -78,7 +69,7 @@ export class JobGroups {
     }
     const path = this.#prefix + randomUUID();
     await mkdir(path);
-    const group = new Group(path, memoryBytes);
+    const group = new JobGroup(path, memoryBytes);
     try {
       if (cpuMillis !== undefined) {
         await writeFile(
@@ -89,7 +80,7 @@ export class JobGroups {
       if (memoryBytes !== undefined) {
         await writeFile(join(path, "memory.max"), String(memoryBytes));
         // Stop the job from exceeding its limit through swap. Kernels without swap lack this file.
-        await writeFile(join(path, "memory.swap.max"), "0").catch(unlessMissing);
+        await writeFile(join(path, "memory.swap.max"), "0").catch(ignoreAbsentFile);
         // Kill the whole job on OOM, or the surviving processes could produce partial results.
         await writeFile(join(path, "memory.oom.group"), "1");
       }
@@ -101,7 +92,8 @@ export class JobGroups {
   }
 }
 
-class Group implements JobGroup {
+/** The cgroup of one job attempt. */
+export class JobGroup {
   readonly path: string;
   readonly #memoryBytes: number | undefined;
 
@@ -110,16 +102,18 @@ class Group implements JobGroup {
     this.#memoryBytes = memoryBytes;
   }
 
+  /** Returns a message if a process was killed for exceeding a limit. */
   async limitHit(): Promise<string | undefined> {
     if (this.#memoryBytes === undefined) return undefined;
     const events = await readFile(join(this.path, "memory.events"), "utf8");
     if (!/^oom_kill [1-9]/m.test(events)) return undefined;
-    return `Ended for taking more than ${this.#memoryBytes} bytes of memory, its limit`;
+    return `Ended for using more than ${this.#memoryBytes} bytes of memory, its limit`;
   }
 
+  /** Kills the remaining processes and removes the cgroup. */
   async remove(): Promise<void> {
     // Linux before 5.14 lacks cgroup.kill. The process group has been killed anyway.
-    await writeFile(join(this.path, "cgroup.kill"), "1").catch(unlessMissing);
+    await writeFile(join(this.path, "cgroup.kill"), "1").catch(ignoreAbsentFile);
     for (let waitedMs = 0; ; waitedMs += emptyPollMs) {
       try {
         await rmdir(this.path);
@@ -137,7 +131,7 @@ class Group implements JobGroup {
 async function enableControllers(group: string): Promise<void> {
   const known = await readFile(join(group, "cgroup.controllers"), "utf8").catch(() => undefined);
   if (known === undefined) {
-    throw new WeirError("NotSupported", `"${group}" is not a cgroup of version 2`);
+    throw new WeirError("NotSupported", `"${group}" is not a cgroup v2 directory`);
   }
   const missing = controllers.filter((each) => !known.split(/\s+/).includes(each));
   if (missing.length > 0) {
@@ -149,11 +143,11 @@ async function enableControllers(group: string): Promise<void> {
   );
 }
 
-function unlessThere(error: unknown): void {
+function ignoreExisting(error: unknown): void {
   if (!hasCode(toWeirError(error, "Cannot create a cgroup"), "AlreadyExists")) throw error;
 }
 
 /** Ignores a missing cgroup file, which shows as EACCES because files cannot be created there. */
-function unlessMissing(error: unknown): void {
+function ignoreAbsentFile(error: unknown): void {
   if (!hasCode(toWeirError(error, "Cannot limit a job"), "PermissionDenied")) throw error;
 }

@@ -69,14 +69,14 @@ export function runProcess(
       Math.min(timeoutMs, maxTimerMs),
     );
     signal.addEventListener("abort", end, { once: true });
-    const settle = (act: () => void) => {
+    const cleanUp = () => {
       clearTimeout(timer);
       clearTimeout(killTimer);
       signal.removeEventListener("abort", end);
-      act();
     };
     child.once("error", (cause) => {
-      settle(() => reject(cause));
+      cleanUp();
+      reject(cause);
     });
     child.once("exit", (code, signalName) => {
       // Kill leftover children, which could also hold the streams open.
@@ -87,8 +87,10 @@ export function runProcess(
       child.once("close", () => {
         clearTimeout(streamTimer);
         if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs)));
-        const exitCode = statusOf(code, signalName, timedOut);
-        settle(() => resolve({ exitCode, stdoutTail: stdout.text(), stderrTail: stderr.text() }));
+        const status = code ?? 128 + (signalName === null ? 0 : constants.signals[signalName]);
+        const exitCode = timedOut ? timedOutExitCode : status;
+        cleanUp();
+        resolve({ exitCode, stdoutTail: stdout.text(), stderrTail: stderr.text() });
       });
     });
     if (signal.aborted) end();
@@ -98,15 +100,6 @@ export function runProcess(
 /** Returns the text appended to standard error after a timeout. */
 export function timeoutNote(timeoutMs: number): string {
   return `\nEnded after ${timeoutMs} ms, its timeout\n`;
-}
-
-function statusOf(
-  code: number | null,
-  signalName: NodeJS.Signals | null,
-  timedOut: boolean,
-): number {
-  if (timedOut) return timedOutExitCode;
-  return code ?? 128 + (signalName === null ? 0 : constants.signals[signalName]);
 }
 
 function killGroup(child: ChildProcess, signalName: NodeJS.Signals): void {

@@ -12,26 +12,22 @@ import {
   capturePath,
   conclude,
   createFor,
-  handOver,
+  prepareDirectory,
   programOf,
-  refuseIfAborted,
+  throwIfCancelled,
   startOf,
 } from "./attempt-steps.ts";
 import { confined, type Confinement, inGroup, requirePermittedProgram } from "./confinement.ts";
 import { findProgram } from "./find-program.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
-import { type ProcessOptions, type ProcessStart, runProcess } from "./job-process.ts";
+import { type ProcessStart, runProcess } from "./job-process.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
 
 export interface LocalRunnerOptions {
-  /** PATH of jobs that do not set their own. */
-  readonly searchPath?: string;
   /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs?: number;
-  /** Bytes of standard error that are kept. */
-  readonly tailBytes?: number;
   readonly confinement?: Confinement;
   /** Enforces CPU and memory limits. Without it, jobs that have limits are rejected. */
   readonly groups?: JobGroups;
@@ -39,23 +35,20 @@ export interface LocalRunnerOptions {
 
 export class LocalRunner implements JobRunner {
   readonly showsMount: boolean = true;
-  readonly #searchPath: string | undefined;
-  readonly #limits: Pick<ProcessOptions, "killGraceMs" | "tailBytes">;
+  readonly #killGraceMs: number;
   readonly #confinement: Confinement;
   readonly #groups: JobGroups | undefined;
 
   constructor(options: LocalRunnerOptions = {}) {
-    this.#searchPath = options.searchPath;
-    const { killGraceMs = 2000, tailBytes = 8192, confinement = {} } = options;
-    this.#limits = { killGraceMs, tailBytes };
-    this.#confinement = confinement;
+    this.#killGraceMs = options.killGraceMs ?? 2000;
+    this.#confinement = options.confinement ?? {};
     this.#groups = options.groups;
   }
 
   async run(attempt: JobAttempt): Promise<JobOutcome> {
     const { job, signal } = attempt;
     const program = programOf(job);
-    refuseIfAborted(attempt);
+    throwIfCancelled(attempt);
     const stdout = capturePath(attempt);
     const group = await this.#groupFor(attempt);
     let capture: FileHandle | undefined;
@@ -65,8 +58,11 @@ export class LocalRunner implements JobRunner {
       if (stdout !== undefined) capture = await createFor(this.#confinement.user, stdout);
       const start = await this.#startOf(attempt);
       const startedMs = performance.now();
+      const options = { killGraceMs: this.#killGraceMs, tailBytes: 8192, stdout: capture?.fd };
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
-        ...{ ...this.#limits, stdout: capture?.fd, timeoutMs: job.timeoutMs, signal },
+        ...options,
+        timeoutMs: job.timeoutMs,
+        signal,
       }).catch((cause: unknown) => {
         const reason = cause instanceof Error ? cause.message : String(cause);
         throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`, { cause });
@@ -84,11 +80,11 @@ export class LocalRunner implements JobRunner {
 
   /** Prepares the job's files and returns its sandboxed command. */
   async #startOf(attempt: JobAttempt): Promise<ProcessStart> {
-    const start = startOf(attempt, this.#searchPath);
+    const start = startOf(attempt);
     const [program, ...args] = start.command;
     const found = await findProgram(program, start);
     requirePermittedProgram(found, this.#confinement, attempt.job.environment);
-    await handOver(attempt, start.directory, this.#confinement.user);
+    await prepareDirectory(attempt, start.directory, this.#confinement.user);
     const confinement = { ...this.#confinement, isUnprivileged: process.getuid?.() !== 0 };
     let command: ProcessStart["command"] = [found.path, ...args];
     if (attempt.traceLog !== undefined) {

@@ -33,28 +33,20 @@ function expandArguments(argv: readonly string[], files: JobPaths): string[] {
   return argv.flatMap((argument) => {
     if (argument === "{in}") return [...files.in];
     if (argument === "{out}") return [...files.out];
-    return [
-      argument.replace(
-        /\{(in|out)(?::(\d{1,9}))?\}/g,
-        (placeholder, kind: "in" | "out", digits?: string) => {
-          const paths = files[kind];
-          if (digits === undefined && paths.length !== 1) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot use the argument "${argument}": the job has ${paths.length} files for ${placeholder}, expected {${kind}:N}`,
-            );
-          }
-          const path = paths[Number(digits ?? 0)];
-          if (path === undefined) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot use the argument "${argument}": the job has ${paths.length} files for ${placeholder}, counted from 0`,
-            );
-          }
-          return path;
-        },
-      ),
-    ];
+    return argument.replace(
+      /\{(in|out)(?::(\d{1,9}))?\}/g,
+      (placeholder, kind: "in" | "out", digits?: string) => {
+        const paths = files[kind];
+        const isAmbiguous = digits === undefined && paths.length !== 1;
+        const path = paths[Number(digits ?? 0)];
+        if (path !== undefined && !isAmbiguous) return path;
+        const hint = isAmbiguous ? `expected {${kind}:N}` : "counted from 0";
+        throw new WeirError(
+          "InvalidArgument",
+          `Cannot use the argument "${argument}": the job has ${paths.length} files for ${placeholder}, ${hint}`,
+        );
+      },
+    );
   });
 }
 

@@ -25,29 +25,29 @@ export type Plan =
       readonly ok: false;
       /** The file that cannot be recomputed. */
       readonly inode: InodeId;
-      /** `noMaker`: no lineage produces the file. `cycle`: the file depends on itself. */
-      readonly reason: "noMaker" | "cycle";
+      /** `noProducer`: no lineage produces the file. `cycle`: the file depends on itself. */
+      readonly reason: "noProducer" | "cycle";
       /** Dependency path from the requested file to `inode`, inclusive. */
       readonly chain: readonly InodeId[];
     };
 
-/** Returns the minimal plan that restores `wanted`. It is empty if no file is missing. */
+/** Returns the minimal plan that restores `targets`. It is empty if no file is missing. */
 export function planRecovery(
   graph: LineageGraph,
-  wanted: readonly InodeId[],
+  targets: readonly InodeId[],
   isMissing: (inode: InodeId) => boolean,
 ): Plan {
   const needed = new Set<LineageId>();
   /** Maps each file to the file that needs it, or to undefined if it was requested directly. */
   const neededFor = new Map<InodeId, InodeId | undefined>();
-  const open = wanted.map((inode) => ({ inode, parent: undefined as InodeId | undefined }));
+  const open = targets.map((inode) => ({ inode, parent: undefined as InodeId | undefined }));
   for (let next = open.shift(); next !== undefined; next = open.shift()) {
     const { inode, parent } = next;
     if (neededFor.has(inode) || !isMissing(inode)) continue;
     neededFor.set(inode, parent);
     const producer = graph.producerOf.get(inode);
     if (producer === undefined) {
-      return { ok: false, inode, reason: "noMaker", chain: chainTo(inode, neededFor) };
+      return { ok: false, inode, reason: "noProducer", chain: chainTo(inode, neededFor) };
     }
     if (needed.has(producer)) continue;
     needed.add(producer);

@@ -39,6 +39,16 @@ describe("the weir command", () => {
         ["fs", "sync-interval", "/a", "60q"],
         /'60q' is invalid .* expected always, never, or a time/,
       ],
+      [["writeback", "retyr"], /unknown command 'retyr', expected one of ls, retry, discard/],
+      [["writeback", "retyr", "--all"], /unknown command 'retyr'/],
+      [["writeback", "retry"], /expected ids from/],
+      [["writeback", "--faild"], /Did you mean --failed/],
+      [
+        ["fs", "update-mount", "/a", "--read-only", "--read-write"],
+        /'--read-write' .* '--read-only'/,
+      ],
+      [["fs", "update-mount", "/a", "--shared", "--private"], /'--shared' .* '--private'/],
+      [["path", "quota", "set", "/é"], /^Cannot limit "\/é": expected --bytes or --inodes\n$/],
       [["tree", "cancel", "abc"], /"abc": expected an operation id/],
       [["path", "replication", "/a"], /the replication of "\/a": expected --min or --max/],
     ];

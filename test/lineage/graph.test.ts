@@ -2,14 +2,11 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId, LineageId } from "../../src/lib/ids.ts";
 import {
-  ancestorsOf,
   buildGraph,
   childrenOf,
-  descendantsOf,
   type LineageNode,
   parentsOf,
   topologicalOrder,
-  wouldCycle,
 } from "../../src/lineage/graph.ts";
 
 const node = (id: number, inputs: number[], outputs: number[]): LineageNode => ({
@@ -27,13 +24,10 @@ describe("the lineage graph", () => {
     node(3, [12], [14]),
   ]);
 
-  it("knows parents, children, ancestors and descendants", () => {
+  it("knows parents and children", () => {
     assert.deepEqual(parentsOf(diamond, 4 as LineageId), [2, 3]);
     assert.deepEqual(parentsOf(diamond, 1 as LineageId), []);
     assert.deepEqual(childrenOf(diamond, 1 as LineageId), [2, 3]);
-    assert.deepEqual(ancestorsOf(diamond, 4 as LineageId), [1, 2, 3]);
-    assert.deepEqual(descendantsOf(diamond, 1 as LineageId), [2, 3, 4]);
-    assert.deepEqual(descendantsOf(diamond, 4 as LineageId), []);
   });
 
   it("sorts every lineage after the producers of its inputs", () => {
@@ -41,12 +35,13 @@ describe("the lineage graph", () => {
   });
 
   it("finds cycles, including self-loops", () => {
-    assert.equal(wouldCycle(diamond, node(5, [15], [10])), true);
-    assert.equal(wouldCycle(diamond, node(5, [15], [16])), false);
-    assert.equal(wouldCycle(diamond, node(5, [16], [16])), true);
+    const wouldCycle = (added: LineageNode) =>
+      topologicalOrder(buildGraph([...diamond.nodes.values(), added])).cyclic.includes(added.id);
+    assert.equal(wouldCycle(node(5, [15], [10])), true);
+    assert.equal(wouldCycle(node(5, [15], [16])), false);
+    assert.equal(wouldCycle(node(5, [16], [16])), true);
     const cyclic = buildGraph([node(1, [1], [2]), node(2, [2], [1]), node(3, [], [9])]);
     assert.deepEqual(topologicalOrder(cyclic), { order: [3], cyclic: [1, 2] });
-    assert.deepEqual(ancestorsOf(cyclic, 1 as LineageId), [1, 2]);
   });
 
   it("gives a file to the lineage that was recorded last", () => {
@@ -73,12 +68,9 @@ describe("the lineage graph", () => {
           const [a, b] = [buildGraph(nodes), buildGraph(turned)];
           assert.deepEqual(topologicalOrder(a), topologicalOrder(b));
           for (const { id } of nodes) {
-            assert.deepEqual(ancestorsOf(a, id), ancestorsOf(b, id));
-            for (const below of descendantsOf(a, id)) {
-              assert(
-                ancestorsOf(a, below).includes(id),
-                "descendants are the reverse of ancestors",
-              );
+            assert.deepEqual(parentsOf(a, id), parentsOf(b, id));
+            for (const below of childrenOf(a, id)) {
+              assert(parentsOf(a, below).includes(id), "children are the reverse of parents");
             }
           }
         },

@@ -53,7 +53,7 @@ describe("the control groups of jobs", () => {
       assert(!without.canEnforceLimits);
       await assert.rejects(
         without.make(wanted),
-        /is not a cgroup of version 2; expected .*jobCgroup/,
+        /is not a cgroup v2 directory; expected .*jobCgroup/,
       );
       const half = await JobGroups.open(await madeUp(directory, "memory pids\n"), "worker-1");
       await assert.rejects(half.make(wanted), /does not control cpu/);

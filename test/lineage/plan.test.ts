@@ -51,7 +51,7 @@ describe("a recovery plan", () => {
     assert.deepEqual(planRecovery(chain, files(13), missing(10, 11, 12, 13)), {
       ok: false,
       inode: 10,
-      reason: "noMaker",
+      reason: "noProducer",
       chain: [13, 12, 11, 10],
     });
     const cyclic = buildGraph([node(1, [1], [2]), node(2, [2], [1])]);

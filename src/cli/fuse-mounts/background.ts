@@ -5,7 +5,7 @@ import { homedir } from "node:os";
 import { dirname, join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
-import { argumentsOf } from "../start/programs.ts";
+import { nodeArguments } from "../../lib/package.ts";
 
 /** Limits the wait for a hung mount process. One that cannot reach the cluster exits sooner. */
 const readyTimeoutMs = 180_000;
@@ -43,7 +43,7 @@ export async function mountInBackground(options: {
   const { args, log: path, environment, signal } = options;
   const log = openLog(path);
   const offset = fstatSync(log).size;
-  const child = spawn(process.execPath, [...argumentsOf("fuse"), ...args], {
+  const child = spawn(process.execPath, [...nodeArguments("fuse/main"), ...args], {
     // Do not hold on to the caller's working directory or terminal.
     cwd: "/",
     detached: true,

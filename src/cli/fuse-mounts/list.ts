@@ -4,7 +4,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
-import { shellWord } from "../shell-word.ts";
+import { shellWord } from "../output.ts";
 
 const attemptTimeoutMs = 1000;
 
@@ -50,7 +50,7 @@ async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseM
   }
   const presence = await askAboutMount(device, pid, attemptTimeoutMs);
   if (presence !== undefined) return { directory, source, state: "running", pid, ...presence };
-  const hint = `kill -9 ${String(pid)}; ${cleaning}`;
+  const hint = `kill -9 ${pid}; ${cleaning}`;
   return { directory, source, state: "unresponsive", pid, hint };
 }
 

@@ -1,6 +1,7 @@
 /** Finds the processes that use a mount. Reads only /proc, so a hung mount cannot block it. */
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { join } from "node:path";
+import { isWithin } from "../paths.ts";
 
 export interface MountUser {
   readonly pid: number;
@@ -30,16 +31,12 @@ async function userAt(
   );
   const mapped = await readFile(join(process, "maps"), "utf8").catch(() => "");
   const path =
-    paths.find((each) => isBelow(each, directory)) ??
+    paths.find((each) => isWithin(each, directory)) ??
     mapped
       .split("\n")
       .map((line) => line.slice(line.indexOf("/")))
-      .find((each) => isBelow(each, directory));
+      .find((each) => isWithin(each, directory));
   if (path === undefined) return undefined;
   const program = await readFile(join(process, "comm"), "utf8").catch(() => "?");
   return { pid, program: program.trim(), path };
-}
-
-function isBelow(path: string, directory: string): boolean {
-  return path === directory || path.startsWith(`${directory}/`);
 }

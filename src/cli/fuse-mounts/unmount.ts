@@ -1,16 +1,17 @@
 /** Unmounts a FUSE mount and waits until its process has flushed pending writes. */
 import { execFile } from "node:child_process";
+import { promisify } from "node:util";
 import { sleep } from "../../lib/clock.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt, mountTable } from "../../lib/os/mount-table.ts";
 import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.ts";
-import { shellWord } from "../shell-word.ts";
 import { abortConnection } from "../start/mounts.ts";
 import { usersOfMount } from "./mount-users.ts";
 import type { FuseMountStatus } from "./list.ts";
+import { shellWord } from "../output.ts";
 
-const toolTimeoutMs = 5000;
+const toolOptions = { timeout: 5000, killSignal: "SIGKILL" } as const;
 const exitTimeoutMs = 15_000;
 const maxNamed = 5;
 
@@ -36,7 +37,7 @@ export async function unmountAndWait(
     ["fusermount", isLazy ? ["-u", "-z"] : ["-u"]],
   ];
   for (const [program, flags] of commands) {
-    await run(program, [...flags, directory]);
+    await promisify(execFile)(program, [...flags, directory], toolOptions).catch(() => undefined);
     if (countAt(directory) < before) break;
   }
   if (countAt(directory) >= before) throw await inUse(directory);
@@ -69,7 +70,7 @@ async function inUse(directory: string): Promise<WeirError> {
   const named = users
     .slice(0, maxNamed)
     .map(({ pid, program, path }) => `${program} (process ${String(pid)}, at "${path}")`);
-  const more = users.length > maxNamed ? ` and ${String(users.length - maxNamed)} more` : "";
+  const more = users.length > maxNamed ? ` and ${users.length - maxNamed} more` : "";
   const userList =
     users.length === 0 ? "programs that this user cannot see" : named.join(", ") + more;
   return new WeirError(
@@ -77,10 +78,4 @@ async function inUse(directory: string): Promise<WeirError> {
     `Cannot unmount "${directory}": it is used by ${userList}. Hint: stop them, or force the unmount: ` +
       `weir fuse umount --lazy ${shellWord(directory)}`,
   );
-}
-
-function run(program: string, args: readonly string[]): Promise<void> {
-  return new Promise((resolve) => {
-    execFile(program, args, { timeout: toolTimeoutMs, killSignal: "SIGKILL" }, () => resolve());
-  });
 }

@@ -2,7 +2,7 @@
  * A supervised process with a log file and a pid file. It restarts with backoff after a crash.
  *
  * Invariants
- * 1. At most one process runs at a time, and only while `wanted` is true.
+ * 1. At most one process runs at a time, and only while `shouldRun` is true.
  * 2. The pid file exists exactly while a process may run, so that the children of a killed
  *    supervisor can be found.
  */
@@ -22,7 +22,7 @@ export interface ChildSpec {
   /** Matches the log line that signals readiness. An optional group captures JSON with `port`. */
   readonly ready: RegExp;
   /** Runs before each start, to clean up after a crash. */
-  readonly beforeStart?: () => Promise<void>;
+  readonly beforeStart?: (() => Promise<void>) | undefined;
 }
 
 /** The content of a process's readiness line. */
@@ -41,7 +41,7 @@ export class SupervisedChild {
   readonly spec: ChildSpec;
   readonly #layout: Layout;
   readonly #onEvent: (line: string) => void;
-  #wanted = false;
+  #shouldRun = false;
   #process: ChildProcess | undefined;
   #readiness: Readiness | undefined;
   #logOffset = 0;
@@ -70,14 +70,14 @@ export class SupervisedChild {
 
   /** Starts the process and keeps it running. */
   async start(): Promise<void> {
-    this.#wanted = true;
+    this.#shouldRun = true;
     this.#failures = 0;
     if (this.#process === undefined) await this.#spawn();
   }
 
   /** Disables restarts without stopping the running process. */
   suspend(): void {
-    this.#wanted = false;
+    this.#shouldRun = false;
     this.#cancelRestart?.();
   }
 
@@ -100,7 +100,7 @@ export class SupervisedChild {
       if (readiness !== undefined) return readiness;
       if (this.#failures >= attemptsToBecomeReady) throw this.#failure("it exited immediately");
       if (performance.now() > endMs) {
-        throw this.#failure(`it was not ready within ${String(timeoutMs / 1000)} s`);
+        throw this.#failure(`it was not ready within ${timeoutMs / 1000} s`);
       }
       await sleep(20, signal);
     }
@@ -121,7 +121,7 @@ export class SupervisedChild {
     child.kill(signal);
     child.kill("SIGCONT");
     const cancel = systemClock.after(graceMs, () => {
-      this.#onEvent(`${this.name} did not end within ${String(graceMs / 1000)} s and was killed`);
+      this.#onEvent(`${this.name} did not exit within ${graceMs / 1000} s and was killed`);
       child.kill("SIGKILL");
     });
     await ended(child);
@@ -131,7 +131,7 @@ export class SupervisedChild {
 
   async #spawn(): Promise<void> {
     await this.spec.beforeStart?.();
-    if (!this.#wanted) return;
+    if (!this.#shouldRun) return;
     const log = openSync(this.log, "a");
     try {
       this.#logOffset = fstatSync(log).size;
@@ -160,10 +160,10 @@ export class SupervisedChild {
     this.#process = undefined;
     this.#hasExitedCleanly = child.exitCode === 0;
     removePidFile(this.#layout.run, this.name);
-    if (!this.#wanted) return;
+    if (!this.#shouldRun) return;
     this.#failures = performance.now() - startedMs > stableAfterMs ? 1 : this.#failures + 1;
     const delayMs = backoffMs(this.#failures - 1, firstBackoffMs, longestBackoffMs);
-    this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${String(delayMs)} ms`);
+    this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${delayMs} ms`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {
         this.#onEvent(`${this.name} cannot start: ${String(error)}`);
@@ -185,8 +185,7 @@ export class SupervisedChild {
   #failure(reason: string): WeirError {
     const lastError = this.#logText()
       .split("\n")
-      .filter((line) => line.startsWith("Cannot "))
-      .at(-1);
+      .findLast((line) => line.startsWith("Cannot "));
     const detail = lastError === undefined ? "" : `: ${lastError}`;
     return new WeirError(
       "Unavailable",

@@ -35,18 +35,13 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
     done.push(`removed the ${served ? "mount" : "dead mount"} at ${layout.mountPoint}`);
   }
   const alive = left.filter(({ identity }) => signalProcess(identity, "SIGTERM"));
+  const identities = alive.map(({ identity }) => identity);
   for (const { name, identity } of alive) {
-    done.push(`ended ${name} (process ${String(identity.pid)})`);
+    done.push(`ended ${name} (process ${identity.pid})`);
   }
-  await untilGone(
-    alive.map(({ identity }) => identity),
-    graceMs,
-  );
+  await untilGone(identities);
   for (const { identity } of alive) signalProcess(identity, "SIGKILL");
-  await untilGone(
-    alive.map(({ identity }) => identity),
-    graceMs,
-  );
+  await untilGone(identities);
   for (const { name } of left) removePidFile(layout.run, name);
   const ephemeral = layoutOf(layout.home, { ephemeral: true });
   await Promise.all([stopS3(layoutOf(layout.home)), stopS3(ephemeral)]);
@@ -83,10 +78,7 @@ export function safeList(directory: string): string[] {
   }
 }
 
-async function untilGone(
-  identities: readonly Parameters<typeof isAlive>[0][],
-  limitMs: number,
-): Promise<void> {
-  const endMs = performance.now() + limitMs;
+async function untilGone(identities: readonly Parameters<typeof isAlive>[0][]): Promise<void> {
+  const endMs = performance.now() + graceMs;
   while (identities.some(isAlive) && performance.now() < endMs) await sleep(20);
 }

@@ -28,13 +28,13 @@ import {
 import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
 import { autoPorts, type ClusterPorts, requireFree, defaultClusterPorts } from "./ports.ts";
 import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
-import { argumentsOf } from "./programs.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
 import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
 import { readSettings } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
+import { nodeArguments } from "../../lib/package.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
@@ -63,7 +63,7 @@ export class LocalCluster {
   readonly upAfterMs: number;
   /** Whether this start created the cluster. */
   readonly isNew: boolean;
-  readonly #lock: Lock;
+  readonly #parts: Parts;
 
   private constructor(parts: Parts, upAfterMs: number) {
     this.layout = parts.layout;
@@ -74,7 +74,7 @@ export class LocalCluster {
     this.workers = parts.workers;
     this.mount = parts.mount;
     this.isNew = parts.isNew;
-    this.#lock = parts.lock;
+    this.#parts = parts;
     this.upAfterMs = upAfterMs;
   }
 
@@ -98,12 +98,8 @@ export class LocalCluster {
       parts = await prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
-      const all = [
-        parts.nats,
-        ...parts.masters,
-        ...parts.workers,
-        ...(parts.mount ? [parts.mount] : []),
-      ];
+      const all = [parts.nats, ...parts.masters, ...parts.workers];
+      if (parts.mount !== undefined) all.push(parts.mount);
       await Promise.all(all.map((child) => child.start()));
       await Promise.all([
         addMasters(parts.config, toAdd, signal),
@@ -133,26 +129,9 @@ export class LocalCluster {
     }
   }
 
-  /** All processes, in the order of their start. */
-  get children(): readonly SupervisedChild[] {
-    return [this.nats, ...this.masters, ...this.workers, ...(this.mount ? [this.mount] : [])];
-  }
-
   /** Saves dirty data and stops all processes. `keepLogs` keeps an ephemeral cluster's logs. */
   async stop(options: { keepLogs: boolean; shutdown: ShutdownOptions }): Promise<ShutdownReport> {
-    return await takeDown(
-      {
-        layout: this.layout,
-        config: this.config,
-        nats: this.nats,
-        masters: this.masters,
-        workers: this.workers,
-        mount: this.mount,
-        isNew: this.isNew,
-        lock: this.#lock,
-      },
-      options,
-    );
+    return await takeDown(this.#parts, options);
   }
 }
 
@@ -204,11 +183,11 @@ async function prepare(from: {
       {
         name,
         program: process.execPath,
-        args: [...argumentsOf(part), "--config", layout.config, ...more],
+        args: [...nodeArguments(`${part}/main`), "--config", layout.config, ...more],
         // Silence the AWS SDK's warning about future Node version requirements.
         environment: { AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true", ...environment },
         ready: /^READY (\{.*\})$/m,
-        ...(beforeStart === undefined ? {} : { beforeStart }),
+        beforeStart,
       },
       layout,
       options.onEvent,
@@ -275,10 +254,10 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
       const mounted = parts.mount === undefined || mountAt(parts.layout.mountPoint) !== undefined;
       if (view.leader !== undefined && live >= parts.workers.length && mounted) return;
       if (performance.now() > endMs) {
-        const seen = `leader ${view.leader ?? "none"}, ${String(live)} workers, ${mounted ? "mounted" : "not mounted"}`;
+        const seen = `leader ${view.leader ?? "none"}, ${live} workers, ${mounted ? "mounted" : "not mounted"}`;
         throw new WeirError(
           "Unavailable",
-          `Cannot bring the cluster up: after ${String(readyTimeoutMs / 1000)} s it has ${seen}. Logs: ${parts.layout.logs}`,
+          `Cannot bring the cluster up: after ${readyTimeoutMs / 1000} s it has ${seen}. Logs: ${parts.layout.logs}`,
         );
       }
       await sleep(20, signal);
@@ -317,6 +296,6 @@ async function takeDown(
   StopChannel.remove(layout);
   parts.lock.release();
   removeIfEmpty(layout.run, layout.state, dirname(layout.run));
-  if (existsSync(layout.mountPoint)) removeIfEmpty(layout.mountPoint);
+  removeIfEmpty(layout.mountPoint);
   return report;
 }

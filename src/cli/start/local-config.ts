@@ -38,8 +38,8 @@ const minMemoryTierBytes = 16 * mebibyte;
  * tmpfs space, and each disk tier at most a quarter of the free disk space.
  */
 export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
-  const wanted = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
-  const memoryQuotaBytes = wanted < minMemoryTierBytes ? 0 : wanted;
+  const share = Math.min(gibibyte, Math.floor(space.memoryBytes / 2 / workerNames.length));
+  const memoryQuotaBytes = share < minMemoryTierBytes ? 0 : share;
   const quotas = tiers?.map((tier) => tier.quotaBytes) ?? [memoryQuotaBytes || Infinity];
   const eighth = Math.max(smallestBlockBytes, Math.min(...quotas) / 8);
   return {
@@ -62,12 +62,12 @@ export function localConfigText(
   const values = {
     ...settings,
     masters: ports.masters.map((master, index) => ({
-      name: `master-${String(index + 1)}`,
+      name: `master-${index + 1}`,
       host: "127.0.0.1",
       rpcPort: master.rpc,
       raftPort: master.raft,
     })),
-    nats: { urls: [`nats://127.0.0.1:${String(ports.nats)}`] },
+    nats: { urls: [`nats://127.0.0.1:${ports.nats}`] },
     master: {
       rootUri: fileUri(layout.root),
       // With no network involved, a dead worker can be detected sooner than by default.

@@ -64,8 +64,8 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
   const named: [string, number][] = [
     ["nats-server", ports.nats],
     ...ports.masters.flatMap((master, index): [string, number][] => [
-      [`master-${String(index + 1)}`, master.rpc],
-      [`master-${String(index + 1)} (raft)`, master.raft],
+      [`master-${index + 1}`, master.rpc],
+      [`master-${index + 1} (raft)`, master.raft],
     ]),
   ];
   const free = await Promise.all(named.map(([, port]) => isFree(port)));
@@ -75,8 +75,8 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
   const owner = listenerOf(port);
   throw new WeirError(
     "Unavailable",
-    `Cannot start ${service}: port ${String(port)} is taken${owner === undefined ? "" : ` by ${owner}`}. ` +
-      "Hint: end that program, or let Weir choose free ports: npm start -- --ports auto",
+    `Cannot start ${service}: port ${port} is taken${owner === undefined ? "" : ` by ${owner}`}. ` +
+      "Hint: stop that program, or let Weir choose free ports: npm start -- --ports auto",
   );
 }
 

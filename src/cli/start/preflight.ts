@@ -1,6 +1,6 @@
 /** Checks the prerequisites of a local cluster. Each failure is a one-line error with a hint. */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, statfsSync } from "node:fs";
-import { delimiter, join } from "node:path";
+import { join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
@@ -11,15 +11,10 @@ const mebibyte = 1024 ** 2;
 /** Space for the journals, the metadata and the tour's files. */
 const neededDiskBytes = 1024 * mebibyte;
 
-/** Finds a program in $PATH or /usr/sbin. */
-export function findProgram(name: string, path = process.env["PATH"] ?? ""): string | undefined {
-  const directories = [...path.split(delimiter).filter((entry) => entry !== ""), "/usr/sbin"];
-  return directories.map((directory) => join(directory, name)).find((file) => existsSync(file));
-}
-
 /** @throws WeirError `Unavailable` with the command that installs nats-server */
 export function requireNatsServer(): string {
-  const program = findProgram("nats-server");
+  const directories = `${process.env["PATH"] ?? ""}:/usr/sbin`.split(":").filter(Boolean);
+  const program = directories.map((each) => join(each, "nats-server")).find(existsSync);
   if (program !== undefined) return program;
   throw new WeirError(
     "Unavailable",
@@ -29,7 +24,7 @@ export function requireNatsServer(): string {
 
 /** @throws WeirError if this user cannot mount, or the mount point is in use */
 export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
-  const orElse = "or go without a mount: npm start -- --no-fuse";
+  const orElse = "or start without a mount: npm start -- --no-fuse";
   if (!existsSync(device)) {
     throw new WeirError(
       "Unavailable",
@@ -42,7 +37,7 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
   } catch (cause) {
     throw new WeirError(
       "PermissionDenied",
-      `Cannot mount: ${device} may not be opened by this user. Hint: sudo chmod 666 ${device} ` +
+      `Cannot mount: ${device} is not accessible to this user. Hint: sudo chmod 666 ${device} ` +
         `(permanently: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules), ${orElse}`,
       { cause },
     );
@@ -106,8 +101,8 @@ export function requireSpace(layout: Layout, neededBytes = neededDiskBytes): Spa
   if (diskBytes < neededBytes) {
     throw new WeirError(
       "DiskFull",
-      `Cannot start: the disk of "${layout.state}" has ${String(Math.floor(diskBytes / mebibyte))} MiB left, ` +
-        `but needs ${String(Math.ceil(neededBytes / mebibyte))} MiB. Hint: free some space, or start on another disk`,
+      `Cannot start: the disk of "${layout.state}" has ${Math.floor(diskBytes / mebibyte)} MiB left, ` +
+        `but needs ${Math.ceil(neededBytes / mebibyte)} MiB. Hint: free some space, or start on another disk`,
     );
   }
   return { diskBytes, memoryBytes: freeMemoryBytes() };

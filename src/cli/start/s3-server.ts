@@ -15,13 +15,13 @@ export interface S3Access {
 }
 
 const run = promisify(execFile);
+const script = join(packageRoot, "scripts/s3-server.sh");
 const startTimeoutMs = 180_000;
 const stopTimeoutMs = 5000;
 
 /** @throws WeirError `NotSupported` outside a source checkout; `Unavailable` if start-up fails */
 export async function startS3(layout: Layout, signal: AbortSignal): Promise<S3Access> {
-  const script = scriptPath();
-  if (script === undefined) {
+  if (!existsSync(script)) {
     throw new WeirError(
       "NotSupported",
       "Cannot start an S3 server: scripts/s3-server.sh exists only in a source checkout",
@@ -50,12 +50,6 @@ export async function startS3(layout: Layout, signal: AbortSignal): Promise<S3Ac
 
 /** Stops this cluster's S3 server, if it has one. */
 export async function stopS3(layout: Layout): Promise<void> {
-  const script = scriptPath();
-  if (script === undefined || !existsSync(layout.s3)) return;
+  if (!existsSync(script) || !existsSync(layout.s3)) return;
   await run(script, ["stop", layout.s3], { timeout: stopTimeoutMs }).catch(() => undefined);
-}
-
-function scriptPath(): string | undefined {
-  const path = join(packageRoot, "scripts/s3-server.sh");
-  return existsSync(path) ? path : undefined;
 }

@@ -102,7 +102,8 @@ async function stopMount(mount: SupervisedChild, { layout, config }: Running): P
   // Remove the mount point as soon as it is unmounted, so that running programs cannot write to the
   // local directory. Until then, each attempt fails harmlessly.
   const removing = setInterval(removeIfEmpty, 1, mountPoint);
-  const isClean = await mount.stop(wasServing ? mountGraceMs(config) : 3000);
+  // The grace period exceeds the mount's own flush timeout.
+  const isClean = await mount.stop(wasServing ? config.client.operationTimeoutMs + 15_000 : 3000);
   clearInterval(removing);
   if (mountAt(mountPoint) !== undefined) abortConnection(mountPoint);
   await unmount(mountPoint);
@@ -120,11 +121,6 @@ function strayFilesText({ mountPoint }: Layout): string[] {
     `A program wrote to ${mountPoint} after the unmount. Those files are on the local disk, ` +
       "not in Weir. Move them away before the next weir start.",
   ];
-}
-
-/** Returns the time allowed for the mount to exit, which exceeds its own flush timeout. */
-function mountGraceMs(config: Config): number {
-  return config.client.operationTimeoutMs + 15_000;
 }
 
 async function persistAll(

@@ -1,12 +1,11 @@
 /** Chooses and samples the local directory tree that the tour uses as data. */
 import { constants, type Dirent } from "node:fs";
-import { access, lstat, opendir } from "node:fs/promises";
+import { access, lstat, readdir } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 
 export interface TreeSize {
   readonly files: number;
-  readonly directories: number;
   readonly links: number;
   readonly bytes: number;
   /** A file that this user may not read, if there is one. */
@@ -23,19 +22,17 @@ const maxFiles = 20_000;
  */
 export async function chooseData(requested: string | undefined): Promise<string> {
   if (requested !== undefined) {
-    const size = await measureTree(requested, Number.POSITIVE_INFINITY).catch((cause: unknown) => {
+    const size = await measureTree(requested).catch((cause: unknown) => {
       throw new WeirError(
         "InvalidArgument",
         `Cannot read --data "${requested}": ${String(cause)}`,
-        {
-          cause,
-        },
+        { cause },
       );
     });
     if (size.unreadable === undefined) return resolve(requested);
     throw new WeirError(
       "InvalidArgument",
-      `Cannot read --data "${requested}": "${size.unreadable}" may not be read by this user`,
+      `Cannot read --data "${requested}": "${size.unreadable}" is not readable by this user`,
     );
   }
   let best: { directory: string; files: number } | undefined;
@@ -53,18 +50,14 @@ export async function chooseData(requested: string | undefined): Promise<string>
 }
 
 /** Counts a tree's entries and bytes without following links. Stops after `limit` files. */
-export async function measureTree(
-  directory: string,
-  limit = Number.POSITIVE_INFINITY,
-): Promise<TreeSize> {
-  const total = { files: 0, directories: 0, links: 0, bytes: 0 };
+export async function measureTree(directory: string, limit = Infinity): Promise<TreeSize> {
+  const total = { files: 0, links: 0, bytes: 0 };
   let unreadable: string | undefined;
   const walk = async (at: string): Promise<void> => {
     for (const entry of await entriesOf(at)) {
       if (total.files > limit) return;
       const path = join(at, entry.name);
       if (entry.isDirectory()) {
-        total.directories++;
         if (await isAccessible(path, constants.R_OK | constants.X_OK)) await walk(path);
         else unreadable ??= path;
       } else if (entry.isSymbolicLink()) total.links++;
@@ -108,8 +101,7 @@ export async function* filesBelow(
 }
 
 async function entriesOf(directory: string): Promise<Dirent[]> {
-  const entries: Dirent[] = [];
-  for await (const entry of await opendir(directory, { bufferSize: 256 })) entries.push(entry);
+  const entries = await readdir(directory, { withFileTypes: true });
   return entries.sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0));
 }
 

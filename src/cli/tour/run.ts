@@ -1,6 +1,6 @@
 /** Runs and times the tour's external programs, each with a timeout. */
 import { spawn } from "node:child_process";
-import { argumentsOf } from "../start/programs.ts";
+import { nodeArguments } from "../../lib/package.ts";
 
 export interface TimedOutput {
   readonly stdout: string;
@@ -10,11 +10,10 @@ export interface TimedOutput {
 export interface RunOptions {
   readonly limitMs?: number;
   readonly cwd?: string;
-  readonly environment?: Readonly<Record<string, string>>;
 }
 
 const defaultLimitMs = 120_000;
-const keptOutputBytes = 16 * 1024 * 1024;
+const maxOutputBytes = 16 * 1024 * 1024;
 
 /** A failed assertion in a tour step. */
 export class StepFailure extends Error {
@@ -59,7 +58,7 @@ export class Runner {
     this.current = words.join(" ");
     const child = spawn(program, args, {
       cwd: options.cwd ?? this.#home,
-      env: { ...process.env, LC_ALL: "C", ...options.environment },
+      env: { ...process.env, LC_ALL: "C" },
       stdio: ["ignore", "pipe", "pipe"],
       timeout: limitMs,
       killSignal: "SIGKILL",
@@ -76,10 +75,7 @@ export class Runner {
     const durationMs = performance.now() - startedMs;
     if (end === 0) return { stdout: stdout(), durationMs };
     const lastLines = `${stdout()}\n${stderr()}`.trim().split("\n").slice(-3).join(" / ");
-    const reason =
-      durationMs >= limitMs
-        ? `timed out after ${String(limitMs / 1000)} s`
-        : `status ${String(end)}`;
+    const reason = durationMs >= limitMs ? `timed out after ${limitMs / 1000} s` : `status ${end}`;
     const call = [program, ...args].join(" ");
     throw new StepFailure(
       `"${call.length > 160 ? `${call.slice(0, 160)}…` : call}" to succeed`,
@@ -89,20 +85,13 @@ export class Runner {
 
   /** Runs this `weir` as a user would, against the tour's cluster. */
   weir(args: readonly string[], options: RunOptions = {}): Promise<TimedOutput> {
-    const separator = args.indexOf("--");
-    const place = separator === -1 ? args.length : separator;
-    const own = [...args.slice(0, place), "--config", this.#config, ...args.slice(place)];
-    return this.run(process.execPath, [...argumentsOf("cli"), ...own], options);
+    const own = withFlags(args, "--config", this.#config);
+    return this.run(process.execPath, [...nodeArguments("cli/main"), ...own], options);
   }
 
   /** Runs `weir … --json` and parses the output. */
-  async weirJson<T>(args: readonly string[], options: RunOptions = {}): Promise<T> {
-    const separator = args.indexOf("--");
-    const place = separator === -1 ? args.length : separator;
-    const { stdout } = await this.weir(
-      [...args.slice(0, place), "--json", ...args.slice(place)],
-      options,
-    );
+  async weirJson<T>(args: readonly string[]): Promise<T> {
+    const { stdout } = await this.weir(withFlags(args, "--json"));
     return JSON.parse(stdout) as T;
   }
 }
@@ -112,8 +101,18 @@ function collect(stream: NodeJS.ReadableStream): () => string {
   const chunks: Buffer[] = [];
   let size = 0;
   stream.on("data", (chunk: Buffer) => {
-    if (size < keptOutputBytes) chunks.push(chunk);
+    if (size < maxOutputBytes) chunks.push(chunk);
     size += chunk.length;
   });
   return () => Buffer.concat(chunks).toString("utf8");
+}
+
+/** Adds flags to a command line, before any `--`. */
+function withFlags(args: readonly string[], ...flags: string[]): string[] {
+  return args.toSpliced(args.includes("--") ? args.indexOf("--") : args.length, 0, ...flags);
+}
+
+/** Extracts the hash from the output of sha256sum(1) or `weir fs checksum`. */
+export function hashOf({ stdout }: TimedOutput): string {
+  return stdout.split(" ")[0]!.trim();
 }

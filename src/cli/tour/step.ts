@@ -30,6 +30,6 @@ export function expectEqual<T extends string | number>(
   log?: string,
 ): void {
   if (got !== expected) {
-    throw new StepFailure(`${what}: ${String(expected)}`, String(got), log);
+    throw new StepFailure(`${what}: ${expected}`, String(got), log);
   }
 }

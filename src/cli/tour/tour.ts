@@ -4,7 +4,7 @@ import type { WeirClient } from "../../client/client.ts";
 import { type Output, paint } from "../output.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
 import { chooseData } from "./data.ts";
-import { failedRecord, logsStay, type StepRecord, stepText, summaryText } from "./line.ts";
+import { failedRecord, logsStay, type StepRecord, stepText, summaryText } from "./report.ts";
 import { Runner } from "./run.ts";
 import type { Step, TourContext } from "./step.ts";
 import { clusterUp } from "./steps/cluster-up.ts";

@@ -84,7 +84,7 @@ export class DaskClient {
       child.on("error", ({ message }) => resolve(this.#unusable(message)));
       child.once("close", (status) => {
         if (status === noDask) resolve(this.#unusable('it cannot import "distributed"'));
-        else resolve(this.#unavailable(status === null ? "it has not answered" : lastErrorLine));
+        else resolve(this.#unavailable(status === null ? "it did not respond" : lastErrorLine));
       });
     });
   }

@@ -14,9 +14,9 @@ import type { Logger } from "../../lib/logger.ts";
 import {
   capturePath,
   conclude,
-  handOver,
+  prepareDirectory,
   programOf,
-  refuseIfAborted,
+  throwIfCancelled,
   removeOutputs,
   startOf,
 } from "../attempt-steps.ts";
@@ -27,7 +27,7 @@ import type { JobAttempt, JobOutcome, JobRunner } from "../runner.ts";
 import type { Engine, EngineOwner } from "./engine.ts";
 import { Mailbox } from "./mailbox.ts";
 import { nodeCommand, nodeScript, nodeTools, refusals } from "./node-script.ts";
-import { type EngineEnd, type EngineTimes, untilEnd, untilQuiet } from "./watch.ts";
+import { type EngineEnd, type EngineTimes, untilEnd, untilStopped } from "./watch.ts";
 
 export interface EngineRunnerOptions extends Pick<Confinement, "programs"> {
   readonly engine: Engine;
@@ -54,22 +54,22 @@ export class EngineRunner implements JobRunner {
    *   `NotSupported` for a misconfigured node; `ConfigInvalid` if the engine rejects the settings
    */
   async run(attempt: JobAttempt): Promise<JobOutcome> {
-    refuseIfAborted(attempt);
+    throwIfCancelled(attempt);
     const name = `${this.#options.owner.name}-${randomBytes(6).toString("hex")}`;
     const mailbox = await this.#prepare(attempt, name);
     const startedMs = performance.now();
     try {
       const end = await this.#runOnEngine(attempt, name, mailbox);
-      const ended = await this.#judge(attempt, end, mailbox);
+      const ended = await this.#outcomeOf(attempt, end, mailbox);
       const durationMs = Math.round(performance.now() - startedMs);
       return await conclude(attempt, {
         ...ended,
-        stdoutTail: await mailbox.tailOf("stdout"),
+        stdoutTail: await mailbox.read("stdout"),
         durationMs,
       });
     } catch (error) {
       await removeOutputs(attempt);
-      refuseIfAborted(attempt);
+      throwIfCancelled(attempt);
       throw error;
     }
   }
@@ -91,7 +91,7 @@ export class EngineRunner implements JobRunner {
     requirePermittedProgram({ path, realPath: path }, { programs }, environment);
     const script = nodeScript({ ...times, start, places, timeoutMs, stdout: capturePath(attempt) });
     const user = owner.user.uid === process.getuid?.() ? undefined : owner.user;
-    await handOver(attempt, start.directory, user);
+    await prepareDirectory(attempt, start.directory, user);
     return Mailbox.make(join(attempt.root, name), { script, user });
   }
 
@@ -116,7 +116,7 @@ export class EngineRunner implements JobRunner {
       clearInterval(renewing);
       await mailbox.revokeLease();
       // Remove the job from the engine even if the mailbox is unreadable.
-      await untilQuiet(mailbox, times).catch(() => undefined);
+      await untilStopped(mailbox, times).catch(() => undefined);
       await engine.remove(name).catch((error: unknown) => {
         logger.warn(
           { job: name, error: String(error) },
@@ -126,7 +126,7 @@ export class EngineRunner implements JobRunner {
     }
   }
 
-  async #judge(
+  async #outcomeOf(
     { job, root }: JobAttempt,
     end: EngineEnd,
     mailbox: Mailbox,
@@ -135,17 +135,17 @@ export class EngineRunner implements JobRunner {
     const failure = (code: ErrorCode, reason: string) =>
       new WeirError(code, `Cannot run "${programOf(job)}": ${reason}`);
     if (end.kind === "lost")
-      throw failure("Unavailable", `${title} has not finished it: ${end.detail}`);
-    const stderrTail = await mailbox.tailOf("stderr");
+      throw failure("Unavailable", `${title} did not finish it: ${end.detail}`);
+    const stderrTail = await mailbox.read("stderr");
     if (end.kind === "outOfMemory") {
-      const note = `\nEnded by ${title} for taking more memory than its limit\n`;
+      const note = `\nEnded by ${title} for using more memory than its limit\n`;
       return { exitCode: killedExitCode, stderrTail: stderrTail + note };
     }
-    if (end.exitCode !== 0) throw failure(...this.#refusalOf(end.exitCode, root));
+    if (end.exitCode !== 0) throw failure(...this.#errorOfStatus(end.exitCode, root));
     const report = await mailbox.report();
-    if (report.runCount !== 1) throw failure(...this.#refusalOf(refusals.stale, root));
+    if (report.runCount !== 1) throw failure(...this.#errorOfStatus(refusals.stale, root));
     if (report.end === "abandoned")
-      throw failure("Unavailable", `its ${title} node has lost touch with this worker`);
+      throw failure("Unavailable", `its ${title} node lost contact with this worker`);
     if (report.end === "late") {
       return { exitCode: timedOutExitCode, stderrTail: stderrTail + timeoutNote(job.timeoutMs) };
     }
@@ -154,7 +154,7 @@ export class EngineRunner implements JobRunner {
   }
 
   /** Translates an exit status of the node script to an error. */
-  #refusalOf(status: number, root: string): [code: ErrorCode, why: string] {
+  #errorOfStatus(status: number, root: string): [code: ErrorCode, reason: string] {
     const { engine, owner, programs } = this.#options;
     const node = `its ${engine.title} node`;
     switch (status) {
@@ -181,7 +181,7 @@ export class EngineRunner implements JobRunner {
       case refusals.stale:
         return ["Unavailable", `${engine.title} lost its node and restarted it`];
       default:
-        return ["Unavailable", `it was cut short on ${node}, with status ${status}`];
+        return ["Unavailable", `it was interrupted on ${node}, with status ${status}`];
     }
   }
 }

@@ -27,7 +27,7 @@ export interface EngineOwner {
 export type EngineState =
   /** Queued or running. `detail` is the engine's status text. */
   | { readonly kind: "inFlight"; readonly detail: string }
-  /** The command has ended by itself. */
+  /** The command exited unexpectedly. */
   | { readonly kind: "exited"; readonly exitCode: number }
   | { readonly kind: "outOfMemory" }
   /** It was cancelled or evicted, its node has died, or the engine does not know it any more. */

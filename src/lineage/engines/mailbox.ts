@@ -65,22 +65,19 @@ export class Mailbox {
   }
 
   async report(): Promise<NodeReport> {
-    const text = await this.#read("report");
+    const text = await this.read("report");
     const lines = text.split("\n");
     const [, guard, status] = /^(?:(late|abandoned)|status (\d{1,3}))$/m.exec(text) ?? [];
     return {
       runCount: lines.filter((line) => line === "begun").length,
       end: status === undefined ? (guard as NodeReport["end"]) : Number(status),
       isOver: lines.includes("ended"),
-      pulse: await this.#read("pulse"),
+      pulse: await this.read("pulse"),
     };
   }
 
-  tailOf(stream: "stdout" | "stderr"): Promise<string> {
-    return this.#read(stream);
-  }
-
-  async #read(name: string): Promise<string> {
+  /** Reads at most `tailBytes` of a file. */
+  async read(name: "report" | "pulse" | "stdout" | "stderr"): Promise<string> {
     const file = await open(join(this.#directory, name));
     const buffer = Buffer.allocUnsafe(tailBytes);
     const { bytesRead } = await file.read({ buffer }).finally(() => file.close());

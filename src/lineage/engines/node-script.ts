@@ -121,6 +121,6 @@ ${exportsOf(Object.entries({ ...environment, ...variables }))}
   if (!script.includes("\0")) return script;
   throw new WeirError(
     "InvalidArgument",
-    "Cannot run the job: an argument, path or variable has a NUL in it",
+    "Cannot run the job: an argument, path or variable contains a NUL character",
   );
 }

@@ -60,10 +60,10 @@ export class Slurm implements Engine {
     try {
       // Report a rejection as `ConfigInvalid`, so that a full queue is not blamed on the job.
       await this.#call(["sbatch", ...args], "ConfigInvalid");
-    } catch (refusal) {
+    } catch (rejection) {
       // sbatch exits with 1 for any error. It was a rejection only if Slurm is reachable.
       await this.#config();
-      throw refusal;
+      throw rejection;
     }
   }
 
@@ -112,7 +112,7 @@ export class Slurm implements Engine {
           );
         } else if (typeof cause.code === "number")
           fail(failure, stderr.trim().replaceAll("\n", "; "));
-        else fail("Unavailable", `"${program}" has not answered`);
+        else fail("Unavailable", `"${program}" did not respond`);
       });
     });
   }
@@ -124,7 +124,7 @@ const lostStates = ["BOOT_FAIL", "CANCELLED", "DEADLINE", "NODE_FAIL", "PREEMPTE
 export function stateIn(line: string): EngineState {
   const [state = "", status, reason = "None"] = line.split("|");
   const detail = `it is ${state}${reason === "None" ? "" : ` (${reason})`}`;
-  if (state === "") return { kind: "lost", detail: "it does not know the job any more" };
+  if (state === "") return { kind: "lost", detail: "the job is no longer listed" };
   if (state === "COMPLETED") return { kind: "exited", exitCode: 0 };
   if (state === "OUT_OF_MEMORY") return { kind: "outOfMemory" };
   if (state === "FAILED") {
@@ -142,21 +142,21 @@ export function stateIn(line: string): EngineState {
  * @throws WeirError `NotSupported` if Slurm would not enforce the limits
  */
 export function limitOptions({ cpuMillis, memoryBytes }: JobLimits, config: string): string[] {
-  const refusal = (wanted: string) =>
+  const rejection = (requirement: string) =>
     new WeirError(
       "NotSupported",
-      `Cannot enforce the job's limits on Slurm: expected ${wanted}, or a job without limits`,
+      `Cannot enforce the job's limits on Slurm: expected ${requirement}, or a job without limits`,
     );
   const options: string[] = [];
   if (cpuMillis !== undefined) {
     if (!enforcesCpus(config))
-      throw refusal("task/cgroup, select/cons_tres and ConstrainCores=yes");
-    if (cpuMillis % 1000 !== 0) throw refusal("a whole number of processors");
+      throw rejection("task/cgroup, select/cons_tres and ConstrainCores=yes");
+    if (cpuMillis % 1000 !== 0) throw rejection("a whole number of processors");
     options.push(`--cpus-per-task=${cpuMillis / 1000}`);
   }
   if (memoryBytes !== undefined) {
     if (!enforcesMemory(config))
-      throw refusal("task/cgroup, CR_Core_Memory and ConstrainRAMSpace=yes");
+      throw rejection("task/cgroup, CR_Core_Memory and ConstrainRAMSpace=yes");
     // 0 would request all of the node's memory.
     options.push(`--mem=${Math.max(1, Math.floor(memoryBytes / 2 ** 20))}M`);
   }

@@ -49,13 +49,13 @@ export async function untilEnd(
     }
     if (!hasBegun) {
       if (phaseMs > queueTimeoutMs)
-        return lost(`it has not begun within ${queueTimeoutMs} ms (worker.engine.queueTimeoutMs)`);
+        return lost(`it did not start within ${queueTimeoutMs} ms (worker.engine.queueTimeoutMs)`);
     } else if (silentMs > heartbeatTimeoutMs) {
       return lost(
         `it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`,
       );
     } else if (phaseMs > lifetimeMs) {
-      return lost("it goes on long after its timeout");
+      return lost("it is still running long after its timeout");
     }
     await sleepOn(systemClock, Math.min(shortestPauseMs + phaseMs / 20, beatMs), signal);
   }
@@ -63,7 +63,7 @@ export async function untilEnd(
 }
 
 /** Waits for a job to stop after its lease was revoked. Times out in case the node has died. */
-export async function untilQuiet(
+export async function untilStopped(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,
 ): Promise<void> {

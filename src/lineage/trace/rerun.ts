@@ -14,7 +14,7 @@ import { eventsOf, type FileEvent } from "./strace-log.ts";
 /**
  * Trace events to process before yielding to the event loop, so that the worker stays responsive.
  */
-const eventsPerTurn = 2000;
+const eventsPerYield = 2000;
 
 /** Paths are namespace paths, decoded as UTF-8. */
 export interface Rerun {
@@ -72,7 +72,7 @@ async function* eventsOnMount({
   const lines = (await readFile(log, "latin1")).split("\n");
   let count = 0;
   for (const event of eventsOf(lines, Buffer.from(startsIn).toString("latin1"))) {
-    if (++count % eventsPerTurn === 0) await setImmediate();
+    if (++count % eventsPerYield === 0) await setImmediate();
     for (const bytes of "from" in event ? [event.from, event.path] : [event.path]) {
       const text = Buffer.from(bytes, "latin1").toString();
       const below = pathBelow(point, text) ?? pathBelow(realPoint, text);

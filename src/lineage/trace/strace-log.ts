@@ -59,17 +59,17 @@ interface Call {
 export function* eventsOf(lines: readonly string[], startsIn: string): Generator<FileEvent> {
   const calls = lines.flatMap(callOf);
   // A child's calls may be logged before the parent's fork returns.
-  const births = new Map(
+  const forks = new Map(
     calls.filter(({ kind }) => kind === "fork").map((call) => [call.result, call]),
   );
   const directories = new Map<string, { path: string }>();
   const directoryOf = (pid: string): { path: string } => {
     if (!directories.has(pid)) {
       directories.set(pid, { path: startsIn });
-      const birth = births.get(pid);
-      if (birth !== undefined) {
-        const inherited = directoryOf(birth.pid);
-        directories.set(pid, birth.args.includes("CLONE_FS") ? inherited : { ...inherited });
+      const fork = forks.get(pid);
+      if (fork !== undefined) {
+        const inherited = directoryOf(fork.pid);
+        directories.set(pid, fork.args.includes("CLONE_FS") ? inherited : { ...inherited });
       }
     }
     return directories.get(pid)!;

@@ -60,7 +60,7 @@ export function touchedFiles(events: Iterable<FileEvent>, mountPoint: string): T
   const onMount = (paths: Iterable<string>) =>
     [...paths]
       .flatMap((path) => pathBelow(mountPoint, path) ?? [])
-      .map((way) => `/${way}`)
+      .map((path) => `/${path}`)
       .sort();
   return {
     inputs: onMount(inputs),

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import { programOf, refuseIfAborted, startOf } from "../attempt-steps.ts";
+import { programOf, throwIfCancelled, startOf } from "../attempt-steps.ts";
 import { findProgram } from "../find-program.ts";
 import { runProcess } from "../job-process.ts";
 import { removeTrees } from "../remove-trees.ts";
@@ -31,16 +31,18 @@ export async function traceJob(
     const attempt = { job, inputs: [], outputs: [], root, directory: join(root, "work"), signal };
     await mkdir(attempt.directory);
     const start = startOf(attempt);
-    const [startsIn, point] = [await asInLog(start.directory), await asInLog(job.mount.point)];
+    // The log has latin1 paths with symlinks resolved.
+    const startsIn = await realpath(start.directory, "latin1");
+    const point = await realpath(job.mount.point, "latin1");
     const log = join(root, "log");
     const command = [strace, ...straceOptions, "-o", log, "--", ...start.command] as const;
     const { exitCode, stderrTail } = await runProcess(
       { ...start, command },
       { ...limits, timeoutMs: job.timeoutMs, signal },
     );
-    refuseIfAborted(attempt);
+    throwIfCancelled(attempt);
     if (exitCode !== 0) {
-      const detail = stderrTail === "" ? "" : ` and said: ${stderrTail.trim()}`;
+      const detail = stderrTail === "" ? "" : `; standard error: ${stderrTail.trim()}`;
       throw new WeirError(
         "JobFailed",
         `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${detail}`,
@@ -50,10 +52,6 @@ export async function traceJob(
   } finally {
     await removeTrees(root);
   }
-}
-
-function asInLog(path: string): Promise<string> {
-  return realpath(path, "latin1");
 }
 
 /** Returns the path of strace(1). @throws WeirError `NotSupported` if it is not installed */

@@ -271,7 +271,7 @@ describe("Recorded jobs", function () {
       const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
       assert.match(asked.stderr, /wrote no file/);
       assert.match(await said("cat now"), /wrote no file/);
-      assert.match(await said("echo no >&2; exit 3"), /status 3 and said: no/);
+      assert.match(await said("echo no >&2; exit 3"), /status 3; standard error: no/);
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);
       assert.deepEqual(await all(), before);

@@ -38,7 +38,7 @@ describe("jobs on any engine", () => {
       const running = attempt.run(runner({ times: impatient }), ["sleep", "60"]);
       await assert.rejects(running, {
         code: "Unavailable",
-        message: /lost touch with this worker/,
+        message: /lost contact with this worker/,
       });
     }),
   );

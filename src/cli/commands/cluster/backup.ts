@@ -9,18 +9,18 @@ import { silentLogger } from "../../../lib/logger.ts";
 import { listBackups, verifyBackup } from "../../../master/backup/read.ts";
 import { restoreBackup } from "../../../master/backup/restore.ts";
 import { writeBackup } from "../../../master/backup/write.ts";
-import { RpcClient } from "../../../rpc/transport/client.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { attempt } from "../../attempt.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { layoutOfConfig, restoredDataDir } from "../../start/restored.ts";
-import { sourceOf } from "../../source-master.ts";
+import { withSourceMaster } from "../../source-master.ts";
 import {
   type CliContext,
   type CommonOptions,
   configOf,
   outputOf,
   commandsBelow,
+  addGroup,
 } from "../../context.ts";
 import { printResult, bytesText, countText, sheet, table } from "../../output.ts";
 
@@ -35,15 +35,13 @@ interface RestoreFlags extends CommonOptions {
 }
 
 export function registerBackup(program: Command, context: CliContext): void {
-  const backup = program
-    .command("backup")
-    .helpCommand(false)
-    .description("Back up the metadata, or restore it into a new cluster");
-  backup.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir backup create /backups/\n  $ weir backup ls /backups",
+  const backup = addGroup(
+    program,
+    "backup",
+    "Back up the metadata, or restore it into a new cluster",
+    ["create /backups/", "ls /backups"],
   );
-  const command = commandsBelow(backup, "weir backup");
+  const command = commandsBelow(backup);
 
   command(
     "create <target>",
@@ -55,10 +53,15 @@ export function registerBackup(program: Command, context: CliContext): void {
     .action(async (target: string, options: CreateOptions) => {
       const config = configOf(context, options);
       const path = targetPath(resolve(context.cwd, target), target, config, options.force === true);
-      const written = await attempt({ verb: "back up to", subjects: [target] }, () =>
-        create(config, path, options.from),
+      const { signal } = new AbortController();
+      const { header, end, bytes } = await attempt(["back up to", target], () =>
+        withSourceMaster(config, options.from, (client) =>
+          writeBackup(
+            path,
+            client.stream(masterApi.backup, { caller: processCaller() }, { signal }),
+          ),
+        ),
       );
-      const { header, end, bytes } = written;
       printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
         sheet([
           ["backup", path],
@@ -140,7 +143,7 @@ export function registerBackup(program: Command, context: CliContext): void {
           : "\nNow start the cluster:\n  weir start\n";
       printResult(outputOf(context, options), { dataDir, name, ...restored }, () =>
         sheet([
-          ["restored", `${source.path} (index ${String(source.header.index)})`],
+          ["restored", `${source.path} (index ${source.header.index})`],
           ["into", dataDir],
           ["inodes", countText(source.end.inodes)],
           ["new cluster", restored.clusterId],
@@ -178,18 +181,4 @@ function targetPath(path: string, typed: string, config: Config, force: boolean)
     );
   }
   return path;
-}
-
-async function create(config: Config, path: string, from: string | undefined) {
-  const { host, port } = await sourceOf(config, from);
-  const client = new RpcClient({ host, port, logger: silentLogger });
-  try {
-    const { signal } = new AbortController();
-    return await writeBackup(
-      path,
-      client.stream(masterApi.backup, { caller: processCaller() }, { signal }),
-    );
-  } finally {
-    client.close();
-  }
 }

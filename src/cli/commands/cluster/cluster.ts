@@ -1,5 +1,5 @@
 /** `weir cluster`: shows and changes the Raft membership of the masters, through the leader. */
-import { type Command, InvalidArgumentError } from "commander";
+import type { Command } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
@@ -13,14 +13,18 @@ import {
   configOf,
   outputOf,
   commandsBelow,
+  addGroup,
 } from "../../context.ts";
 import { printResult, durationText, type Output, table } from "../../output.ts";
+import { integerUpTo } from "../../units.ts";
 
 /** Timeout for committing a membership change. */
 const changeTimeoutMs = 60_000;
 /** How long `--wait` waits for a new member to catch up. */
 const catchUpMs = 3_600_000;
 const pollMs = 200;
+const readOptions = { deadlineMs: 10_000, idempotent: true };
+const parsePort = integerUpTo(65_535, "port");
 
 interface AddressOptions extends CommonOptions {
   readonly host?: string;
@@ -41,15 +45,11 @@ interface MemberView extends ClusterMember {
 }
 
 export function registerCluster(program: Command, context: CliContext): void {
-  const cluster = program
-    .command("cluster")
-    .helpCommand(false)
-    .description("List, add, remove and replace masters");
-  cluster.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir cluster members\n  $ weir cluster add master-4 --host 10.0.0.4 --wait",
-  );
-  const command = commandsBelow(cluster, "weir cluster");
+  const cluster = addGroup(program, "cluster", "List, add, remove and replace masters", [
+    "members",
+    "add master-4 --host 10.0.0.4 --wait",
+  ]);
+  const command = commandsBelow(cluster);
   const withAddress = (subcommand: Command) =>
     subcommand
       .option("--host <host>", "Host of the master (default: from the configuration)")
@@ -83,11 +83,9 @@ export function registerCluster(program: Command, context: CliContext): void {
       withLeader(context, options, async (connection, output) => {
         const address = addressOf(configOf(context, options), name, options);
         const promote = options.learner !== true;
-        const { nodeId } = await attempt({ verb: "add", subjects: [name] }, () =>
+        const { nodeId } = await attempt(["add", name], () =>
           change(connection, masterApi.addMember, { name, ...address, promote }).catch(
-            (thrown: unknown) => {
-              throw withStartHint(thrown, name, address);
-            },
+            withStartHint(name, address),
           ),
         );
         if (options.wait === true) await waitFor(connection, name, promote);
@@ -101,9 +99,7 @@ export function registerCluster(program: Command, context: CliContext): void {
     "remove master-3",
   ]).action((name: string, options: CommonOptions) =>
     withLeader(context, options, async (connection, output) => {
-      await attempt({ verb: "remove", subjects: [name] }, () =>
-        change(connection, masterApi.removeMember, { name }),
-      );
+      await attempt(["remove", name], () => change(connection, masterApi.removeMember, { name }));
       printResult(
         output,
         { name },
@@ -117,7 +113,7 @@ export function registerCluster(program: Command, context: CliContext): void {
   command("promote <name>", "Promote an up-to-date learner to voter", ["promote spare"]).action(
     (name: string, options: CommonOptions) =>
       withLeader(context, options, async (connection, output) => {
-        await attempt({ verb: "promote", subjects: [name] }, () =>
+        await attempt(["promote", name], () =>
           change(connection, masterApi.promoteMember, { name }),
         );
         printResult(output, { name }, () => `Promoted "${name}": it is a voter now`);
@@ -135,11 +131,9 @@ export function registerCluster(program: Command, context: CliContext): void {
     .action((name: string, options: AddOptions) =>
       withLeader(context, options, async (connection, output) => {
         const address = addressOf(configOf(context, options), name, options);
-        const { nodeId } = await attempt({ verb: "replace", subjects: [name] }, () =>
+        const { nodeId } = await attempt(["replace", name], () =>
           change(connection, masterApi.replaceMember, { name, ...address }).catch(
-            (thrown: unknown) => {
-              throw withStartHint(thrown, name, address);
-            },
+            withStartHint(name, address),
           ),
         );
         if (options.wait === true) await waitFor(connection, name, true);
@@ -156,7 +150,8 @@ export function registerCluster(program: Command, context: CliContext): void {
     withLeader(context, options, async (connection, output) => {
       const start = performance.now();
       const { from } = await change(connection, masterApi.transferLeadership, { to: name });
-      const to = await leaderAfter(connection, from);
+      const { members } = await connection.call(masterApi.clusterMembers, {}, readOptions);
+      const to = members.find((member) => member.isLeader)?.name ?? from;
       const tookMs = performance.now() - start;
       printResult(
         output,
@@ -202,15 +197,9 @@ async function change<Q, S>(
   }
 }
 
-async function membersOf(connection: MasterConnection): Promise<{
-  clusterId: string;
-  term: number;
-  lastIndex: number;
-  members: MemberView[];
-}> {
-  const options = { deadlineMs: 10_000, idempotent: true };
+async function membersOf(connection: MasterConnection) {
   const found = await connection
-    .call(masterApi.clusterMembers, {}, options)
+    .call(masterApi.clusterMembers, {}, readOptions)
     .catch((thrown: unknown): never => {
       const { message } = toWeirError(thrown, "Cannot reach the leader");
       const what = `Cannot show the members: there is no leader (${message}); see weir status`;
@@ -235,7 +224,7 @@ function membersText(members: readonly MemberView[]): string {
     ["MASTER", "ADDRESS", "ROLE", "ACTIVE", "MATCH", "LAG", "VERSION", "NODE"],
     members.map((member) => [
       member.name,
-      `${member.host}:${String(member.rpcPort)}`,
+      `${member.host}:${member.rpcPort}`,
       roleOf(member),
       member.isActive === undefined ? "-" : member.isActive ? "yes" : "no",
       member.matchIndex ?? "-",
@@ -270,13 +259,6 @@ async function waitFor(
   throw new WeirError("DeadlineExceeded", `Cannot wait any longer for "${name}" to catch up`);
 }
 
-/** Returns the new leader's name, which is `from` if that master was re-elected. */
-async function leaderAfter(connection: MasterConnection, from: string): Promise<string> {
-  const options = { deadlineMs: 10_000, idempotent: true };
-  const { members } = await connection.call(masterApi.clusterMembers, {}, options);
-  return members.find((member) => member.isLeader)?.name ?? from;
-}
-
 /** Returns a master's address. Flags override the configuration. */
 function addressOf(
   config: Config,
@@ -298,19 +280,17 @@ function addressOf(
   };
 }
 
-/** Adds start-up instructions to the error if the leader could not reach the new master. */
-function withStartHint(
-  thrown: unknown,
-  name: string,
-  { host, raftPort }: { host: string; raftPort: number },
-): unknown {
-  if (!hasCode(thrown, "Unavailable") || thrown.outcome === "unknown") return thrown;
-  return new WeirError(
-    "Unavailable",
-    `${thrown.message}. Start it first, with an empty data directory and a configuration that ` +
-      `lists the current masters and this one at ${host}:${String(raftPort)}: weir master --name ${name}`,
-    { cause: thrown },
-  );
+/** Returns a rejection handler that adds start-up instructions if the new master is unreachable. */
+function withStartHint(name: string, { host, raftPort }: { host: string; raftPort: number }) {
+  return (thrown: unknown): never => {
+    if (!hasCode(thrown, "Unavailable") || thrown.outcome === "unknown") throw thrown;
+    throw new WeirError(
+      "Unavailable",
+      `${thrown.message}. Start it first, with an empty data directory and a configuration that ` +
+        `lists the current masters and this one at ${host}:${raftPort}: weir master --name ${name}`,
+      { cause: thrown },
+    );
+  };
 }
 
 function addedText(name: string, promote: boolean, isDone: boolean): string {
@@ -322,10 +302,4 @@ function addedText(name: string, promote: boolean, isDone: boolean): string {
       ? "it becomes a voter once it has caught up (see weir cluster members)"
       : "it is a learner; weir cluster promote makes it a voter";
   return `Added "${name}": ${what}.\nAdd it to "masters" in every configuration file, then restart the workers.`;
-}
-
-function parsePort(text: string): number {
-  const port = Number(text);
-  if (Number.isInteger(port) && port >= 1 && port <= 65_535) return port;
-  throw new InvalidArgumentError("expected a port from 1 to 65535");
 }

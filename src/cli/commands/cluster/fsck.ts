@@ -3,12 +3,10 @@ import { resolve } from "node:path";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { exitCodeOf, WeirError } from "../../../lib/errors.ts";
-import { silentLogger } from "../../../lib/logger.ts";
 import { checkOffline } from "../../../master/fsck/offline.ts";
-import { RpcClient } from "../../../rpc/transport/client.ts";
 import type { Finding, FsckEnd } from "../../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { sourceOf } from "../../source-master.ts";
+import { withSourceMaster } from "../../source-master.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -81,9 +79,7 @@ async function online(
   options: FsckOptions,
   onProgress: (rows: number) => void,
 ): Promise<FsckEnd> {
-  const { host, port } = await sourceOf(config, options.from);
-  const client = new RpcClient({ host, port, logger: silentLogger });
-  try {
+  return await withSourceMaster(config, options.from, async (client) => {
     const { signal } = new AbortController();
     const request = { rowsPerSecond: options.rate, limit: options.limit };
     for await (const item of client.stream(masterApi.fsck, request, { signal })) {
@@ -91,9 +87,7 @@ async function online(
       onProgress(item.rows);
     }
     throw new WeirError("ProtocolError", "Cannot check the metadata: the response was cut short");
-  } finally {
-    client.close();
-  }
+  });
 }
 
 /** Returns a callback that prints progress if the output is a terminal. */

@@ -13,7 +13,7 @@ import { exitCodeOf, toWeirError } from "../../../lib/errors.ts";
 import { decode } from "../../../lib/codec/schema.ts";
 import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
-import { type CliContext, outputOf } from "../../context.ts";
+import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "../../context.ts";
 import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
 
 type Entry = ReadableLog["entries"][number];
@@ -33,22 +33,17 @@ interface ExportOptions {
 }
 
 export function registerJournal(program: Command, context: CliContext): void {
-  const journal = program
-    .command("journal")
-    .helpCommand(false)
-    .description("Inspect, verify or export the journal of a stopped master");
-  journal.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir journal verify /srv/weir/master\n  $ weir journal inspect /srv/weir/master --entries --decode",
+  const journal = addGroup(
+    program,
+    "journal",
+    "Inspect, verify or export the journal of a stopped master",
+    ["verify /srv/weir/master", "inspect /srv/weir/master --entries --decode"],
   );
   const command = (name: string, description: string, examples: readonly string[]) =>
     journal
       .command(`${name} <dir>`)
       .description(`${description}; <dir> is the master's data or journal directory`)
-      .addHelpText(
-        "after",
-        `\nExamples:\n${examples.map((each) => `  $ weir journal ${each}`).join("\n")}`,
-      );
+      .addHelpText("after", examplesText(journal, examples));
   const filesOf = (directory: string) => openStoppedJournal(resolve(context.cwd, directory));
 
   command("inspect", "Show the segments, node identity, term, vote and any corruption", [
@@ -122,9 +117,7 @@ export function registerJournal(program: Command, context: CliContext): void {
         if (index < from || index > to) continue;
         const shown = kind === "command" ? shownPayload(payload) : payload;
         const line = { index, term, kind, payload: Buffer.from(shown).toString("base64") };
-        await new Promise<void>((done) => {
-          context.stdout.write(`${JSON.stringify(line)}\n`, done);
-        });
+        await writeStdout(context, `${JSON.stringify(line)}\n`);
       }
       if (summary.refusal === undefined) return;
       context.stderr.write(`${summary.refusal}. The readable entries were exported\n`);
@@ -164,7 +157,7 @@ function contentOf(entry: Entry): string[] {
   }
 }
 
-export function summaryText(summary: JournalSummary): string {
+function summaryText(summary: JournalSummary): string {
   const { identity, hardState, indexes, baseIndex, baseTerm, problems, refusal } = summary;
   const head = sheet([
     ["journal", summary.directory],

@@ -1,6 +1,6 @@
 /** `weir master` and `weir worker`: run a single server process in the foreground. */
 import type { Command } from "commander";
-import type { CliContext } from "../../context.ts";
+import { type CliContext, configOption } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 
 export function registerServers(program: Command, context: CliContext): void {
@@ -8,10 +8,7 @@ export function registerServers(program: Command, context: CliContext): void {
     program
       .command(name)
       .description(description)
-      .option(
-        "-c, --config <file>",
-        "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
-      )
+      .option(...configOption)
       .option("--json", "Has no effect: the log is always JSON lines");
 
   part("master", "Run one master in the foreground, until SIGTERM")

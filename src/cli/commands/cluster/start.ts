@@ -4,8 +4,8 @@ import { type Command, InvalidArgumentError } from "commander";
 import { WeirClient } from "../../../client/client.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
-import type { CliContext, CommonOptions } from "../../context.ts";
-import { type Output, outputTo, paint } from "../../output.ts";
+import { type CliContext, type CommonOptions, outputOf } from "../../context.ts";
+import { type Output, paint } from "../../output.ts";
 import { EventLog } from "../../start/event-log.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";
@@ -36,7 +36,7 @@ export function registerStart(program: Command, context: CliContext): void {
       "--ports <default|auto>",
       "Use the default ports, or choose free ones to run several clusters",
       parsePorts,
-      portsOf(context),
+      context.environment["WEIR_START_PORTS"] === "0" ? "auto" : "default",
     )
     .option("--json", "Print events and the tour's steps as JSON lines")
     .addHelpText(
@@ -56,10 +56,7 @@ Settings are read from ./weir.yaml. For example, the tiers of each worker:
 
 async function start(options: StartOptions, context: CliContext): Promise<void> {
   const signal = context.interruption();
-  const output = outputTo(context.stdout, {
-    json: options.json === true,
-    environment: context.environment,
-  });
+  const output = outputOf(context, options);
   const events = new EventLog(output);
   let cluster: LocalCluster;
   try {
@@ -83,7 +80,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
     // The tour erases a worker, so it never runs on a cluster that may hold data.
     if (options.tour === true && cluster.isNew) {
       events.quiet = true; // The tour kills processes on purpose and reports that itself.
-      outcome = await tourOf(cluster, options, output, signal);
+      outcome = await connectAndRunTour(cluster, options, output, signal);
       events.quiet = false;
     } else {
       printEvent(output, readyText(cluster));
@@ -121,7 +118,7 @@ function secondInterrupt(context: CliContext): AbortSignal {
   return second.signal;
 }
 
-async function tourOf(
+async function connectAndRunTour(
   cluster: LocalCluster,
   options: StartOptions,
   output: Output,
@@ -162,11 +159,6 @@ function readyText(cluster: LocalCluster): string {
 function parsePorts(value: string): "default" | "auto" {
   if (value === "default" || value === "auto") return value;
   throw new InvalidArgumentError("expected default or auto");
-}
-
-/** WEIR_START_PORTS=0 is equivalent to --ports auto. */
-function portsOf(context: CliContext): "default" | "auto" {
-  return context.environment["WEIR_START_PORTS"] === "0" ? "auto" : "default";
 }
 
 /** Converts an out-of-space error during start-up into a one-line error with a hint. */

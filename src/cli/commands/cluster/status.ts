@@ -68,8 +68,8 @@ function problemsText(problems: readonly Problem[]): string {
 function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {
   const size = bytesText(bytes);
   return hasTier
-    ? `Worker ${String(worker)} has no space for ${size} pinned in ${medium}: pin less, or enlarge that tier\n`
-    : `Worker ${String(worker)} has no ${medium} tier: ${size} of pinned data is in its other tiers\n`;
+    ? `Worker ${worker} has no space for ${size} pinned in ${medium}: pin less, or enlarge that tier\n`
+    : `Worker ${worker} has no ${medium} tier: ${size} of pinned data is in its other tiers\n`;
 }
 
 function replicasText(count: number): string | undefined {

@@ -6,7 +6,13 @@ import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  addGroup,
+} from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
 import { printResult, bytesText, countOf, countText, durationText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
@@ -18,7 +24,7 @@ const progressIntervalMs = 5000;
 /** A row of `workers ls`. Only draining and lost workers list their unpersisted data. */
 type WorkerRow = Omit<WorkerInfo, "state"> & {
   readonly state: ReturnType<typeof stateOf>;
-  readonly duties: Duties | undefined;
+  readonly unpersisted: Duties | undefined;
 };
 
 interface DrainOptions extends CommonOptions {
@@ -30,15 +36,12 @@ interface DrainOptions extends CommonOptions {
 }
 
 export function registerWorkers(program: Command, context: CliContext): void {
-  const workers = program
-    .command("workers")
-    .helpCommand(false)
-    .description("List, drain and remove workers");
+  const workers = addGroup(program, "workers", "List, drain and remove workers", ["ls", "drain 3"]);
   workers.addHelpText(
     "after",
-    "\nExamples:\n  $ weir workers ls\n  $ weir workers drain 3\n\nName a worker by its id, its address, or its host if no other worker runs there.",
+    "\nName a worker by its id, its address, or its host if no other worker runs there.",
   );
-  const command = commandsBelow(workers, "weir workers");
+  const command = commandsBelow(workers);
 
   command("ls", "List workers and their unpersisted data", [
     "ls",
@@ -61,16 +64,18 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--no-wait", "Same as --background")
     .option("--cancel", "Cancel the drain and return the worker to service")
     .action((name: string, options: DrainOptions) =>
-      withPaths(context, options, { verb: "drain", subjects: [name] }, async (client, output) => {
+      withPaths(context, options, ["drain", name], async (client, output) => {
         const { id } = findNamedWorker(name, await client.replicas.workers());
         const end = options.cancel === true;
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.wait && options.background !== true && !end;
-        const duties = await (isWaitedFor
+        const unpersisted = await (isWaitedFor
           ? drained(context, client, name)
           : client.replicas.dutiesOf(id));
-        printResult(output, { id, draining: !end, duties }, () =>
-          end ? `Worker ${id} is back in service` : `Worker ${id} holds ${dutiesText(duties)}`,
+        printResult(output, { id, draining: !end, unpersisted }, () =>
+          end
+            ? `Worker ${id} is back in service`
+            : `Worker ${id} holds ${unpersistedText(unpersisted)}`,
         );
       }),
     );
@@ -81,19 +86,16 @@ export function registerWorkers(program: Command, context: CliContext): void {
   ])
     .option("--force", "Accept the loss of unpersisted data that only this worker holds")
     .action((name: string, options: CommonOptions & { force?: true }) =>
-      withPaths(context, options, { verb: "forget", subjects: [name] }, async (client, output) => {
+      withPaths(context, options, ["forget", name], async (client, output) => {
         const { id, state } = findNamedWorker(name, await client.replicas.workers());
         if (state === "live") {
-          throw new WeirError(
-            "Busy",
-            `Cannot forget "${name}": it is live; run weir workers drain ${id}, then stop it`,
-          );
+          throw new WeirError("Busy", `it is live; run weir workers drain ${id}, then stop it`);
         }
         const { alone } = await client.replicas.dutiesOf(id);
         if (alone > 0 && options.force !== true) {
           throw new WeirError(
             "NotEmpty",
-            `Cannot forget "${name}": ${soleReplicaText(alone)}; restart it, or accept the loss with --force`,
+            `${soleReplicaText(alone)}; restart it, or accept the loss with --force`,
           );
         }
         await client.replicas.forget(id);
@@ -142,20 +144,20 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
   for (;;) {
     const beginMs = performance.now();
     const { id, state } = findNamedWorker(name, await client.replicas.workers());
-    const duties = await client.replicas.dutiesOf(id);
-    if (duties.blockFiles === 0) return duties;
-    max = Math.max(max, duties.bytes);
-    if (state === "lost" && duties.alone > 0) {
+    const unpersisted = await client.replicas.dutiesOf(id);
+    if (unpersisted.blockFiles === 0) return unpersisted;
+    max = Math.max(max, unpersisted.bytes);
+    if (state === "lost" && unpersisted.alone > 0) {
       throw new WeirError(
         "Lost",
-        `Cannot drain "${name}": it is lost, and ${soleReplicaText(duties.alone)}; start it again`,
+        `it is lost, and ${soleReplicaText(unpersisted.alone)}; start it again`,
       );
     }
     if (performance.now() - reportedMs >= progressIntervalMs) {
       reportedMs = performance.now();
-      const moved = { bytes: max - duties.bytes, tookMs: reportedMs - firstMs };
+      const moved = { bytes: max - unpersisted.bytes, tookMs: reportedMs - firstMs };
       context.stderr.write(
-        `Worker ${id} still holds ${dutiesText(duties)}${progressText(duties, moved)}\n`,
+        `Worker ${id} still holds ${unpersistedText(unpersisted)}${progressText(unpersisted, moved)}\n`,
       );
     }
     const restMs = Math.max(pollMs, 9 * (performance.now() - beginMs));
@@ -168,25 +170,27 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
 
 async function rowOf(client: WeirClient, worker: WorkerInfo): Promise<WorkerRow> {
   const state = stateOf(worker);
-  const duties = state === "live" ? undefined : await client.replicas.dutiesOf(worker.id);
-  return { ...worker, state, duties };
+  const unpersisted = state === "live" ? undefined : await client.replicas.dutiesOf(worker.id);
+  return { ...worker, state, unpersisted };
 }
 
 function workersText(workers: readonly WorkerRow[]): string {
   const all = table(
     ["WORKER", "HOST", "ADDRESS", "STATE", "UNPERSISTED"],
-    workers.map(({ id, host, address, state, duties, dirtyBytes = 0, drainBytesPerSecond }) => [
-      String(id),
-      host,
-      address,
-      drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
-      duties === undefined ? bytesText(dirtyBytes) : dutiesText(duties),
-    ]),
+    workers.map(
+      ({ id, host, address, state, unpersisted, dirtyBytes = 0, drainBytesPerSecond }) => [
+        String(id),
+        host,
+        address,
+        drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
+        unpersisted === undefined ? bytesText(dirtyBytes) : unpersistedText(unpersisted),
+      ],
+    ),
   );
   return `${all}${disksText(workers)}`;
 }
 
-function dutiesText({ blockFiles, bytes, alone, more }: Duties): string {
+function unpersistedText({ blockFiles, bytes, alone, more }: Duties): string {
   if (blockFiles === 0) return "no needed data: it is safe to stop and forget";
   const prefix = more ? "at least " : "";
   const last = alone === 0 ? "" : `, ${countText(alone)} with no other replica`;

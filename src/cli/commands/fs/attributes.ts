@@ -1,5 +1,4 @@
 /** `weir fs getfattr|setfattr|getfacl|setfacl`: extended attributes and ACLs. */
-import type { Command } from "commander";
 import { fromText } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { AccessLists } from "../../../client/metadata/acls.ts";
@@ -12,41 +11,32 @@ import {
   withEntries,
   withoutEntries,
 } from "../../acl-text.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { printResult } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
-
-export function registerAttributes(command: FsCommand, context: CliContext): void {
-  registerXattrs(command, context);
-  registerAcls(command, context);
-}
-
-function registerXattrs(command: FsCommand, context: CliContext): void {
+export function registerXattrs(command: AddCommand, context: CliContext): void {
   command("getfattr <path>", "Show the extended attributes of a file or directory", [
     "getfattr /data/a.txt",
     "getfattr --name user.comment /data/a.txt",
   ])
     .option("-n, --name <name>", "Show only this attribute")
     .action((path: string, options: CommonOptions & { name?: string }) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "read the attributes of", subjects: [path] }, async () => {
-          const at = parsePath(path);
-          const names =
-            options.name === undefined ? await client.listXattrs(at) : [fromText(options.name)];
-          const values: [string, Uint8Array][] = [];
-          for (const name of names) values.push([name, await client.getXattr(at, name)]);
-          const base64 = (value: Uint8Array) => Buffer.from(value).toString("base64");
-          const attributes = Object.fromEntries(
-            values.map(([name, value]) => [showPath(name), base64(value)]),
-          );
-          printResult(output, { path, attributes }, () =>
-            values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
-          );
-        }),
-      ),
+      withPaths(context, options, ["read the attributes of", path], async (client, output) => {
+        const at = parsePath(path);
+        const names =
+          options.name === undefined ? await client.listXattrs(at) : [fromText(options.name)];
+        const values: [string, Uint8Array][] = [];
+        for (const name of names) values.push([name, await client.getXattr(at, name)]);
+        const base64 = (value: Uint8Array) => Buffer.from(value).toString("base64");
+        const attributes = Object.fromEntries(
+          values.map(([name, value]) => [showPath(name), base64(value)]),
+        );
+        printResult(output, { path, attributes }, () =>
+          values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
+        );
+      }),
     );
   command("setfattr <path>", "Set or remove an extended attribute", [
     'setfattr --name user.comment --value "first draft" /data/a.txt',
@@ -58,21 +48,16 @@ function registerXattrs(command: FsCommand, context: CliContext): void {
     .option("-x, --remove <name>", "Attribute to remove")
     .action(
       (path: string, options: CommonOptions & { name?: string; value?: string; remove?: string }) =>
-        withClient(context, options, (client, output) =>
-          attempt({ verb: "change the attributes of", subjects: [path] }, async () => {
-            const { name, value = "", remove } = options;
-            if ((name === undefined) === (remove === undefined)) {
-              throw new WeirError(
-                "InvalidArgument",
-                `Cannot change the attributes of "${path}": expected either --name or --remove`,
-              );
-            }
-            const at = parsePath(path);
-            if (remove !== undefined) await client.removeXattr(at, fromText(remove));
-            else await client.setXattr(at, fromText(name!), valueOf(value));
-            printResult(output, { path, name: name ?? remove }, () => "");
-          }),
-        ),
+        withPaths(context, options, ["change the attributes of", path], async (client, output) => {
+          const { name, value = "", remove } = options;
+          if ((name === undefined) === (remove === undefined)) {
+            throw new WeirError("InvalidArgument", "expected either --name or --remove");
+          }
+          const at = parsePath(path);
+          if (remove !== undefined) await client.removeXattr(at, fromText(remove));
+          else await client.setXattr(at, fromText(name!), valueOf(value));
+          printResult(output, { path, name: name ?? remove }, () => "");
+        }),
     );
 }
 
@@ -109,26 +94,24 @@ interface SetAclOptions {
   readonly mask: boolean;
 }
 
-function registerAcls(command: FsCommand, context: CliContext): void {
+export function registerAcls(command: AddCommand, context: CliContext): void {
   command("getfacl <path>", "Show the access control lists (ACLs) of a path", [
     "getfacl /data",
   ]).action((path: string, options: CommonOptions) =>
-    withClient(context, options, (client, output) =>
-      attempt({ verb: "read the access list of", subjects: [path] }, async () => {
-        const { status, access, defaults } = await client.getAcls(parsePath(path));
-        const { uid, gid } = status;
-        printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
-          [
-            `# file: ${path}`,
-            `# owner: ${String(uid)}`,
-            `# group: ${String(gid)}`,
-            ...aclLines(access),
-            ...aclLines(defaults ?? [], "default:"),
-            "",
-          ].join("\n"),
-        );
-      }),
-    ),
+    withPaths(context, options, ["read the access list of", path], async (client, output) => {
+      const { status, access, defaults } = await client.getAcls(parsePath(path));
+      const { uid, gid } = status;
+      printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
+        [
+          `# file: ${path}`,
+          `# owner: ${uid}`,
+          `# group: ${gid}`,
+          ...aclLines(access),
+          ...aclLines(defaults ?? [], "default:"),
+          "",
+        ].join("\n"),
+      );
+    }),
   );
   command("setfacl <path>", "Change the access control lists (ACLs) of a path", [
     "setfacl --modify u:1001:rw,g:2000:r /data/a.txt",
@@ -143,12 +126,10 @@ function registerAcls(command: FsCommand, context: CliContext): void {
     .option("-d, --default", "Apply the entries to the default ACL, which new files inherit")
     .option("-n, --no-mask", "Do not recalculate the mask")
     .action((path: string, options: CommonOptions & SetAclOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "change the access list of", subjects: [path] }, async () => {
-          await changeAcls(client, path, options);
-          printResult(output, { path }, () => "");
-        }),
-      ),
+      withPaths(context, options, ["change the access list of", path], async (client, output) => {
+        await changeAcls(client, path, options);
+        printResult(output, { path }, () => "");
+      }),
     );
 }
 
@@ -157,7 +138,7 @@ async function changeAcls(client: WeirClient, path: string, options: SetAclOptio
   if (modify === undefined && remove === undefined && !removeAll && !removeDefault) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot change the access list of "${path}": expected --modify, --remove, --remove-all or --remove-default`,
+      "expected --modify, --remove, --remove-all or --remove-default",
     );
   }
   const isDefault = options.default === true;

@@ -3,9 +3,13 @@ import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
-import { showPath } from "../../paths.ts";
-import { eachOf } from "./each-of.ts";
-import type { Transferred, WriteOptions } from "./transfer.ts";
+import { showPath, isWithin } from "../../paths.ts";
+import {
+  type Transferred,
+  type WriteOptions,
+  replaceSymlink,
+  forEachConcurrently,
+} from "./transfer.ts";
 
 /** The client methods needed for copying. */
 type Copier = Pick<
@@ -40,7 +44,7 @@ export async function copyTree(
       `Cannot copy "${showPath(from)}": it is a directory; use --recursive`,
     );
   }
-  if (to === from || to.startsWith(from === "/" ? "/" : `${from}/`)) {
+  if (isWithin(to, from)) {
     throw new WeirError(
       "InvalidArgument",
       `Cannot copy "${showPath(from)}" to "${showPath(to)}": the target is the source or inside it`,
@@ -50,12 +54,12 @@ export async function copyTree(
   const directories: { status: FileStatus; at: string }[] = [];
   const above = from === "/" ? 0 : from.length;
   const same: { path: string; at: string }[] = [];
-  await eachOf(
+  await forEachConcurrently(
     client.walk(from, { follow }),
     async ({ path, status }) => {
       const at = to + path.slice(above);
-      await attempt({ verb: "copy", subjects: [showPath(path)] }, async () => {
-        if (status.kind === "symlink") await copyLink(client, at, status);
+      await attempt(["copy", showPath(path)], async () => {
+        if (status.kind === "symlink") await replaceSymlink(client, status.target ?? "", at);
         if (status.kind !== "file") return;
         if (await isSameFile(client, at, status)) {
           same.push({ path, at });
@@ -113,14 +117,6 @@ async function copyFile(
   });
   await copyAttributes(client, to, status, options);
   return created.size;
-}
-
-async function copyLink(client: Copier, at: string, { target }: FileStatus): Promise<void> {
-  await client.symlink(target ?? "", at).catch(async (error: unknown) => {
-    if (!hasCode(error, "AlreadyExists")) throw error;
-    await client.remove(at);
-    await client.symlink(target ?? "", at);
-  });
 }
 
 async function copyAttributes(

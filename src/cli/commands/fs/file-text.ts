@@ -4,7 +4,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import type { FileLocations } from "../../../client/admin/replicas.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { bytesText, type Output, sheet, table } from "../../output.ts";
+import { bytesText, type Output, sheet, table, joinParts } from "../../output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
 
 /** Converts a file status for JSON output: names as UTF-8, times as ISO 8601. */
@@ -41,11 +41,8 @@ export function statusSheet(
     ["mode", `${modeText(status)} (${status.mode.toString(8).padStart(4, "0")})`],
     ["device", status.rdev === undefined ? undefined : deviceText(status.rdev)],
     ["access list", status.hasAcl === true ? "see getfacl" : undefined],
-    ["owner", `${String(status.uid)}:${String(status.gid)}`],
-    [
-      "size",
-      status.kind === "file" ? `${String(status.size)} (${bytesText(status.size)})` : status.size,
-    ],
+    ["owner", `${status.uid}:${status.gid}`],
+    ["size", status.kind === "file" ? `${status.size} (${bytesText(status.size)})` : status.size],
     ["links", status.nlink],
     ["modified", isoTime(status.mtime)],
     ["changed", isoTime(status.ctime)],
@@ -55,29 +52,24 @@ export function statusSheet(
     ["rejected by the UFS", refusal],
     ["replicas", replicas && replicasText(replicas)],
     ["write type", status.writeType],
-    [
-      "created by",
-      status.lineageId === undefined ? undefined : `lineage ${String(status.lineageId)}`,
-    ],
-    ["mount", `${String(status.mountId)}${status.mountPoint ? " (its root)" : ""}`],
+    ["created by", status.lineageId === undefined ? undefined : `lineage ${status.lineageId}`],
+    ["mount", `${status.mountId}${status.mountPoint ? " (its root)" : ""}`],
   ]);
 }
 
 /** Formats the current and the required replica count: `1, expected at least 2`. */
 export function replicasText({ present, min, max }: FileReplicas): string {
-  if (min === max) return `${String(present)}, expected ${String(min)}`;
-  const bounds = [
-    ...(min === 0 ? [] : [`at least ${String(min)}`]),
-    ...(max === undefined ? [] : [`at most ${String(max)}`]),
-  ];
-  return bounds.length === 0
-    ? String(present)
-    : `${String(present)}, expected ${bounds.join(" and ")}`;
+  if (min === max) return `${present}, expected ${min}`;
+  const bounds = joinParts(
+    [min > 0 && `at least ${min}`, max !== undefined && `at most ${max}`],
+    " and ",
+  );
+  return bounds === "" ? String(present) : `${present}, expected ${bounds}`;
 }
 
 /** Formats a device number as `major:minor`. */
 function deviceText(rdev: number): string {
-  return `${String(Math.floor(rdev / 2 ** 32))}:${String(rdev % 2 ** 32)}`;
+  return `${Math.floor(rdev / 2 ** 32)}:${rdev % 2 ** 32}`;
 }
 
 export interface ListFlags {
@@ -151,7 +143,7 @@ function listLine(name: string, status: FileStatus): string {
   const [mode, owner, time] =
     status.attributesPending === true
       ? [kindLetters[status.kind].padEnd(10, "?"), "?", "?"]
-      : [modeText(status), `${String(status.uid)}:${String(status.gid)}`, isoTime(status.mtime)];
+      : [modeText(status), `${status.uid}:${status.gid}`, isoTime(status.mtime)];
   const more = status.hasAcl === true ? "+" : " ";
   return `${mode}${more} ${owner.padEnd(9)}  ${size.padStart(8)}  ${time.slice(0, 19).padEnd(19)}  ${state.padEnd(9)}  ${showPath(name)}${target}`;
 }
@@ -182,19 +174,12 @@ export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): str
 function isoTime({ sec, nsec }: Timestamp): string {
   const milliseconds = sec * 1000 + Math.floor(nsec / 1_000_000);
   // A valid file timestamp can exceed the range of Date.
-  if (Math.abs(milliseconds) > 8.64e15) return `${String(sec)} s since 1970`;
+  if (Math.abs(milliseconds) > 8.64e15) return `${sec} s since 1970`;
   return new Date(milliseconds).toISOString();
 }
 
-interface LocationsValue {
-  readonly size: number;
-  readonly persistence: FileStatus["persistence"];
-  readonly locations: readonly { worker: number; address: string; state: string; bytes: number }[];
-  readonly ufs: { readonly mount: number; readonly path: string } | undefined;
-}
-
 /** Totals the bytes of the file that each worker holds. */
-export function locationsOf({ status, segments, ufs, workers }: FileLocations): LocationsValue {
+export function locationsOf({ status, segments, ufs, workers }: FileLocations) {
   const bytesAt = new Map<number, number>();
   for (const { length, locations } of segments) {
     for (const worker of locations) bytesAt.set(worker, (bytesAt.get(worker) ?? 0) + length);
@@ -213,14 +198,11 @@ export function locationsOf({ status, segments, ufs, workers }: FileLocations): 
           bytes,
         };
       }),
-    ufs:
-      ufs === undefined
-        ? undefined
-        : { mount: ufs.mountId, path: showPath(joinPath("/", ufs.path)) },
+    ufs: ufs && { mount: ufs.mountId, path: showPath(joinPath("/", ufs.path)) },
   };
 }
 
-export function locationsText(value: LocationsValue): string {
+export function locationsText(value: ReturnType<typeof locationsOf>): string {
   const rows = value.locations.map(({ worker, address, state, bytes }) => [
     String(worker),
     address,
@@ -230,6 +212,6 @@ export function locationsText(value: LocationsValue): string {
   const ufsLine =
     value.ufs === undefined
       ? `in the UFS: not yet (${value.persistence})`
-      : `in the UFS: mount ${String(value.ufs.mount)}, ${value.ufs.path}`;
+      : `in the UFS: mount ${value.ufs.mount}, ${value.ufs.path}`;
   return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${ufsLine}\n`;
 }

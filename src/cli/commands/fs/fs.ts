@@ -1,6 +1,5 @@
 /** `weir fs`: registers the file system commands. Uploads and downloads are in transfer.ts. */
 import { createHash } from "node:crypto";
-import { pipeline } from "node:stream/promises";
 import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -10,13 +9,15 @@ import {
   withActingAs,
   withClient,
   commandsBelow,
+  type AddCommand,
+  addGroup,
+  writeStdout,
 } from "../../context.ts";
-import { withPaths } from "../../attempt.ts";
-import { eachInTurn } from "../../each-path.ts";
-import { printResult, bytesText, countOf } from "../../output.ts";
+import { withPaths, forEachOperand } from "../../attempt.ts";
+import { printResult } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseReplicas } from "../../units.ts";
-import { registerAttributes } from "./attributes.ts";
+import { parseReplicas, writeTypes } from "../../units.ts";
+import { registerAcls, registerXattrs } from "./attributes.ts";
 import { registerDataJobs } from "../policy/data-jobs.ts";
 import { registerConflicts } from "../mounts/writeback.ts";
 import { registerFiles } from "./files.ts";
@@ -31,42 +32,38 @@ import {
   statusValue,
 } from "./file-text.ts";
 import { registerMounts } from "../mounts/mounts.ts";
-import { registerNames } from "./names.ts";
-import { registerNodes } from "./nodes.ts";
+import { registerMkdirMvRm } from "./mkdir-mv-rm.ts";
+import { registerLinksAndDevices } from "./ln-mknod.ts";
 import { registerOwners } from "./owners.ts";
 import { registerSync } from "../mounts/sync.ts";
-import { writeTypes } from "./type-choices.ts";
 import {
   getFile,
   getTree,
   putStream,
   putTree,
-  type Transferred,
   type WriteOptions,
+  transferredText,
 } from "./transfer.ts";
 
-type FsCommand = ReturnType<typeof commandsBelow>;
-
 export function registerFs(program: Command, context: CliContext): void {
-  const fs = program
-    .command("fs")
-    .helpCommand(false)
-    .description("Manage files, directories and under file system (UFS) mounts");
-  fs.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir fs ls /\n  $ weir fs put report.csv /reports/today.csv",
+  const fs = addGroup(
+    program,
+    "fs",
+    "Manage files, directories and under file system (UFS) mounts",
+    ["ls /", "put report.csv /reports/today.csv"],
   );
-  const below = commandsBelow(fs, "weir fs");
-  const command: FsCommand = (...args) => withActingAs(below(...args));
+  const below = commandsBelow(fs);
+  const command: AddCommand = (...args) => withActingAs(below(...args));
   fs.commandsGroup("Files and directories:");
   registerReading(command, context);
   registerWriting(command, context);
-  registerNames(command, context);
+  registerMkdirMvRm(command, context);
   registerFiles(command, context);
-  registerNodes(command, context);
+  registerLinksAndDevices(command, context);
   fs.commandsGroup("Owners, permissions and attributes:");
   registerOwners(command, context);
-  registerAttributes(command, context);
+  registerXattrs(command, context);
+  registerAcls(command, context);
   fs.commandsGroup("Under file systems (UFS):");
   registerMounts(command, context);
   registerSync(command, context);
@@ -78,7 +75,7 @@ export function registerFs(program: Command, context: CliContext): void {
   registerUsage(command, context);
 }
 
-function registerReading(command: FsCommand, context: CliContext): void {
+function registerReading(command: AddCommand, context: CliContext): void {
   command("ls [path]", "List a directory, sorted by name in byte order", [
     "ls /",
     "ls --recursive /data",
@@ -90,15 +87,15 @@ function registerReading(command: FsCommand, context: CliContext): void {
       'Also fetch the mode, owner and time of S3 objects, which may otherwise show as "?"',
     )
     .action((path: string | undefined, options: CommonOptions & ListFlags) =>
-      withPaths(context, options, { verb: "list", subjects: [path ?? "/"] }, (client, output) =>
+      withPaths(context, options, ["list", path ?? "/"], (client, output) =>
         listTo(output, client, parsePath(path ?? "/"), options),
       ),
     );
   command("cat <path...>", "Print the contents of files", ["cat /data/a.txt | head"]).action(
     (paths: string[], options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const reading = (path: string) => ({ verb: "read", subjects: [path] });
-        await eachInTurn(context, paths, reading, async (path) => {
+        const reading = (path: string) => ["read", path] as const;
+        await forEachOperand(context, paths, reading, async (path) => {
           const chunks = client.readFile(parsePath(path));
           if (!output.json) return copyOut(chunks, context);
           const buffers: Uint8Array[] = [];
@@ -116,39 +113,31 @@ function registerReading(command: FsCommand, context: CliContext): void {
   )
     .option("-r, --recursive", "Copy directories recursively")
     .action((path: string, local: string, options: CommonOptions & { recursive?: true }) =>
-      withPaths(
-        context,
-        options,
-        { verb: "get", subjects: [path, local], preposition: "as" },
-        async (client, output) => {
-          const from = parsePath(path);
-          if (local === "-") {
-            await copyOut(client.readFile(from), context);
-            return;
-          }
-          const status = await client.stat(from, { follow: true });
-          if (status.kind === "directory" && options.recursive !== true) {
-            throw new WeirError(
-              "IsDirectory",
-              `Cannot get "${path}" as "${local}": it is a directory; use --recursive`,
-            );
-          }
-          const done =
-            status.kind === "directory"
-              ? await getTree(client, from, local)
-              : await getFile(client, from, status, local);
-          printResult(output, done, transferredText);
-        },
-      ),
+      withPaths(context, options, ["get", path, "as", local], async (client, output) => {
+        const from = parsePath(path);
+        if (local === "-") {
+          await copyOut(client.readFile(from), context);
+          return;
+        }
+        const status = await client.stat(from, { follow: true });
+        if (status.kind === "directory" && options.recursive !== true) {
+          throw new WeirError("IsDirectory", "it is a directory; use --recursive");
+        }
+        const done =
+          status.kind === "directory"
+            ? await getTree(client, from, local)
+            : await getFile(client, from, status, local);
+        printResult(output, done, transferredText);
+      }),
     );
   command("stat <path>", "Show the metadata of a file or directory", ["stat /data/a.txt"]).action(
     (path: string, options: CommonOptions) =>
-      withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
+      withPaths(context, options, ["show", path], async (client, output) => {
         const at = parsePath(path);
         const status = await client.stat(at);
         const { replicas, refusal }: StateOfFile =
           status.kind === "file" ? await client.policies.get(at) : {};
-        printResult(output, { path, ...statusValue(status), replicas, refusal }, () =>
+        printResult(output, { path, ...statusValue(status), replicas, ufsError: refusal }, () =>
           statusSheet(path, status, { replicas, refusal }),
         );
       }),
@@ -156,7 +145,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
   command("checksum <path>", "Read a file through Weir and print its SHA-256", [
     "checksum /data/a.txt",
   ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, { verb: "read", subjects: [path] }, async (client, output) => {
+    withPaths(context, options, ["read", path], async (client, output) => {
       const hash = createHash("sha256");
       for await (const chunk of client.readFile(parsePath(path))) hash.update(chunk);
       printResult(
@@ -168,7 +157,7 @@ function registerReading(command: FsCommand, context: CliContext): void {
   );
 }
 
-function registerWriting(command: FsCommand, context: CliContext): void {
+function registerWriting(command: AddCommand, context: CliContext): void {
   const writing = (each: Command) =>
     each
       .addOption(
@@ -196,34 +185,26 @@ function registerWriting(command: FsCommand, context: CliContext): void {
     .option("-r, --recursive", "Copy directories recursively")
     .action(
       (local: string, path: string, options: CommonOptions & WriteOptions & { recursive?: true }) =>
-        withPaths(
-          context,
-          options,
-          { verb: "put", subjects: [local, path], preposition: "at" },
-          async (client, output) => {
-            const to = parsePath(path);
-            const done =
-              local === "-"
-                ? await putStream(client, context.stdin, to, options)
-                : await putTree(client, local, to, options.recursive === true, options);
-            printResult(output, done, transferredText);
-          },
-        ),
+        withPaths(context, options, ["put", local, "at", path], async (client, output) => {
+          const to = parsePath(path);
+          const done =
+            local === "-"
+              ? await putStream(client, context.stdin, to, options)
+              : await putTree(client, local, to, options.recursive === true, options);
+          printResult(output, done, transferredText);
+        }),
     );
 }
 
-function registerPlacement(command: FsCommand, context: CliContext): void {
+function registerPlacement(command: AddCommand, context: CliContext): void {
   command("locations <path>", "Show the workers that hold a file, and its path in the UFS", [
     "locations /data/a.txt",
   ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, { verb: "locate", subjects: [path] }, async (client, output) => {
+    withPaths(context, options, ["locate", path], async (client, output) => {
       const at = parsePath(path);
       const status: FileStatus = await client.stat(at, { follow: true });
       if (status.kind !== "file") {
-        throw new WeirError(
-          "InvalidArgument",
-          `Cannot locate "${path}": it is a ${status.kind}, expected a file`,
-        );
+        throw new WeirError("InvalidArgument", `it is a ${status.kind}, expected a file`);
       }
       printResult(
         output,
@@ -235,15 +216,5 @@ function registerPlacement(command: FsCommand, context: CliContext): void {
 }
 
 async function copyOut(source: AsyncIterable<Uint8Array>, context: CliContext): Promise<void> {
-  await pipeline(source, async (chunks: AsyncIterable<Uint8Array>) => {
-    for await (const chunk of chunks) {
-      await new Promise<void>((resolve) => {
-        context.stdout.write(chunk, resolve);
-      });
-    }
-  });
-}
-
-function transferredText({ files, bytes }: Transferred): string {
-  return `${countOf(files, "file")}, ${bytesText(bytes)}`;
+  for await (const chunk of source) await writeStdout(context, chunk);
 }

@@ -6,13 +6,14 @@ import type { TreeChange, TreeOpInfo } from "../../../rpc/protocol/namespace.ts"
 import {
   type CliContext,
   type CommonOptions,
-  type commandsBelow,
   withClient,
+  type AddCommand,
+  outputOf,
 } from "../../context.ts";
-import { eachInTurn } from "../../each-path.ts";
-import { printResult, countOf, type Output } from "../../output.ts";
+import { printResult, countOf } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { localUsers, parseGroup, parseOwnership } from "../../users.ts";
+import { forEachOperand } from "../../attempt.ts";
 
 interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
@@ -21,10 +22,7 @@ interface ChangeOptions extends CommonOptions {
 /** Poll interval for the progress of a recursive change. */
 const pollMs = 200;
 
-export function registerOwners(
-  command: ReturnType<typeof commandsBelow>,
-  context: CliContext,
-): void {
+export function registerOwners(command: AddCommand, context: CliContext): void {
   const changing = (name: string, description: string, examples: readonly string[]) =>
     command(name, description, examples).option(
       // The flag is -R as in chmod(1), where -r means "remove read permission".
@@ -34,35 +32,22 @@ export function registerOwners(
   changing("chmod <mode> <path...>", "Set permissions, in octal or symbolic form as in chmod(1)", [
     "chmod 640 /data/a.txt",
     "chmod --recursive u=rwX,go=rX /data",
-  ]).action((mode: string, paths: string[], options: ChangeOptions) =>
-    withClient(context, options, async (client, output) => {
-      const change = { mode: parseModeChange(mode), uid: undefined, gid: undefined };
-      await changeAll(context, { client, output, options }, paths, change);
-    }),
-  );
+  ]).action(async (mode: string, paths: string[], options: ChangeOptions) => {
+    await changeAll(context, options, paths, { mode: parseModeChange(mode) });
+  });
   changing(
     "chown <owner> <path...>",
     "Set the owner and group: USER, USER:GROUP, USER: or :GROUP",
     ["chown ann /data/a.txt", "chown --recursive 1000:100 /data"],
-  ).action((owner: string, paths: string[], options: ChangeOptions) =>
-    withClient(context, options, async (client, output) => {
-      const change = { mode: undefined, ...parseOwnership(owner, await localUsers()) };
-      await changeAll(context, { client, output, options }, paths, change);
-    }),
-  );
+  ).action(async (owner: string, paths: string[], options: ChangeOptions) => {
+    await changeAll(context, options, paths, parseOwnership(owner, await localUsers()));
+  });
   changing("chgrp <group> <path...>", "Set the group, by name or id", [
     "chgrp staff /data/a.txt",
     "chgrp --recursive 100 /data",
-  ]).action((group: string, paths: string[], options: ChangeOptions) =>
-    withClient(context, options, async (client, output) => {
-      const gid = parseGroup(group, await localUsers());
-      await changeAll(context, { client, output, options }, paths, {
-        mode: undefined,
-        uid: undefined,
-        gid,
-      });
-    }),
-  );
+  ]).action(async (group: string, paths: string[], options: ChangeOptions) => {
+    await changeAll(context, options, paths, { gid: parseGroup(group, await localUsers()) });
+  });
 }
 
 interface Changed {
@@ -75,15 +60,16 @@ interface Changed {
 /** Changes each path. Failures inside a tree are printed and set the exit status to 1. */
 async function changeAll(
   context: CliContext,
-  params: { client: WeirClient; output: Output; options: ChangeOptions },
+  options: ChangeOptions,
   paths: readonly string[],
-  change: TreeChange,
+  { mode, uid, gid }: Partial<TreeChange>,
 ): Promise<void> {
-  const { client, output, options } = params;
-  const changing = (path: string) => ({ verb: "change", subjects: [path] });
-  const changed = await eachInTurn(context, paths, changing, (path) =>
-    options.recursive === true ? changeTree(client, path, change) : changeOne(client, path, change),
+  const apply = options.recursive === true ? changeTree : changeOne;
+  const changing = (path: string) => ["change", path] as const;
+  const changed = await withClient(context, options, (client) =>
+    forEachOperand(context, paths, changing, (path) => apply(client, path, { mode, uid, gid })),
   );
+  const output = outputOf(context, options);
   printResult(output, { changed }, () => (options.recursive === true ? textOf(changed) : ""));
   if (changed.some(({ failed }) => failed > 0)) context.setExitCode(1);
 }

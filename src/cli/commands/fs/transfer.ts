@@ -19,7 +19,7 @@ import type { FileStatus, WriteType } from "../../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
-import { eachOf } from "./each-of.ts";
+import { countOf, bytesText } from "../../output.ts";
 
 export interface Transferred {
   readonly files: number;
@@ -39,7 +39,9 @@ export async function getFile(
   local: string | Buffer,
 ): Promise<Transferred> {
   let bytes = 0;
-  const target = await openLocal(local, status.mode & 0o777);
+  const target = await open(local, "w", status.mode & 0o777).catch((error: unknown) => {
+    throw toWeirError(error, `Cannot write "${local.toString()}"`);
+  });
   try {
     for await (const chunk of client.readFile(path)) {
       await target.writeFile(chunk);
@@ -61,12 +63,12 @@ export async function getTree(
   const total = { files: 0, bytes: 0 };
   const directories: { status: FileStatus; at: Buffer }[] = [];
   const above = path === "/" ? 0 : path.length;
-  await eachOf(
+  await forEachConcurrently(
     client.walk(path, { follow: true }),
     async ({ path: each, status }) => {
       const at = Buffer.concat([Buffer.from(local), Buffer.from(each.slice(above), "latin1")]);
       if (status.kind === "file") {
-        const done = await attempt({ verb: "get", subjects: [showPath(each)] }, () =>
+        const done = await attempt(["get", showPath(each)], () =>
           getFile(client, each, status, at),
         );
         total.files += done.files;
@@ -124,10 +126,8 @@ export async function putTree(
   const total = { files: 0, bytes: 0 };
   // Errors inside a tree name the file that failed.
   const each = (work: (entry: LocalEntry) => Promise<void>) => (entry: LocalEntry) =>
-    entry.to === path
-      ? work(entry)
-      : attempt({ verb: "write", subjects: [showPath(entry.to)] }, () => work(entry));
-  await eachOf(
+    entry.to === path ? work(entry) : attempt(["write", showPath(entry.to)], () => work(entry));
+  await forEachConcurrently(
     localTree(Buffer.from(local), path),
     each(async ({ kind, at, to, mode, mtimeMs }) => {
       if (kind === "file") {
@@ -141,11 +141,7 @@ export async function putTree(
         await client.setAttributes(to, { mtime: timestampOf(mtimeMs) });
       } else if (kind === "link") {
         const target = (await readlink(at, { encoding: "buffer" })).toString("latin1");
-        await client.symlink(target, to).catch(async (error: unknown) => {
-          if (!hasCode(error, "AlreadyExists")) throw error;
-          await client.remove(to);
-          await client.symlink(target, to);
-        });
+        await replaceSymlink(client, target, to);
       }
     }),
     each(async ({ kind, to, mode }) => {
@@ -181,14 +177,6 @@ async function* localTree(at: Buffer, to: string): AsyncGenerator<LocalEntry> {
   }
 }
 
-async function openLocal(local: string | Buffer, mode: number) {
-  try {
-    return await open(local, "w", mode);
-  } catch (error) {
-    throw toWeirError(error, `Cannot write "${local.toString()}"`);
-  }
-}
-
 async function copyTimes(status: FileStatus, local: string | Buffer): Promise<void> {
   const seconds = ({ sec, nsec }: FileStatus["mtime"]) => sec + nsec / 1e9;
   await utimes(local, seconds(status.atime), seconds(status.mtime));
@@ -197,4 +185,49 @@ async function copyTimes(status: FileStatus, local: string | Buffer): Promise<vo
 function timestampOf(milliseconds: number): { sec: number; nsec: number } {
   const sec = Math.floor(milliseconds / 1000);
   return { sec, nsec: Math.min(999_999_999, Math.round((milliseconds - sec * 1000) * 1e6)) };
+}
+
+const concurrency = 8;
+
+/**
+ * Awaits `inOrder` for each item sequentially, then runs `work` on it concurrently. When `work`
+ * fails, waits for the calls in flight and throws the first error. (p-map would not wait, and
+ * the command would exit with those files half written.)
+ */
+export async function forEachConcurrently<T>(
+  items: AsyncIterable<T>,
+  work: (item: T) => Promise<void>,
+  inOrder: (item: T) => Promise<void>,
+): Promise<void> {
+  const running = new Set<Promise<void>>();
+  let failure: { error: unknown } | undefined;
+  for await (const item of items) {
+    await inOrder(item);
+    const one: Promise<void> = work(item)
+      .catch((error: unknown) => {
+        failure ??= { error };
+      })
+      .finally(() => running.delete(one));
+    running.add(one);
+    if (running.size >= concurrency) await Promise.race(running);
+    if (failure !== undefined) break;
+  }
+  await Promise.all(running);
+  if (failure !== undefined) throw failure.error;
+}
+
+export async function replaceSymlink(
+  client: Pick<WeirClient, "symlink" | "remove">,
+  target: string,
+  path: string,
+): Promise<void> {
+  await client.symlink(target, path).catch(async (error: unknown) => {
+    if (!hasCode(error, "AlreadyExists")) throw error;
+    await client.remove(path);
+    await client.symlink(target, path);
+  });
+}
+
+export function transferredText({ files, bytes }: Transferred): string {
+  return `${countOf(files, "file")}, ${bytesText(bytes)}`;
 }

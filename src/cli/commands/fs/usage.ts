@@ -1,16 +1,13 @@
 /** `weir fs du|count|df|quota`: show the masters' usage counters, without walking the tree. */
-import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { printResult, bytesText, countText, type Output, sheet, table } from "../../output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { parseNumber } from "../../units.ts";
 import { showQuotas } from "../policy/quota.ts";
-
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
 /** Maximum number of inodes per usage request. */
 const batchSize = 500;
@@ -20,7 +17,7 @@ interface Line extends InodeUsage {
   readonly kind: FileStatus["kind"];
 }
 
-export function registerUsage(command: FsCommand, context: CliContext): void {
+export function registerUsage(command: AddCommand, context: CliContext): void {
   command("du [path...]", "Show the space used under directories", [
     "du /data",
     "du --depth 1 --all /",
@@ -35,7 +32,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const lines: Line[] = [];
         for (const path of paths.length === 0 ? ["/"] : paths) {
-          await attempt({ verb: "measure", subjects: [path] }, async () => {
+          await attempt(["measure", path], async () => {
             const at = parsePath(path);
             const { inode, kind } = await client.stat(at, { follow: true });
             const depth = kind === "directory" ? options.depth : 0;
@@ -52,7 +49,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
     withClient(context, options, async (client, output) => {
       const lines: Line[] = [];
       for (const path of paths) {
-        await attempt({ verb: "count", subjects: [path] }, async () => {
+        await attempt(["count", path], async () => {
           const at = parsePath(path);
           const { kind } = await client.stat(at, { follow: true });
           lines.push({ path: at, kind, ...(await client.policies.usage(at)) });
@@ -79,7 +76,7 @@ export function registerUsage(command: FsCommand, context: CliContext): void {
   command("df", "Show the cache capacity and the size of the namespace", ["df"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        await attempt({ verb: "show", subjects: ["/"] }, () => showSpace(client, output));
+        await attempt(["show", "/"], () => showSpace(client, output));
       }),
   );
 }
@@ -97,8 +94,7 @@ async function usagesBelow(
       found.push({ path: joinPath(top.path, name), inode: status.inode, kind: status.kind });
     }
   }
-  const [own, ...children] = found;
-  const lines = await usagesOf(client, [own!, ...children]);
+  const lines = await usagesOf(client, found);
   if (depth <= 1) return lines;
   const deeper: Line[] = lines.slice(0, 1);
   for (const line of lines.slice(1)) {
@@ -111,11 +107,11 @@ async function usagesBelow(
 /** Fetches usage in batches, omitting inodes that were deleted meanwhile. */
 async function usagesOf(
   client: WeirClient,
-  wanted: readonly { path: string; inode: InodeId; kind: FileStatus["kind"] }[],
+  entries: readonly { path: string; inode: InodeId; kind: FileStatus["kind"] }[],
 ): Promise<Line[]> {
   const lines: Line[] = [];
-  for (let from = 0; from < wanted.length; from += batchSize) {
-    const page = wanted.slice(from, from + batchSize);
+  for (let from = 0; from < entries.length; from += batchSize) {
+    const page = entries.slice(from, from + batchSize);
     const usages = await client.policies.usageOf(page.map(({ inode }) => inode));
     const byInode = new Map(usages.map((each) => [each.inode, each]));
     for (const each of page) {

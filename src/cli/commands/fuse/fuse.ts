@@ -3,17 +3,22 @@ import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
-import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  outputOf,
+  configOption,
+} from "../../context.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { pathInTable, type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
-import { printResult, table } from "../../output.ts";
+import { printResult, table, shellWord } from "../../output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
-import { readTypes, writeTypes } from "../fs/type-choices.ts";
 import { requestRestart } from "../../../lib/os/mount-control.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
-import { shellWord } from "../../shell-word.ts";
+import { readTypes, writeTypes } from "../../units.ts";
 
 interface ServeFlags extends CommonOptions {
   readonly mount?: string;
@@ -35,7 +40,7 @@ const optionsFlag = [
 
 export function registerFuse(program: Command, context: CliContext): void {
   const fuse = registerServing(program, context);
-  const command = commandsBelow(fuse, "weir fuse");
+  const command = commandsBelow(fuse);
   command("mount [dir]", "Mount the namespace, and serve the mount in the background", [
     "mount /mnt/weir",
     "mount /mnt/data -o ro,subdir=/data,allow_other",
@@ -66,7 +71,7 @@ export function registerFuse(program: Command, context: CliContext): void {
         outputOf(context, options),
         { ...ready, log },
         ({ mountPoint, transport, pid }) =>
-          `READY: mounted at ${mountPoint} (${transport} transport, process ${String(pid)}, log ${log})`,
+          `READY: mounted at ${mountPoint} (${transport} transport, process ${pid}, log ${log})`,
       );
     });
   command("umount <dir>", "Flush pending writes and unmount", [
@@ -94,7 +99,7 @@ export function registerFuse(program: Command, context: CliContext): void {
     const path = dir ?? readConfig(context, findConfig(context, options.config)).fuse.mountPoint;
     const directory = await pathInTable(context.cwd, path);
     const pid = await restartMount(directory);
-    const text = `Restarted the mount at ${directory} (process ${String(pid)})`;
+    const text = `Restarted the mount at ${directory} (process ${pid})`;
     printResult(outputOf(context, options), { directory, pid }, () => text);
   });
   command("list", "List the Weir mounts on this machine and their state", [
@@ -112,10 +117,7 @@ function registerServing(program: Command, context: CliContext): Command {
     .command("fuse")
     .description("Manage FUSE mounts; without a subcommand, serve one in the foreground")
     .enablePositionalOptions()
-    .option(
-      "-c, --config <file>",
-      "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
-    )
+    .option(...configOption)
     .option("--json", "Has no effect: the log is always JSON lines")
     .option("-m, --mount <dir>", "Mount point (default: fuse.mountPoint of the configuration)")
     .option(...optionsFlag)

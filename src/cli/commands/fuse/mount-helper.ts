@@ -6,17 +6,11 @@ import { chmodSync, existsSync, renameSync, writeFileSync } from "node:fs";
 import { isAbsolute, resolve } from "node:path";
 import { toWeirError } from "../../../lib/errors.ts";
 import { settingsOfMasters, settingsOfOptions } from "../../../lib/config/mount-options.ts";
-import {
-  type CliContext,
-  type CommonOptions,
-  type commandsBelow,
-  outputOf,
-} from "../../context.ts";
+import { type CliContext, type CommonOptions, outputOf, type AddCommand } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { printResult } from "../../output.ts";
-import { shellWord } from "../../shell-word.ts";
-import { argumentsOf } from "../../start/programs.ts";
+import { printResult, shellWord } from "../../output.ts";
+import { nodeArguments } from "../../../lib/package.ts";
 
 /** The system-wide configuration, used because mount(8) can run in any directory. */
 const machineConfig = "/etc/weir/weir.yaml";
@@ -29,10 +23,7 @@ interface HelperFlags extends CommonOptions {
   readonly options?: string;
 }
 
-export function registerMountHelper(
-  command: ReturnType<typeof commandsBelow>,
-  context: CliContext,
-): void {
+export function registerMountHelper(command: AddCommand, context: CliContext): void {
   command("install-helper [file]", "Enable `mount -t weir` and /etc/fstab (requires root)", [
     "install-helper",
     "install-helper /usr/local/sbin/mount.weir",
@@ -94,7 +85,7 @@ function sourceOf(context: CliContext, spec: string, config: string | undefined)
 
 /** Writes the helper script with absolute paths, so that it does not depend on PATH. */
 function installHelper(path: string): void {
-  const program = [process.execPath, ...argumentsOf("cli")].map(shellWord).join(" ");
+  const program = [process.execPath, ...nodeArguments("cli/main")].map(shellWord).join(" ");
   const draft = `${path}.new`;
   try {
     // Map exit statuses to those of mount(8): 1 for a usage error, 32 for a mount failure.

@@ -1,8 +1,8 @@
 /** `weir lineage plan|graph`: show recovery plans and the dependencies between jobs. */
-import { type Command, Option } from "commander";
+import { Option } from "commander";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
-import type { CliContext, CommonOptions } from "../../context.ts";
+import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { printResult, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
@@ -10,14 +10,11 @@ interface GraphOptions extends CommonOptions {
   readonly format: "table" | "json" | "dot";
 }
 
-export function registerLineageGraph(
-  command: (name: string, description: string, examples: readonly string[]) => Command,
-  context: CliContext,
-): void {
+export function registerLineageGraph(command: AddCommand, context: CliContext): void {
   command("plan <path>", "Show the jobs that would run to recover a file", [
     "plan /logs.sorted",
   ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, { verb: "plan", subjects: [path] }, async (client, output) => {
+    withPaths(context, options, ["plan", path], async (client, output) => {
       const steps = await client.lineages.plan(parsePath(path));
       printResult(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () =>
         planText(steps),
@@ -34,7 +31,7 @@ export function registerLineageGraph(
         .default("table"),
     )
     .action((path: string, options: GraphOptions) => {
-      const operation = { verb: "show the graph of", subjects: [path] };
+      const operation = ["show the graph of", path] as const;
       return withPaths(context, options, operation, async (client, output) => {
         const nodes = await client.lineages.graph(parsePath(path));
         const json = output.json || options.format === "json";
@@ -50,7 +47,7 @@ function nodeValue(node: LineageNode): Record<string, unknown> {
 }
 
 function labelOf({ path, outputs }: LineageNode): string {
-  return outputs === 1 ? showPath(path) : `${showPath(path)} and ${String(outputs - 1)} more`;
+  return outputs === 1 ? showPath(path) : `${showPath(path)} and ${outputs - 1} more`;
 }
 
 function nodeTable(nodes: readonly LineageNode[]): string {
@@ -97,10 +94,10 @@ function planText(steps: readonly LineageNode[]): string {
 export function dotOf(nodes: readonly LineageNode[]): string {
   const shown = new Set(nodes.map(({ id }) => id));
   const lines = nodes.flatMap((node) => [
-    `  ${String(node.id)} [label=${JSON.stringify(`${String(node.id)}: ${labelOf(node)}`)}, tooltip="${node.state}"];`,
+    `  ${node.id} [label=${JSON.stringify(`${node.id}: ${labelOf(node)}`)}, tooltip="${node.state}"];`,
     ...node.parents
       .filter((parent) => shown.has(parent))
-      .map((parent) => `  ${String(parent)} -> ${String(node.id)};`),
+      .map((parent) => `  ${parent} -> ${node.id};`),
   ]);
   return `digraph lineage {\n  rankdir=LR;\n  node [shape=box];\n${lines.join("\n")}\n}\n`;
 }

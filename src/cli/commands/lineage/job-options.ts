@@ -6,7 +6,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { CommonOptions } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
-import { parseSize } from "../../units.ts";
+import { parseSize, integerUpTo } from "../../units.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 
 export interface JobOptions extends CommonOptions {
@@ -48,7 +48,7 @@ export function withJobOptions(command: Command): Command {
       "--nondeterministic",
       "Persist the outputs immediately and never recompute them, because each run differs",
     )
-    .option("--attempts <count>", "Maximum number of consecutive failed attempts", parseAttempts)
+    .option("--attempts <count>", "Maximum number of consecutive failed attempts", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
 }
@@ -95,10 +95,4 @@ function parseCpus(text: string): number {
   const cpus = Number(text);
   if (cpus >= 0.01 && cpus <= 10_000) return cpus;
   throw new InvalidArgumentError("expected a number of CPUs from 0.01 to 10000");
-}
-
-function parseAttempts(text: string): number {
-  const count = Number(text);
-  if (Number.isInteger(count) && count >= 1 && count <= 100) return count;
-  throw new InvalidArgumentError("expected a number from 1 to 100");
 }

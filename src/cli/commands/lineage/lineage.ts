@@ -4,7 +4,13 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import type { RecoveryBound } from "../../../rpc/protocol/recovery-bound.ts";
-import { type CliContext, type CommonOptions, withClient, commandsBelow } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  withClient,
+  commandsBelow,
+  addGroup,
+} from "../../context.ts";
 import { attempt, withPaths } from "../../attempt.ts";
 import {
   printResult,
@@ -14,6 +20,7 @@ import {
   durationText,
   sheet,
   table,
+  type Output,
 } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
@@ -22,15 +29,13 @@ import { registerApply } from "./pipeline.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
-  const lineage = program
-    .command("lineage")
-    .helpCommand(false)
-    .description("Record the jobs that produce files, and recompute lost files");
-  lineage.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir lineage record --in /a --out /b -- sort -o {out} {in}\n  $ weir lineage ls",
+  const lineage = addGroup(
+    program,
+    "lineage",
+    "Record the jobs that produce files, and recompute lost files",
+    ["record --in /a --out /b -- sort -o {out} {in}", "ls"],
   );
-  const command = commandsBelow(lineage, "weir lineage");
+  const command = commandsBelow(lineage);
 
   withJobOptions(
     command(
@@ -46,14 +51,13 @@ export function registerLineage(program: Command, context: CliContext): void {
     await withClient(context, options, async (client, output) => {
       const id = await client.lineages.record(lineage);
       const recorded = await client.lineages.get(id);
-      printResult(output, lineageValue(recorded), () => `Recorded as lineage ${String(id)}`);
+      printResult(output, lineageValue(recorded), () => `Recorded as lineage ${id}`);
     });
   });
   command("run <id>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const done = await client.lineages.run(parseId(id));
-        printResult(output, lineageValue(done), () => lineageSheet(done));
+        printLineage(output, await client.lineages.run(parseId(id)));
       }),
   );
   command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
@@ -79,14 +83,13 @@ export function registerLineage(program: Command, context: CliContext): void {
   command("show <id>", "Show a recorded job with its attempts", ["show 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const found = await client.lineages.get(parseId(id));
-        printResult(output, lineageValue(found), () => lineageSheet(found));
+        printLineage(output, await client.lineages.get(parseId(id)));
       }),
   );
   command("recover <path>", "Recompute a file if it is lost", ["recover /logs.sorted"]).action(
     (path: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const jobs = await attempt({ verb: "recover", subjects: [path] }, () =>
+        const jobs = await attempt(["recover", path], () =>
           client.lineages.recover(parsePath(path)),
         );
         printResult(output, { path, jobs }, () =>
@@ -121,15 +124,10 @@ export function registerLineage(program: Command, context: CliContext): void {
     "Persist a file or tree to the UFS, first recomputing any lost files",
     ["checkpoint /results"],
   ).action((path: string, options: CommonOptions) =>
-    withPaths(
-      context,
-      options,
-      { verb: "checkpoint", subjects: [path] },
-      async (client, output) => {
-        const files = await client.lineages.checkpoint(parsePath(path));
-        printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
-      },
-    ),
+    withPaths(context, options, ["checkpoint", path], async (client, output) => {
+      const files = await client.lineages.checkpoint(parsePath(path));
+      printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
+    }),
   );
   command("rm <id>", "Remove a recorded job; its outputs remain as ordinary files", [
     "rm 1",
@@ -142,14 +140,18 @@ export function registerLineage(program: Command, context: CliContext): void {
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {
         const cascade = options.cascade === true;
-        const forgotten = await client.lineages.delete(parseId(id), { cascade });
+        const removed = await client.lineages.delete(parseId(id), { cascade });
         printResult(
           output,
-          { id: Number(id), forgotten },
-          () => `Removed lineage ${forgotten.join(", ")}`,
+          { id: Number(id), removed },
+          () => `Removed lineage ${removed.join(", ")}`,
         );
       }),
     );
+}
+
+export function printLineage(output: Output, lineage: LineageInfo): void {
+  printResult(output, lineageValue(lineage), () => lineageSheet(lineage));
 }
 
 /** Converts a lineage for JSON output. Start times are cluster time in ms, not Unix time. */
@@ -172,7 +174,7 @@ export function lineageSheet(lineage: LineageInfo): string {
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
     ...lineage.inputs.map(
-      ({ path, version }) => ["input", `${showPath(path)} (version ${String(version)})`] as const,
+      ({ path, version }) => ["input", `${showPath(path)} (version ${version})`] as const,
     ),
     ...lineage.outputs.map(
       ({ path, size, hash }) =>
@@ -209,21 +211,21 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
   if (directory !== undefined) rows.push(["directory", directory]);
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
   if (deterministic === false) rows.push(["outputs", "nondeterministic: never recomputed"]);
-  if (attempts !== undefined) rows.push(["attempts", `${String(attempts)} at most`]);
-  if (cpuMillis !== undefined) rows.push(["processors", `${String(cpuMillis / 1000)} at most`]);
+  if (attempts !== undefined) rows.push(["attempts", `${attempts} at most`]);
+  if (cpuMillis !== undefined) rows.push(["processors", `${cpuMillis / 1000} at most`]);
   if (memoryBytes !== undefined) rows.push(["memory", `${bytesText(memoryBytes)} at most`]);
   return rows;
 }
 
-export function boundSheet(bound: RecoveryBound): string {
+function boundSheet(bound: RecoveryBound): string {
   const { longestMs, lineage, maxMs, slots, beyondBound, unstoredJobs, inTransit } = bound;
   const longest =
     longestMs === Number.MAX_SAFE_INTEGER ? "too long to estimate" : durationText(longestMs);
   return sheet([
-    ["longest recovery", lineage === undefined ? "-" : `${longest} (lineage ${String(lineage)})`],
+    ["longest recovery", lineage === undefined ? "-" : `${longest} (lineage ${lineage})`],
     ["limit", `${durationText(maxMs)} (master.recoveryTimeMaxMs)`],
     ["over the limit", countOf(beyondBound, "job")],
-    ["unpersisted", `${countOf(unstoredJobs, "job")}, ${String(inTransit)} being persisted`],
+    ["unpersisted", `${countOf(unstoredJobs, "job")}, ${inTransit} being persisted`],
     ["job slots", slots],
     ...(bound.isComplete ? [] : [["note", "the new leader has not scanned all jobs yet"] as const]),
   ]);

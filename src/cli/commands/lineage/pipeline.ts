@@ -2,13 +2,12 @@
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { attempt, ignoreMissing } from "../../attempt.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { printResult, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline.ts";
@@ -26,10 +25,7 @@ interface Applied {
   readonly isNew: boolean;
 }
 
-export function registerApply(
-  command: (name: string, description: string, examples: readonly string[]) => Command,
-  context: CliContext,
-): void {
+export function registerApply(command: AddCommand, context: CliContext): void {
   command("apply <file>", "Record the jobs in a pipeline file, skipping those already recorded", [
     "apply pipeline.yaml",
     "apply pipeline.yaml --run",
@@ -44,9 +40,7 @@ export function registerApply(
         const applied = await recordAll(client, jobs);
         if (options.run === true) {
           await Promise.all(
-            applied.map(({ name, id }) =>
-              attempt({ verb: "run", subjects: [name] }, () => client.lineages.run(id)),
-            ),
+            applied.map(({ name, id }) => attempt(["run", name], () => client.lineages.run(id))),
           );
         }
         printResult(output, applied, () =>
@@ -71,7 +65,7 @@ export async function recordAll(
   try {
     for (const job of jobs) {
       const { name } = job;
-      await attempt({ verb: "record", subjects: [name] }, async () => {
+      await attempt(["record", name], async () => {
         const present = await findRecorded(client, job);
         const id = present ?? (await record(client, job));
         applied.push({ name, id, isNew: present === undefined });
@@ -111,10 +105,7 @@ async function findRecorded(
   { name, inputs, outputs, job }: PipelineJob,
 ): Promise<LineageId | undefined> {
   const path = outputs[0]!;
-  const status = await client.stat(path).catch((error: unknown) => {
-    if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
-    return undefined;
-  });
+  const status = await client.stat(path).catch(ignoreMissing);
   if (status?.lineageId === undefined) return undefined;
   const found = await client.lineages.get(status.lineageId);
   const pathsOf = (files: readonly { readonly path: string }[]) => files.map((each) => each.path);
@@ -122,7 +113,7 @@ async function findRecorded(
   if (isDeepStrictEqual(recorded, [inputs, outputs, normalized(job)])) return found.id;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot record "${name}": lineage ${String(found.id)} already produces "${showPath(path)}" differently; remove it (weir lineage rm) or rename the output`,
+    `Cannot record "${name}": lineage ${found.id} already produces "${showPath(path)}" differently; remove it (weir lineage rm) or rename the output`,
   );
 }
 

@@ -2,9 +2,8 @@
 import { type Command, Option } from "commander";
 import { hasCode } from "../../../lib/errors.ts";
 import { type CliContext, withClient, withCommonOptions } from "../../context.ts";
-import { printResult } from "../../output.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
-import { lineageSheet, lineageValue } from "./lineage.ts";
+import { printLineage } from "./lineage.ts";
 import { runTraced } from "./trace.ts";
 
 export function registerRun(program: Command, context: CliContext): void {
@@ -29,16 +28,14 @@ Examples:
     .action((argv: string[], options: JobOptions & { readonly trace?: true }) => {
       if (options.trace === true) {
         return withClient(context, options, async (client, output) => {
-          const done = await runTraced(argv, options, { client, context });
-          printResult(output, lineageValue(done), () => lineageSheet(done));
+          printLineage(output, await runTraced(argv, options, { client, context }));
         });
       }
       const lineage = lineageOf(argv, options);
       return withClient(context, options, async (client, output) => {
         const id = await client.lineages.record(lineage);
         try {
-          const done = await client.lineages.run(id);
-          printResult(output, lineageValue(done), () => lineageSheet(done));
+          printLineage(output, await client.lineages.run(id));
         } catch (error) {
           // Delete the lineage, whose outputs would block a retry. The masters keep it if the job
           // succeeded after all.

@@ -5,20 +5,12 @@ import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 
 type Options = Readonly<Record<string, string>>;
 
-export interface LayerFlags {
-  /** Layer URIs by name, in command-line order. */
-  readonly layers: Options;
-  /** Names of the read-only layers. */
-  readonly readOnly: readonly string[];
-}
-
 export interface LayerChangeFlags {
-  readonly added: Options;
-  readonly removed: readonly string[];
+  readonly addLayer?: Options;
+  readonly removeLayer?: readonly string[];
   /** Layer names by priority. Layers that are not listed come last. */
-  readonly order: readonly string[];
-  readonly set: Options;
-  readonly unset: readonly string[];
+  readonly order?: readonly string[];
+  readonly unset?: readonly string[];
 }
 
 /** Separates the mount's own options from those of its layers. */
@@ -31,15 +23,22 @@ export function splitOptions(options: Options): { own: Options; layered: Options
 }
 
 /**
- * Builds the layers of a new union mount.
+ * Builds the layers of a new union mount. `layers` maps names to URIs, highest priority first.
  * @throws WeirError `InvalidArgument` if a flag names an unknown layer
  */
-export function layersFrom({ layers, readOnly }: LayerFlags, options: Options): Layer[] {
+export function layersFrom(
+  layers: Options,
+  readOnly: readonly string[],
+  options: Options,
+): Layer[] {
   const names = Object.keys(layers);
   for (const name of readOnly) requireKnown(name, names);
   const byLayer = optionsByLayer(options, names);
   return Object.entries(layers).map(([name, uri]) => ({
-    ...{ name, uri, readOnly: readOnly.includes(name), options: byLayer.get(name) ?? {} },
+    name,
+    uri,
+    readOnly: readOnly.includes(name),
+    options: byLayer.get(name) ?? {},
   }));
 }
 
@@ -47,8 +46,11 @@ export function layersFrom({ layers, readOnly }: LayerFlags, options: Options): 
 export function layerChangesFrom(
   { layers: known = [] }: Pick<MountInfo, "layers">,
   flags: LayerChangeFlags,
+  options: Options,
 ): LayerChange[] | undefined {
-  const { added, removed, order, set, unset } = flags;
+  const { addLayer: added = {}, removeLayer: removed = [], order = [] } = flags;
+  const set = splitOptions(options).layered;
+  const unset = (flags.unset ?? []).filter((key) => key.includes("."));
   const isChanged = [Object.keys(added), removed, order, Object.keys(set), unset].some(
     ({ length }) => length > 0,
   );

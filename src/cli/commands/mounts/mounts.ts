@@ -1,19 +1,14 @@
 /** `weir fs mount|unmount|update-mount|mounts`: manage the table of UFS mounts. */
-import { type Command, InvalidArgumentError } from "commander";
-import type { LayerChange, MountChanges } from "../../../client/admin/mount-options.ts";
+import { type Command, InvalidArgumentError, Option } from "commander";
+import type { MountChanges } from "../../../client/admin/mount-options.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
-import {
-  type CliContext,
-  type CommonOptions,
-  type commandsBelow,
-  withClient,
-} from "../../context.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { printResult, countOf, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { layerChangesFrom, layersFrom, splitOptions } from "./layers.ts";
+import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
 
 interface UfsFlags {
@@ -30,22 +25,15 @@ interface MountFlags extends CommonOptions, UfsFlags {
   readonly readOnlyLayer?: readonly string[];
 }
 
-interface UpdateFlags extends CommonOptions, UfsFlags {
-  readonly unset?: readonly string[];
+interface UpdateFlags extends CommonOptions, UfsFlags, LayerChangeFlags {
   readonly readOnly?: true;
   readonly readWrite?: true;
   readonly shared?: true;
   readonly private?: true;
   readonly overlap?: true;
-  readonly addLayer?: Record<string, string>;
-  readonly removeLayer?: readonly string[];
-  readonly order?: readonly string[];
 }
 
-export function registerMounts(
-  command: ReturnType<typeof commandsBelow>,
-  context: CliContext,
-): void {
+export function registerMounts(command: AddCommand, context: CliContext): void {
   withUfsOptions(
     command(
       "mount <path> [uri]",
@@ -79,43 +67,35 @@ export function registerMounts(
     .action((path: string, uri: string | undefined, options: MountFlags) => {
       const layerNames = Object.keys(options.layer ?? {});
       const source = uri ?? (layerNames.length === 0 ? "a UFS" : layerNames.join("+"));
-      return withPaths(
-        context,
-        options,
-        { verb: "mount", subjects: [source, path], preposition: "at" },
-        async (client, output) => {
-          const readOnly = options.readOnly === true;
-          const shared = options.private !== true;
-          const rights = { readOnly, shared, overlap: options.overlap === true };
-          const given = ufsOptions(context, options.option ?? {}, options.optionFile);
-          if ((uri === undefined) === (options.layer === undefined)) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot mount "${source}" at "${path}": expected either an address, such as file:///srv/data, or --layer`,
-            );
-          }
-          if (uri === undefined) {
-            const readOnlyLayers = options.readOnlyLayer ?? [];
-            const { own, layered } = splitOptions(given);
-            const named = { layers: options.layer!, readOnly: readOnlyLayers };
-            const layers = layersFrom(named, layered);
-            await client.mounts.addUnion(parsePath(path), {
-              ...rights,
-              options: own,
-              layers,
-              writeLayer: options.write,
-            });
-          } else {
-            await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
-          }
-          const layers = options.layer === undefined ? {} : { layers: options.layer };
-          printResult(
-            output,
-            { path, uri, readOnly, shared, ...layers },
-            () => `Mounted ${source} at ${path}`,
+      return withPaths(context, options, ["mount", source, "at", path], async (client, output) => {
+        const readOnly = options.readOnly === true;
+        const shared = options.private !== true;
+        const rights = { readOnly, shared, overlap: options.overlap === true };
+        const given = ufsOptions(context, options.option ?? {}, options.optionFile);
+        if ((uri === undefined) === (options.layer === undefined)) {
+          throw new WeirError(
+            "InvalidArgument",
+            "expected either an address, such as file:///srv/data, or --layer",
           );
-        },
-      );
+        }
+        if (uri === undefined) {
+          const { own, layered } = splitOptions(given);
+          const layers = layersFrom(options.layer!, options.readOnlyLayer ?? [], layered);
+          await client.mounts.addUnion(parsePath(path), {
+            ...rights,
+            options: own,
+            layers,
+            writeLayer: options.write,
+          });
+        } else {
+          await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
+        }
+        printResult(
+          output,
+          { path, uri, readOnly, shared, layers: options.layer },
+          () => `Mounted ${source} at ${path}`,
+        );
+      });
     });
   withUfsOptions(
     command("update-mount <path>", "Change a mount while it is in use", [
@@ -128,8 +108,12 @@ export function registerMounts(
   )
     .option("--unset <key>", "Remove a UFS option (repeatable)", collectNames)
     .option("--read-only", "Reject all changes under the mount")
-    .option("--read-write", "Allow changes under the mount")
-    .option("--shared", "Allow access to all users, subject to file permissions")
+    .addOption(new Option("--read-write", "Allow changes under the mount").conflicts("readOnly"))
+    .addOption(
+      new Option("--shared", "Allow access to all users, subject to file permissions").conflicts(
+        "private",
+      ),
+    )
     .option("--private", "Allow access only to the mount's owner and the superuser")
     .option("--overlap", "Allow the UFS to overlap another mount's")
     .option("--add-layer <name=uri>", "Add a layer with the lowest priority", collectPairs)
@@ -138,47 +122,40 @@ export function registerMounts(
       text.split(","),
     )
     .action((path: string, options: UpdateFlags) =>
-      withPaths(
-        context,
-        options,
-        { verb: "update the mount at", subjects: [path] },
-        async (client, output) => {
-          const at = parsePath(path);
-          const set = ufsOptions(context, options.option ?? {}, options.optionFile);
-          const unset = options.unset ?? [];
-          const mount = (await client.mounts.all()).find((each) => each.path === at);
-          const layerFlags = options.addLayer ?? options.removeLayer ?? options.order;
-          if (mount !== undefined && mount.layers === undefined && layerFlags !== undefined) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot update the mount at "${path}": "${mount.uri}" is not a union and has no layers`,
-            );
-          }
-          const layers = mount?.layers === undefined ? undefined : layersOf(mount, options, set);
-          const readOnly = oneOf(options, "readOnly", "readWrite");
-          const shared = oneOf(options, "shared", "private");
-          const count = Object.keys(set).length + unset.length;
-          if ((readOnly ?? shared ?? layers) === undefined && count === 0) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot update the mount at "${path}": nothing to change, expected an option such as --read-only`,
-            );
-          }
-          await client.mounts.update(at, {
-            ...{ readOnly, shared, layers },
-            ...(options.overlap === true ? { overlap: true } : {}),
-            ...(mount?.layers === undefined ? { set, unset } : ownOf(set, unset)),
-          });
-          const changed = {
-            ...(readOnly === undefined ? {} : { readOnly }),
-            ...(shared === undefined ? {} : { shared }),
-            ...(layers === undefined ? {} : { layers: layers.map(({ name }) => name) }),
-            // Print only option names, because values may be secrets.
-            ...(count === 0 ? {} : { set: Object.keys(set), unset }),
-          };
-          printResult(output, { path, ...changed }, () => `Updated the mount at ${path}`);
-        },
-      ),
+      withPaths(context, options, ["update the mount at", path], async (client, output) => {
+        const at = parsePath(path);
+        const set = ufsOptions(context, options.option ?? {}, options.optionFile);
+        const unset = options.unset ?? [];
+        const mount = (await client.mounts.all()).find((each) => each.path === at);
+        const layerFlags = options.addLayer ?? options.removeLayer ?? options.order;
+        if (mount !== undefined && mount.layers === undefined && layerFlags !== undefined) {
+          throw new WeirError("InvalidArgument", `"${mount.uri}" is not a union and has no layers`);
+        }
+        const layers =
+          mount?.layers === undefined ? undefined : layerChangesFrom(mount, options, set);
+        const readOnly = options.readWrite ? false : options.readOnly;
+        const shared = options.private ? false : options.shared;
+        const count = Object.keys(set).length + unset.length;
+        if ((readOnly ?? shared ?? layers) === undefined && count === 0) {
+          throw new WeirError(
+            "InvalidArgument",
+            "nothing to change, expected an option such as --read-only",
+          );
+        }
+        await client.mounts.update(at, {
+          ...{ readOnly, shared, layers },
+          ...(options.overlap === true ? { overlap: true } : {}),
+          ...(mount?.layers === undefined ? { set, unset } : ownOf(set, unset)),
+        });
+        const changed = {
+          readOnly,
+          shared,
+          layers: layers?.map(({ name }) => name),
+          // Print only option names, because values may be secrets.
+          ...(count === 0 ? {} : { set: Object.keys(set), unset }),
+        };
+        printResult(output, { path, ...changed }, () => `Updated the mount at ${path}`);
+      }),
     );
   command("unmount <path>", "Remove a mount; its files stay in the UFS", [
     "unmount /data",
@@ -186,7 +163,7 @@ export function registerMounts(
   ])
     .option("--force", "Discard unpersisted data and changes, for a UFS that is gone for good")
     .action((path: string, options: CommonOptions & { readonly force?: true }) =>
-      withPaths(context, options, { verb: "unmount", subjects: [path] }, async (client, output) => {
+      withPaths(context, options, ["unmount", path], async (client, output) => {
         const force = options.force === true;
         const discarded = await client.mounts.remove(parsePath(path), { force });
         const lost =
@@ -210,18 +187,6 @@ export function registerMounts(
         printResult(output, mounts, mountsText);
       }),
   );
-}
-
-function layersOf(
-  mount: MountInfo,
-  { addLayer = {}, removeLayer = [], order = [], unset = [] }: UpdateFlags,
-  set: Readonly<Record<string, string>>,
-): LayerChange[] | undefined {
-  return layerChangesFrom(mount, {
-    ...{ added: addLayer, removed: removeLayer, order },
-    set: splitOptions(set).layered,
-    unset: unset.filter((key) => key.includes(".")),
-  });
 }
 
 /** Selects the option changes that apply to the union itself rather than to a layer. */
@@ -292,20 +257,4 @@ function collectNames(name: string, before: readonly string[] = []): readonly st
   if (name === "" || name.includes("="))
     throw new InvalidArgumentError("expected a name without a value");
   return [...before, name];
-}
-
-/** Returns true if flag `yes` is set, false if flag `no` is set, otherwise undefined. */
-function oneOf<K extends string>(
-  flags: { readonly [key in K]?: true },
-  yes: K,
-  no: K,
-): boolean | undefined {
-  if (flags[yes] === true && flags[no] === true) {
-    throw new WeirError(
-      "InvalidArgument",
-      `Cannot combine the flags "${yes}" and "${no}": they contradict each other`,
-    );
-  }
-  if (flags[yes] === true) return true;
-  return flags[no] === true ? false : undefined;
 }

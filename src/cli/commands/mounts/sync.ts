@@ -1,18 +1,22 @@
 /** `weir fs sync`, `sync-interval` and `load --metadata-only`: read metadata from the UFS. */
-import type { Command } from "commander";
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { attempt } from "../../attempt.ts";
-import { printResult, countOf, countText, durationText, type Output } from "../../output.ts";
+import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import {
+  printResult,
+  countOf,
+  countText,
+  durationText,
+  type Output,
+  joinParts,
+} from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseInterval } from "../../units.ts";
-
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
 /** Minimum interval between progress lines. */
 const progressMs = 500;
 
-export function registerSync(command: FsCommand, context: CliContext): void {
+export function registerSync(command: AddCommand, context: CliContext): void {
   command(
     "sync <path>",
     "Refresh metadata from the UFS to pick up added, changed and removed files",
@@ -37,32 +41,28 @@ export function registerSync(command: FsCommand, context: CliContext): void {
       text === "inherit" ? text : parseInterval(text),
     )
     .action((path: string, interval: number | "inherit" | undefined, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "set the sync interval of", subjects: [path] }, async () => {
-          const at = parsePath(path);
-          if (interval !== undefined) {
-            await client.policies.setSyncInterval(
-              at,
-              interval === "inherit" ? undefined : interval,
-            );
-          }
-          const { intervalMs, setOn, ageMs } = await client.policies.syncInterval(at);
-          const from = setOn === undefined ? undefined : showPath(setOn);
-          printResult(output, { path, intervalMs, setOn: from, ageMs }, () =>
+      withPaths(context, options, ["set the sync interval of", path], async (client, output) => {
+        const at = parsePath(path);
+        if (interval !== undefined) {
+          await client.policies.setSyncInterval(at, interval === "inherit" ? undefined : interval);
+        }
+        const { intervalMs, setOn, ageMs } = await client.policies.syncInterval(at);
+        const from = setOn === undefined ? undefined : showPath(setOn);
+        printResult(output, { path, intervalMs, setOn: from, ageMs }, () =>
+          joinParts(
             [
               `${intervalText(intervalMs)} (${from === undefined ? "master.syncIntervalMs" : `set on ${from}`})`,
               ageMs === undefined ? "" : `last listed ${durationText(ageMs)} ago`,
-            ]
-              .filter((line) => line !== "")
-              .join("\n"),
-          );
-        }),
-      ),
+            ],
+            "\n",
+          ),
+        );
+      }),
     );
 }
 
 /** Loads the metadata of a tree from the UFS, skipping directories already loaded. */
-export function loadNames(
+export function loadMetadata(
   context: CliContext,
   path: string,
   options: CommonOptions,
@@ -77,24 +77,22 @@ async function walk(
   { verb, known }: { readonly verb: string; readonly known: "enough" | "stale" },
 ): Promise<void> {
   const signal = context.interruption();
-  await withClient(context, options, (client, output) =>
-    attempt({ verb, subjects: [path] }, async () => {
-      const { recursive } = options;
-      const onProgress = progressTo(context, output);
-      const done = await client.sync(parsePath(path), { recursive, known, signal, onProgress });
-      const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
-      printResult(output, { path, ...done, failures }, () =>
-        [
-          summaryOf(done),
-          ...failures.map((each) => `${each.path}: ${each.message}`),
-          ...(done.failed > failures.length
-            ? [`and ${countText(done.failed - failures.length)} more`]
-            : []),
-        ].join("\n"),
-      );
-      if (done.failed > 0) context.setExitCode(1);
-    }),
-  );
+  await withPaths(context, options, [verb, path], async (client, output) => {
+    const { recursive } = options;
+    const onProgress = progressTo(context, output);
+    const done = await client.sync(parsePath(path), { recursive, known, signal, onProgress });
+    const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
+    printResult(output, { path, ...done, failures }, () =>
+      [
+        summaryOf(done),
+        ...failures.map((each) => `${each.path}: ${each.message}`),
+        ...(done.failed > failures.length
+          ? [`and ${countText(done.failed - failures.length)} more`]
+          : []),
+      ].join("\n"),
+    );
+    if (done.failed > 0) context.setExitCode(1);
+  });
 }
 
 /** Returns a callback that prints progress to stderr if the output is a terminal. */
@@ -111,25 +109,17 @@ function progressTo(
   };
 }
 
-function summaryOf({
-  directories,
-  names,
-  added,
-  changed,
-  removed,
-  kept,
-  failed,
-}: TreeSyncProgress): string {
-  const parts = [
+function summaryOf(progress: TreeSyncProgress): string {
+  const { directories, names, added, changed, removed, kept, failed } = progress;
+  return joinParts([
     countOf(directories, "directory", "directories"),
     countOf(names, "name"),
     `${countText(added)} added`,
     `${countText(changed)} changed`,
     `${countText(removed)} removed`,
-  ];
-  if (kept > 0) parts.push(`${countText(kept)} kept that are not in the UFS`);
-  if (failed > 0) parts.push(`${countText(failed)} failed`);
-  return parts.join(", ");
+    kept > 0 && `${countText(kept)} retained although not in the UFS`,
+    failed > 0 && `${countText(failed)} failed`,
+  ]);
 }
 
 function intervalText(intervalMs: number): string {

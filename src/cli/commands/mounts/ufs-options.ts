@@ -50,7 +50,7 @@ function optionsOf(file: string): Record<string, string> {
       // The line is not shown: it may be a secret.
       throw new WeirError(
         "InvalidArgument",
-        `Cannot use the options of "${file}": line ${String(index + 1)} is not key=value`,
+        `Cannot use the options of "${file}": line ${index + 1} is not key=value`,
       );
     }
     options[pair[0]] = pair[1];

@@ -10,27 +10,32 @@ import {
   commandsBelow,
   withActingAs,
   withClient,
+  type AddCommand,
+  addGroup,
 } from "../../context.ts";
-import { eachInTurn } from "../../each-path.ts";
 import { printResult, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-
-type CommandFactory = (name: string, description: string, examples: readonly string[]) => Command;
+import { forEachOperand } from "../../attempt.ts";
 
 /** Maximum number of operations that one command lists, retries or discards. */
 const maxOperations = 100_000;
 
 export function registerWriteback(program: Command, context: CliContext): void {
-  const writeback = program
-    .command("writeback")
-    .helpCommand(false)
-    .description("List, retry or discard changes that have not reached the UFS yet")
-    .addHelpText(
-      "after",
-      "\nExamples:\n  $ weir writeback --failed\n  $ weir writeback retry --all",
-    );
-  const below = commandsBelow(writeback, "weir writeback", { defaultCommand: "ls" });
-  const command: CommandFactory = (...args) => withActingAs(below(...args));
+  const writeback = addGroup(
+    program,
+    "writeback",
+    "List, retry or discard changes that have not reached the UFS yet",
+    ["--failed", "retry --all"],
+  );
+  const below = commandsBelow(writeback, "ls");
+  const command: AddCommand = (...args) => withActingAs(below(...args));
+  // Commander would pass a misspelled subcommand to the default one, as an excess argument.
+  writeback.hook("preSubcommand", (_, chosen) => {
+    const [word] = writeback.args;
+    if (word === undefined || word.startsWith("-") || word === chosen.name()) return;
+    const names = writeback.commands.map((each) => each.name()).join(", ");
+    writeback.error(`unknown command '${word}', expected one of ${names}`);
+  });
   command("ls", "List pending write-back operations, oldest first (default)", [
     "ls",
     "ls --failed",
@@ -56,35 +61,31 @@ export function registerWriteback(program: Command, context: CliContext): void {
         );
       }),
     );
-  registerDecision(command, context, {
-    name: "retry [id...]",
+  registerRetryOrDiscard(command, context, {
     description: "Retry failed operations after you have fixed the cause",
     examples: ["retry 17 18", "retry --all"],
     verb: "retry",
     done: "retried",
-    decide: (client, ops) => client.writeback.retry(ops),
   });
-  registerDecision(command, context, {
-    name: "discard [id...]",
+  registerRetryOrDiscard(command, context, {
     description:
       "Discard failed operations; if the UFS rejected a rename's new name, weir-renamed-N is used instead",
     examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",
-    decide: (client, ops) => client.writeback.discard(ops),
   });
 }
 
-export function registerConflicts(command: CommandFactory, context: CliContext): void {
+export function registerConflicts(command: AddCommand, context: CliContext): void {
   command(
     "revert <path>",
     "Revert a file to its version in the UFS; newer content is kept as NAME.partial-N",
     ["revert /data/model.ckpt"],
   ).action((path: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      const isDone = await client.writeback.revert(parsePath(path));
-      printResult(output, { path, isDone }, () =>
-        isDone
+      const reverted = await client.writeback.revert(parsePath(path));
+      printResult(output, { path, reverted }, () =>
+        reverted
           ? `${path} has its UFS version; weir fs conflicts lists any newer content`
           : `${path} returns to its UFS version after earlier write-back; see weir writeback ls`,
       );
@@ -113,19 +114,17 @@ export function registerConflicts(command: CommandFactory, context: CliContext):
     );
 }
 
-function registerDecision(
-  command: CommandFactory,
+function registerRetryOrDiscard(
+  command: AddCommand,
   context: CliContext,
   params: {
-    readonly name: string;
     readonly description: string;
     readonly examples: readonly string[];
-    readonly verb: string;
+    readonly verb: "retry" | "discard";
     readonly done: string;
-    readonly decide: (client: WeirClient, ops: readonly WritebackOpId[]) => Promise<void>;
   },
 ): void {
-  command(params.name, params.description, params.examples)
+  command(`${params.verb} [id...]`, params.description, params.examples)
     .option("--all", "Select all failed operations")
     .action((ids: string[], options: CommonOptions & { all?: true }) =>
       withClient(context, options, async (client, output) => {
@@ -139,8 +138,8 @@ function registerDecision(
         const ops = all
           ? (await writebackEntriesOf(client, true)).map(({ op }) => op)
           : ids.map((id) => parseOp(id, params.verb));
-        const deciding = (op: WritebackOpId) => ({ verb: params.verb, subjects: [String(op)] });
-        await eachInTurn(context, ops, deciding, (op) => params.decide(client, [op]));
+        const deciding = (op: WritebackOpId) => [params.verb, String(op)] as const;
+        await forEachOperand(context, ops, deciding, (op) => client.writeback[params.verb]([op]));
         printResult(output, { ops }, () => `${countOf(ops.length, "operation")} ${params.done}`);
       }),
     );

@@ -2,19 +2,15 @@
  * `weir fs load|replicate|free|persist`. For a tree or glob the masters run a background job, whose
  * progress the command follows. A single file is freed or persisted directly.
  */
-import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import { hasCode } from "../../../lib/errors.ts";
 import type { DataJob } from "../../../rpc/protocol/namespace.ts";
-import { withPaths } from "../../attempt.ts";
-import type { CliContext, CommonOptions } from "../../context.ts";
+import { withPaths, ignoreMissing } from "../../attempt.ts";
+import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { printResult, countOf } from "../../output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize } from "../../units.ts";
-import { loadNames } from "../mounts/sync.ts";
+import { loadMetadata } from "../mounts/sync.ts";
 import { followTreeOp } from "./tree.ts";
-
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
 
 interface JobOptions extends CommonOptions {
   readonly background?: true;
@@ -29,7 +25,7 @@ export const limitOption = [
   parseSize,
 ] as const;
 
-export function registerDataJobs(command: FsCommand, context: CliContext): void {
+export function registerDataJobs(command: AddCommand, context: CliContext): void {
   command("load <path>", "Load a file, tree or glob from the UFS into the cache", [
     "load /data",
     "load '/data/**/*.parquet' --limit 50MB",
@@ -40,7 +36,7 @@ export function registerDataJobs(command: FsCommand, context: CliContext): void 
     .option(...background)
     .option("--metadata-only", "Load only the tree's metadata, not the file contents")
     .action(async (path: string, options: JobOptions & { metadataOnly?: true }) => {
-      if (options.metadataOnly === true) await loadNames(context, path, options);
+      if (options.metadataOnly === true) await loadMetadata(context, path, options);
       else await run(context, path, options, { what: "load" });
     });
   command("replicate <path>", "Replicate a file, tree or glob to several workers", [
@@ -91,26 +87,21 @@ function run(
   request: Pick<DataJob, "what" | "replicas">,
   onFile?: (client: WeirClient) => Promise<readonly [object, string]>,
 ): Promise<void> {
-  return withPaths(
-    context,
-    options,
-    { verb: request.what, subjects: [path] },
-    async (client, output) => {
-      const { at, pattern } = await splitGlob(client, parsePath(path));
-      if (onFile !== undefined && pattern === undefined) {
-        const { kind } = await client.stat(at, { follow: true });
-        if (kind !== "directory") {
-          const [value, text] = await onFile(client);
-          printResult(output, value, () => text);
-          return;
-        }
+  return withPaths(context, options, [request.what, path], async (client, output) => {
+    const { at, pattern } = await splitGlob(client, parsePath(path));
+    if (onFile !== undefined && pattern === undefined) {
+      const { kind } = await client.stat(at, { follow: true });
+      if (kind !== "directory") {
+        const [value, text] = await onFile(client);
+        printResult(output, value, () => text);
+        return;
       }
-      const job = { ...request, pattern, bytesPerSecond: options.limit };
-      const started = await client.treeOps.startDataJob(at, job);
-      const isBackground = options.background === true;
-      await followTreeOp(context, { client, output, isBackground }, started);
-    },
-  );
+    }
+    const job = { ...request, pattern, bytesPerSecond: options.limit };
+    const started = await client.treeOps.startDataJob(at, job);
+    const isBackground = options.background === true;
+    await followTreeOp(context, { client, output, isBackground }, started);
+  });
 }
 
 /** Splits a path into a directory and a glob (`*`, `?`, `[`). An existing path is literal. */
@@ -120,12 +111,7 @@ async function splitGlob(
 ): Promise<{ readonly at: string; readonly pattern: string | undefined }> {
   const names = path.slice(1).split("/");
   const first = names.findIndex((name) => /[*?[]/.test(name));
-  if (first === -1) return { at: path, pattern: undefined };
-  try {
-    await client.stat(path);
-    return { at: path, pattern: undefined };
-  } catch (error) {
-    if (!hasCode(error, "NotFound", "NotDirectory")) throw error;
-  }
+  const isLiteral = first === -1 || (await client.stat(path).catch(ignoreMissing)) !== undefined;
+  if (isLiteral) return { at: path, pattern: undefined };
   return { at: `/${names.slice(0, first).join("/")}`, pattern: names.slice(first).join("/") };
 }

@@ -4,10 +4,25 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { Medium } from "../../../rpc/protocol/namespace.ts";
 import { type PathPolicy, type PolicyKey, policyKeys } from "../../../rpc/protocol/path-policy.ts";
 import { withPaths } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  type AddCommand,
+  addGroup,
+} from "../../context.ts";
 import { printResult, durationText, sheet, table } from "../../output.ts";
-import { parsePath, showPath } from "../../paths.ts";
-import { parseDuration, parseInterval, parseNumber, parseSize, spanText } from "../../units.ts";
+import { parsePath, showPath, isWithin } from "../../paths.ts";
+import {
+  parseDuration,
+  parseInterval,
+  parseNumber,
+  parseSize,
+  spanText,
+  readTypes,
+  writeTypes,
+} from "../../units.ts";
 import {
   effectiveSheet,
   effectiveValue,
@@ -24,23 +39,18 @@ import {
   withOwnerOptions,
 } from "./policy-parts.ts";
 import { registerQuota } from "./quota.ts";
-import { readTypes, writeTypes } from "../fs/type-choices.ts";
-
-type PathCommand = ReturnType<typeof commandsBelow>;
 
 const media = ["MEM", "SSD", "HDD"] as const;
 const ttlActions = ["free", "delete"] as const;
 
 export function registerPath(program: Command, context: CliContext): void {
-  const path = program
-    .command("path")
-    .helpCommand(false)
-    .description("Manage path policies such as pins, replication, quotas and TTLs");
-  path.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir path quota set /data --bytes 10GiB --inodes 1M\n  $ weir path get /data/a.txt",
+  const path = addGroup(
+    program,
+    "path",
+    "Manage path policies such as pins, replication, quotas and TTLs",
+    ["quota set /data --bytes 10GiB --inodes 1M", "get /data/a.txt"],
   );
-  const command = commandsBelow(path, "weir path");
+  const command = commandsBelow(path);
   registerReading(command, context);
   registerReplicas(command, context);
   registerSetting(command, context);
@@ -49,13 +59,13 @@ export function registerPath(program: Command, context: CliContext): void {
   registerQuota(path, context);
 }
 
-function registerReading(command: PathCommand, context: CliContext): void {
+function registerReading(command: AddCommand, context: CliContext): void {
   command("get <path>", "Show a path's effective policies and where they are set", [
     "get /data/a.txt",
   ])
     .option("--own", "Omit inherited policies")
     .action((path: string, options: CommonOptions & { own?: true }) =>
-      withPaths(context, options, { verb: "show", subjects: [path] }, async (client, output) => {
+      withPaths(context, options, ["show", path], async (client, output) => {
         const at = parsePath(path);
         const { own, effective, replicas } = await client.policies.get(at);
         if (options.own === true) {
@@ -71,39 +81,30 @@ function registerReading(command: PathCommand, context: CliContext): void {
     );
   command("ls [path]", "List the paths that have a policy of their own", ["ls", "ls /data"]).action(
     (path: string | undefined, options: CommonOptions) =>
-      withPaths(
-        context,
-        options,
-        { verb: "list", subjects: [path ?? "/"] },
-        async (client, output) => {
-          const above = parsePath(path ?? "/");
-          await client.stat(above);
-          const found: { path: string; policy: PathPolicy }[] = [];
-          for await (const { path: at, policy } of client.policies.all()) {
-            if (isBelow(at, above)) found.push({ path: at, policy });
-          }
-          found.sort((a, b) => (a.path < b.path ? -1 : 1));
-          printResult(
-            output,
-            found.map((each) => ({ path: showPath(each.path), ...policyValue(each.policy) })),
-            () =>
-              table(
-                ["PATH", "KEY", "VALUE"],
-                found.flatMap((each) =>
-                  policyLines(each.policy).map(([name, value]) => [
-                    showPath(each.path),
-                    name,
-                    value,
-                  ]),
-                ),
+      withPaths(context, options, ["list", path ?? "/"], async (client, output) => {
+        const above = parsePath(path ?? "/");
+        await client.stat(above);
+        const found: { path: string; policy: PathPolicy }[] = [];
+        for await (const { path: at, policy } of client.policies.all()) {
+          if (isWithin(at, above)) found.push({ path: at, policy });
+        }
+        found.sort((a, b) => (a.path < b.path ? -1 : 1));
+        printResult(
+          output,
+          found.map((each) => ({ path: showPath(each.path), ...policyValue(each.policy) })),
+          () =>
+            table(
+              ["PATH", "KEY", "VALUE"],
+              found.flatMap((each) =>
+                policyLines(each.policy).map(([name, value]) => [showPath(each.path), name, value]),
               ),
-          );
-        },
-      ),
+            ),
+        );
+      }),
   );
 }
 
-function registerReplicas(command: PathCommand, context: CliContext): void {
+function registerReplicas(command: AddCommand, context: CliContext): void {
   command("replicas", "List under-replicated files and the reason for each", ["replicas"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
@@ -119,10 +120,6 @@ function registerReplicas(command: PathCommand, context: CliContext): void {
         );
       }),
   );
-}
-
-function isBelow(path: string, above: string): boolean {
-  return path !== "" && (above === "/" || path === above || path.startsWith(`${above}/`));
 }
 
 interface SetOptions extends CommonOptions, OwnerOptions {
@@ -141,7 +138,7 @@ interface SetOptions extends CommonOptions, OwnerOptions {
   readonly inodes?: number | "none";
 }
 
-function registerSetting(command: PathCommand, context: CliContext): void {
+function registerSetting(command: AddCommand, context: CliContext): void {
   withOwnerOptions(
     command("set <path>", "Set the given policies on a path, leaving the others unchanged", [
       "set /scratch --write-type MUST_CACHE --ttl 7d --ttl-action delete",
@@ -192,20 +189,16 @@ function registerSetting(command: PathCommand, context: CliContext): void {
       .option("--bytes <size>", "Byte quota, or none", orNone(parseSize))
       .option("--inodes <count>", "Inode quota, or none", orNone(parseNumber)),
   ).action((path: string, options: SetOptions) =>
-    setTo(context, path, options, policyOf(options), partsOf(options)),
+    runSet(context, path, options, policyOf(options), partsOf(options)),
   );
   command("clear <path>", "Remove policies from a path", ["clear /data", "clear /data ttl pin"])
-    .argument("[key...]", "Policies to remove; all if omitted", keysOf, [])
+    .argument("[key...]", "Policies to remove; all if omitted", collectKeys, [])
     .action((path: string, keys: PolicyKey[], options: CommonOptions) =>
-      withPaths(context, options, { verb: "clear", subjects: [path] }, async (client, output) => {
-        await client.policies.clear(parsePath(path), keys);
-        const cleared = keys.length === 0 ? "all" : keys.map((key) => keyNames[key]);
-        printResult(output, { path, cleared }, () => "");
-      }),
+      runClear(context, path, options, keys),
     );
 }
 
-function registerClock(command: PathCommand, context: CliContext): void {
+function registerClock(command: AddCommand, context: CliContext): void {
   command("clock", "Show whether the clock used for TTL expiry is trusted", [
     "clock",
     "clock --accept",
@@ -232,14 +225,14 @@ interface ReplicasOptions {
 }
 
 /** Registers shortcut commands for the most common policies. */
-function registerShortcuts(command: PathCommand, context: CliContext): void {
+function registerShortcuts(command: AddCommand, context: CliContext): void {
   command("pin <path>", "Keep files cached, loading them in the background if necessary", [
     "pin /models",
     "pin /models MEM",
   ])
     .addArgument(new Argument("[medium]", "Storage medium to cache them on").choices(media))
     .action((path: string, medium: Medium | undefined, options: CommonOptions) =>
-      withPaths(context, options, { verb: "pin", subjects: [path] }, async (client, output) => {
+      withPaths(context, options, ["pin", path], async (client, output) => {
         await client.policies.set(parsePath(path), { pin: { medium } });
         const workers = (await client.replicas.workers()).filter(({ state }) => state === "live");
         const eligible = workers.filter(
@@ -252,11 +245,9 @@ function registerShortcuts(command: PathCommand, context: CliContext): void {
         );
       }),
     );
-  clearing(command, context, {
-    name: "unpin",
-    key: "pin",
-    text: "Allow files to be evicted again",
-  });
+  command("unpin <path>", "Allow files to be evicted again", ["unpin /data"]).action(
+    (path: string, options: CommonOptions) => runClear(context, path, options, ["pin"]),
+  );
   command("ttl <path>", "Expire files that have not changed for a given time", [
     "ttl /scratch 7d",
     "ttl --action delete /scratch/tmp 12h",
@@ -280,8 +271,8 @@ function registerShortcuts(command: PathCommand, context: CliContext): void {
         options: CommonOptions & { action: (typeof ttlActions)[number] },
       ) =>
         ttl === undefined
-          ? clearOf(context, path, options, "ttl")
-          : setTo(context, path, options, {
+          ? runClear(context, path, options, ["ttl"])
+          : runSet(context, path, options, {
               ttl: { seconds: secondsOf(ttl), action: options.action },
             }),
     );
@@ -298,66 +289,52 @@ function registerShortcuts(command: PathCommand, context: CliContext): void {
           `Cannot set the replication of "${path}": expected --min or --max`,
         );
       }
-      await setTo(context, path, options, {}, { replication: { min, max } });
+      await runSet(context, path, options, {}, { replication: { min, max } });
     });
   command("write-type <path>", "Set how new files under a path are persisted by default", [
     "write-type /scratch MUST_CACHE",
   ])
     .addArgument(new Argument("<type>").choices(writeTypes))
     .action((path: string, writeType: (typeof writeTypes)[number], options: CommonOptions) =>
-      setTo(context, path, options, { writeType }),
+      runSet(context, path, options, { writeType }),
     );
   command("read-type <path>", "Set whether reads under a path are cached", [
     "read-type /archive NO_CACHE",
   ])
     .addArgument(new Argument("<type>").choices(readTypes))
     .action((path: string, readType: (typeof readTypes)[number], options: CommonOptions) =>
-      setTo(context, path, options, { readType }),
+      runSet(context, path, options, { readType }),
     );
   withOwnerOptions(
     command("owner <path>", "Set the default owner and mode for new files under a directory", [
       "owner --gid 100 --umask 007 /projects",
     ]),
   ).action((path: string, options: SetOptions) =>
-    setTo(context, path, options, {}, { owner: ownerOf(options) }),
+    runSet(context, path, options, {}, { owner: ownerOf(options) }),
   );
 }
 
-function clearing(
-  command: PathCommand,
-  context: CliContext,
-  { name, key, text }: { readonly name: string; readonly key: PolicyKey; readonly text: string },
-): void {
-  command(`${name} <path>`, text, [`${name} /data`]).action(
-    (path: string, options: CommonOptions) => clearOf(context, path, options, key),
-  );
-}
-
-function clearOf(
+function runClear(
   context: CliContext,
   path: string,
   options: CommonOptions,
-  key: PolicyKey,
+  keys: PolicyKey[],
 ): Promise<void> {
-  return withPaths(
-    context,
-    options,
-    { verb: "clear", subjects: [path] },
-    async (client, output) => {
-      await client.policies.clear(parsePath(path), [key]);
-      printResult(output, { path, cleared: [keyNames[key]] }, () => "");
-    },
-  );
+  return withPaths(context, options, ["clear", path], async (client, output) => {
+    await client.policies.clear(parsePath(path), keys);
+    const cleared = keys.length === 0 ? "all" : keys.map((key) => keyNames[key]);
+    printResult(output, { path, cleared }, () => "");
+  });
 }
 
-function setTo(
+function runSet(
   context: CliContext,
   path: string,
   options: CommonOptions,
   policy: Partial<PathPolicy>,
   parts: PolicyParts = {},
 ): Promise<void> {
-  return withPaths(context, options, { verb: "set", subjects: [path] }, async (client, output) => {
+  return withPaths(context, options, ["set", path], async (client, output) => {
     const own = await setPolicy(client, parsePath(path), policy, parts);
     printResult(output, { path, ...policyValue(own) }, () => "");
   });
@@ -397,7 +374,7 @@ function secondsOf(durationMs: number): number {
   return Math.ceil(durationMs / 1000);
 }
 
-function keysOf(name: string, before: readonly PolicyKey[]): PolicyKey[] {
+function collectKeys(name: string, before: readonly PolicyKey[]): PolicyKey[] {
   const found = policyKeys.find((key) => keyNames[key] === name);
   if (found !== undefined) return [...before, found];
   throw new InvalidArgumentError(`"${name}" is not a policy, expected one of ${allKeys}`);

@@ -84,8 +84,8 @@ export async function setPolicy(
   parts: PolicyParts,
 ): Promise<PathPolicy> {
   const { values, gone } = merged((await policies.get(path)).own, parts);
-  const wanted = { ...whole, ...values };
-  if (hasAnyField(wanted) || gone.length === 0) await policies.set(path, wanted);
+  const updates = { ...whole, ...values };
+  if (hasAnyField(updates) || gone.length === 0) await policies.set(path, updates);
   if (gone.length > 0) await policies.clear(path, gone);
   return (await policies.get(path)).own;
 }

@@ -6,7 +6,7 @@ import {
   type PolicyKey,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
-import { bytesText, countText, sheet } from "../../output.ts";
+import { bytesText, countText, sheet, joinParts } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
 import { spanText } from "../../units.ts";
@@ -30,32 +30,26 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
   pin: ({ medium }) => (medium === undefined ? "yes" : `in ${medium}`),
   ttl: ({ seconds, action }) => `${action} after ${spanText(seconds * 1000)}`,
   replication: ({ min, max }) =>
-    [
-      min === 0 && max !== undefined ? "" : `at least ${String(min)}`,
-      max === undefined ? "" : `at most ${String(max)}`,
-    ]
-      .filter((part) => part !== "")
-      .join(", "),
+    joinParts([
+      min === 0 && max !== undefined ? "" : `at least ${min}`,
+      max === undefined ? "" : `at most ${max}`,
+    ]),
   writeType: (value) => value,
   readType: (value) => value,
   writeReplicas: (value) => String(value),
   syncIntervalMs: (value) => (value < 0 ? "never" : value === 0 ? "always" : spanText(value)),
   owner: ({ uid, gid, mode, umask }) =>
-    [
-      uid === undefined ? "" : `user ${String(uid)}`,
-      gid === undefined ? "" : `group ${String(gid)}`,
+    joinParts([
+      uid === undefined ? "" : `user ${uid}`,
+      gid === undefined ? "" : `group ${gid}`,
       mode === undefined ? "" : `with mode ${mode.toString(8)}`,
       umask === undefined ? "" : `without mode ${umask.toString(8)}`,
-    ]
-      .filter((part) => part !== "")
-      .join(", "),
+    ]),
   quota: ({ bytes, inodes }) =>
-    [
-      bytes === undefined ? "" : `${String(bytes)} bytes (${bytesText(bytes)})`,
+    joinParts([
+      bytes === undefined ? "" : `${bytes} bytes (${bytesText(bytes)})`,
       inodes === undefined ? "" : `${countText(inodes)} inodes`,
-    ]
-      .filter((part) => part !== "")
-      .join(", "),
+    ]),
   strictWriteReplicas: (value) => (value ? "yes" : "no"),
   immutable: () => "yes",
 };

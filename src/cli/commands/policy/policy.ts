@@ -4,14 +4,22 @@ import type { WeirClient } from "../../../client/client.ts";
 import { compileGlob } from "../../../lib/glob.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { DataPolicyInfo, Migration } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  type AddCommand,
+  addGroup,
+} from "../../context.ts";
 import { printResult, bytesText, sheet, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseDuration, parseSize, spanText } from "../../units.ts";
 import { limitOption } from "./data-jobs.ts";
 import { followTreeOp } from "./tree.ts";
 import { detailsText, progressText, runValue, timeText } from "./tree-text.ts";
+import { fromText } from "../../../client/path-names.ts";
 
 interface SetOptions extends CommonOptions {
   readonly from: string;
@@ -33,22 +41,14 @@ interface RunOptions extends CommonOptions {
 }
 
 export function registerPolicy(program: Command, context: CliContext): void {
-  const policy = program
-    .command("policy")
-    .helpCommand(false)
-    .description("Move or copy files between the layers of a union mount, by age, name or size");
-  policy.addHelpText(
-    "after",
-    "\nExamples:\n  $ weir policy set cool /data --from hot --to cold --older-than 30d --every 1d\n  $ weir policy run cool --dry-run",
+  const policy = addGroup(
+    program,
+    "policy",
+    "Move or copy files between the layers of a union mount, by age, name or size",
+    ["set cool /data --from hot --to cold --older-than 30d --every 1d", "run cool --dry-run"],
   );
-  const command = commandsBelow(policy, "weir policy");
-  registerSetting(command, context);
-  registerRunning(command, context);
-}
+  const command = commandsBelow(policy);
 
-type MakeCommand = ReturnType<typeof commandsBelow>;
-
-function registerSetting(command: MakeCommand, context: CliContext): void {
   command("set <name> <path>", "Create or update a migration policy for a directory tree", [
     "set cool /data --from hot --to cold --older-than 30d --every 1d",
     "set archive /data/logs --from hot --to cold --pattern '**/*.log' --copy",
@@ -66,13 +66,11 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
     .option(...limitOption)
     .option("--every <time>", "Run at this interval (default: only on demand)", parseDuration)
     .action((name: string, path: string, options: SetOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "set policy", subjects: [name, path], preposition: "for" }, async () => {
-          const policy = { migration: migrationOf(options), everyMs: options.every };
-          await client.dataPolicies.set(name, parsePath(path), policy);
-          printResult(output, policyValue(await policyOf(client, name)), policySheet);
-        }),
-      ),
+      withPaths(context, options, ["set policy", name, "for", path], async (client, output) => {
+        const policy = { migration: migrationOf(options), everyMs: options.every };
+        await client.dataPolicies.set(name, parsePath(path), policy);
+        printResult(output, policyValue(await policyOf(client, name)), policySheet);
+      }),
     );
   command("ls", "List the policies", ["ls"]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -81,24 +79,18 @@ function registerSetting(command: MakeCommand, context: CliContext): void {
   );
   command("show <name>", "Show a policy and its recent runs", ["show cool"]).action(
     (name: string, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "show policy", subjects: [name] }, async () => {
-          printResult(output, policyValue(await policyOf(client, name)), policySheet);
-        }),
-      ),
+      withPaths(context, options, ["show policy", name], async (client, output) => {
+        printResult(output, policyValue(await policyOf(client, name)), policySheet);
+      }),
   );
   command("delete <name>", "Delete a policy and cancel its current run", ["delete cool"]).action(
     (name: string, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "delete policy", subjects: [name] }, async () => {
-          await client.dataPolicies.delete(name);
-          printResult(output, { name }, () => `Deleted policy ${name}`);
-        }),
-      ),
+      withPaths(context, options, ["delete policy", name], async (client, output) => {
+        await client.dataPolicies.delete(name);
+        printResult(output, { name }, () => `Deleted policy ${name}`);
+      }),
   );
-}
 
-function registerRunning(command: MakeCommand, context: CliContext): void {
   command("run <name>", "Run a policy now and wait for it to finish", [
     "run cool --dry-run",
     "run cool --limit 50MB --background",
@@ -107,21 +99,19 @@ function registerRunning(command: MakeCommand, context: CliContext): void {
     .option(...limitOption)
     .option("--background", "Do not wait; see `weir tree ls`")
     .action((name: string, options: RunOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "run policy", subjects: [name] }, async () => {
-          const started = await client.dataPolicies.run(name, {
-            isTrial: options.dryRun === true,
-            bytesPerSecond: options.limit,
-          });
-          const isBackground = options.background === true;
-          await followTreeOp(context, { client, output, isBackground }, started);
-        }),
-      ),
+      withPaths(context, options, ["run policy", name], async (client, output) => {
+        const started = await client.dataPolicies.run(name, {
+          isTrial: options.dryRun === true,
+          bytesPerSecond: options.limit,
+        });
+        const isBackground = options.background === true;
+        await followTreeOp(context, { client, output, isBackground }, started);
+      }),
     );
 }
 
 function migrationOf(options: SetOptions): Migration {
-  const pattern = options.pattern && Buffer.from(options.pattern, "utf8").toString("latin1");
+  const pattern = options.pattern && fromText(options.pattern);
   if (pattern !== undefined) compileGlob(pattern);
   return {
     from: options.from,
@@ -178,7 +168,7 @@ function listText(policies: readonly PolicyValue[]): string {
         ruleText(each),
         each.everyMs === undefined ? "-" : spanText(each.everyMs),
         each.nextRunAt ?? "-",
-        each.running === undefined ? lastText : `operation ${String(each.running)} running`,
+        each.running === undefined ? lastText : `operation ${each.running} running`,
       ];
     }),
   );

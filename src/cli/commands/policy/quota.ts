@@ -3,8 +3,14 @@ import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Quota, Usage } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  addGroup,
+} from "../../context.ts";
 import { printResult, bytesText, countText, type Output, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { orNone, setPolicy } from "./policy-parts.ts";
@@ -24,12 +30,10 @@ interface QuotaOptions {
 }
 
 export function registerQuota(parent: Command, context: CliContext): void {
-  const quota = parent
-    .command("quota")
-    .helpCommand(false)
-    .description("Manage the byte and inode quotas of directories");
-  quota.addHelpText("after", "\nExamples:\n  $ weir path quota set /data --bytes 10GiB");
-  const command = commandsBelow(quota, "weir path quota");
+  const quota = addGroup(parent, "quota", "Manage the byte and inode quotas of directories", [
+    "set /data --bytes 10GiB",
+  ]);
+  const command = commandsBelow(quota);
   command("set <path>", "Set a directory's quota; a limit that you omit is unchanged", [
     "set /data --bytes 10GiB --inodes 1M",
     "set /data --inodes none",
@@ -41,20 +45,15 @@ export function registerQuota(parent: Command, context: CliContext): void {
       orNone(parseNumber),
     )
     .action((path: string, options: CommonOptions & QuotaOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "limit", subjects: [path] }, async () => {
-          const { bytes, inodes } = options;
-          if (bytes === undefined && inodes === undefined) {
-            throw new WeirError(
-              "InvalidArgument",
-              `Cannot limit "${path}": expected --bytes or --inodes`,
-            );
-          }
-          const parts = { quota: { bytes, inodes } };
-          const { quota: now } = await setPolicy(client, parsePath(path), {}, parts);
-          printResult(output, { path, ...now }, () => "");
-        }),
-      ),
+      withPaths(context, options, ["limit", path], async (client, output) => {
+        const { bytes, inodes } = options;
+        if (bytes === undefined && inodes === undefined) {
+          throw new WeirError("InvalidArgument", "expected --bytes or --inodes");
+        }
+        const parts = { quota: { bytes, inodes } };
+        const { quota: now } = await setPolicy(client, parsePath(path), {}, parts);
+        printResult(output, { path, ...now }, () => "");
+      }),
     );
   command("get <path>", "Show the quotas that apply to a path, and their usage", [
     "get /data/a",
@@ -73,12 +72,10 @@ export function registerQuota(parent: Command, context: CliContext): void {
   );
   command("clear <path>", "Remove a directory's quota", ["clear /data"]).action(
     (path: string, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "clear the quota of", subjects: [path] }, async () => {
-          await client.policies.clear(parsePath(path), ["quota"]);
-          printResult(output, { path, cleared: ["quota"] }, () => "");
-        }),
-      ),
+      withPaths(context, options, ["clear the quota of", path], async (client, output) => {
+        await client.policies.clear(parsePath(path), ["quota"]);
+        printResult(output, { path, cleared: ["quota"] }, () => "");
+      }),
   );
 }
 
@@ -88,11 +85,9 @@ export function showQuotas(
   path: string,
   options: CommonOptions,
 ): Promise<void> {
-  return withClient(context, options, (client, output) =>
-    attempt({ verb: "show the quotas of", subjects: [path] }, async () => {
-      printLimits(output, await limitsOf(client, parsePath(path)));
-    }),
-  );
+  return withPaths(context, options, ["show the quotas of", path], async (client, output) => {
+    printLimits(output, await limitsOf(client, parsePath(path)));
+  });
 }
 
 async function limitsOf(client: WeirClient, path: string): Promise<Limit[]> {

@@ -1,6 +1,6 @@
 /** Formats tree operations and migration policy runs. */
 import type { DataPolicyRun, Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
-import { bytesText, countOf, countText, durationText } from "../../output.ts";
+import { bytesText, countOf, countText, durationText, joinParts } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 
 type Progress = Pick<
@@ -50,12 +50,11 @@ export function workText({ work }: TreeOpInfo): string {
   }
   if (work.kind === "remove") return "remove";
   const { mode, uid, gid } = work.change;
-  const parts = [
+  return joinParts([
     mode && "mode",
-    uid === undefined ? undefined : `user ${String(uid)}`,
-    gid === undefined ? undefined : `group ${String(gid)}`,
-  ];
-  return parts.filter((part) => part !== undefined).join(", ");
+    uid !== undefined && `user ${uid}`,
+    gid !== undefined && `group ${gid}`,
+  ]);
 }
 
 const movedWords = {
@@ -72,16 +71,14 @@ type LiveProgress = Pick<
 
 /** Formats an operation's progress as one line. */
 export function progressText(progress: Progress & Partial<LiveProgress>): string {
-  const parts = [
+  const { failed, openDirectories = 0, pendingFiles = 0, leftMs } = progress;
+  return joinParts([
     ...doneTexts(progress),
-    ...(progress.failed > 0 ? [`${countText(progress.failed)} failed`] : []),
-    ...(progress.openDirectories
-      ? [`${countOf(progress.openDirectories, "directory", "directories")} left`]
-      : []),
-    ...(progress.pendingFiles ? [`${countOf(progress.pendingFiles, "file")} in flight`] : []),
-    ...(progress.leftMs === undefined ? [] : [`about ${durationText(progress.leftMs)} to go`]),
-  ];
-  return parts.join(", ");
+    failed > 0 && `${countText(failed)} failed`,
+    openDirectories > 0 && `${countOf(openDirectories, "directory", "directories")} left`,
+    pendingFiles > 0 && `${countOf(pendingFiles, "file")} in flight`,
+    leftMs !== undefined && `about ${durationText(leftMs)} to go`,
+  ]);
 }
 
 function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[] {
@@ -92,11 +89,9 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
   if (work?.kind === "data") {
     const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;
     return [
-      ...[
-        scannedText,
-        `${countOf(done, "file")} done`,
-        `${bytesText(matchedBytes)}${all} processed`,
-      ],
+      scannedText,
+      `${countOf(done, "file")} done`,
+      `${bytesText(matchedBytes)}${all} processed`,
       `${bytesText(movedBytes)} ${movedWords[work.job.what]}`,
     ];
   }

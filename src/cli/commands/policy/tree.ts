@@ -5,8 +5,14 @@ import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, commandsBelow, withClient } from "../../context.ts";
+import { withPaths } from "../../attempt.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  addGroup,
+} from "../../context.ts";
 import { printResult, type Output, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, treeOpValue, workText } from "./tree-text.ts";
@@ -15,12 +21,11 @@ const pollMs = 250;
 const progressIntervalMs = 5000;
 
 export function registerTree(program: Command, context: CliContext): void {
-  const tree = program
-    .command("tree")
-    .helpCommand(false)
-    .description("Manage background operations on directory trees");
-  tree.addHelpText("after", "\nExamples:\n  $ weir tree ls\n  $ weir tree wait 3");
-  const command = commandsBelow(tree, "weir tree");
+  const tree = addGroup(program, "tree", "Manage background operations on directory trees", [
+    "ls",
+    "wait 3",
+  ]);
+  const command = commandsBelow(tree);
   command("ls", "List running and recently finished operations", ["ls", "ls --json"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
@@ -30,25 +35,21 @@ export function registerTree(program: Command, context: CliContext): void {
   );
   command("wait <id>", "Wait for an operation to finish", ["wait 3"]).action(
     (text: string, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "wait for operation", subjects: [text] }, async () => {
-          await finishTreeOp(context, output, client, await client.treeOps.get(parseId(text)));
-        }),
-      ),
+      withPaths(context, options, ["wait for operation", text], async (client, output) => {
+        await followTreeOp(context, { client, output }, await client.treeOps.get(parseId(text)));
+      }),
   );
   command("cancel <id>", "Cancel an operation without undoing its work", ["cancel 3"]).action(
     (text: string, options: CommonOptions) =>
-      withClient(context, options, (client, output) =>
-        attempt({ verb: "cancel operation", subjects: [text] }, async () => {
-          const id = parseId(text);
-          await client.treeOps.cancel(id);
-          printResult(
-            output,
-            treeOpValue(await client.treeOps.get(id)),
-            () => `Cancelled operation ${text}`,
-          );
-        }),
-      ),
+      withPaths(context, options, ["cancel operation", text], async (client, output) => {
+        const id = parseId(text);
+        await client.treeOps.cancel(id);
+        printResult(
+          output,
+          treeOpValue(await client.treeOps.get(id)),
+          () => `Cancelled operation ${text}`,
+        );
+      }),
   );
 }
 
@@ -75,36 +76,24 @@ function listText(operations: readonly TreeOpInfo[]): string {
   );
 }
 
-function isInFlight({ openDirectories, pendingFiles }: TreeOpInfo): boolean {
-  return openDirectories > 0 || pendingFiles > 0;
-}
-
-/** Waits for an operation or, with `isBackground`, only prints its id. */
-export async function followTreeOp(
-  context: CliContext,
-  options: { readonly client: WeirClient; readonly output: Output; readonly isBackground: boolean },
-  started: TreeOpInfo,
-): Promise<void> {
-  const { client, output, isBackground } = options;
-  if (!isBackground) await finishTreeOp(context, output, client, started);
-  else
-    printResult(output, treeOpValue(started), () => `Operation ${String(started.id)} is running`);
-}
-
 /**
  * Waits for an operation, printing its progress and result.
+ * With `isBackground`, only prints its id.
  * @throws WeirError `Cancelled` if the wait is interrupted; the operation keeps running
  */
-export async function finishTreeOp(
+export async function followTreeOp(
   context: CliContext,
-  output: Output,
-  client: WeirClient,
+  { client, output, isBackground }: { client: WeirClient; output: Output; isBackground?: boolean },
   started: TreeOpInfo,
 ): Promise<void> {
+  if (isBackground === true) {
+    printResult(output, treeOpValue(started), () => `Operation ${started.id} is running`);
+    return;
+  }
   const interruption = context.interruption();
   let reportedMs = Date.now();
   let current = started;
-  while (isInFlight(current)) {
+  while (current.openDirectories > 0 || current.pendingFiles > 0) {
     try {
       await sleep(pollMs, undefined, { signal: interruption });
     } catch {

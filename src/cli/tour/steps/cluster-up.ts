@@ -25,7 +25,7 @@ export const clusterUp: Step = {
     }
     return [
       `serving ${durationText(cluster.upAfterMs)} after the first process`,
-      `leader ${status.leader}, ${String(following)} followers, ${String(live)} workers`,
+      `leader ${status.leader}, ${following} followers, ${live} workers`,
       mount === undefined ? "no mount (--no-fuse)" : "mounted at mnt",
     ];
   },

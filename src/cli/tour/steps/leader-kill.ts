@@ -92,7 +92,7 @@ class CreateLoad {
       if (performance.now() > endMs) {
         this.#ending = true;
         throw new StepFailure(
-          `an acknowledged create within ${String(limitMs / 1000)} s of the kill`,
+          `an acknowledged create within ${limitMs / 1000} s of the kill`,
           this.#lastError instanceof Error ? this.#lastError.message : "none",
           this.#tour.cluster.layout.logs,
         );
@@ -109,7 +109,7 @@ class CreateLoad {
 
   async #run(stream: number): Promise<void> {
     for (let number = 0; !this.#ending && !this.#tour.signal.aborted; number++) {
-      const name = `${String(stream)}-${String(number).padStart(6, "0")}`;
+      const name = `${stream}-${String(number).padStart(6, "0")}`;
       const sentMs = performance.now();
       try {
         await this.#tour.client.writeFile(`${directory}/${name}`, []);

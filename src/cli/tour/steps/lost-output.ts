@@ -10,7 +10,7 @@ import { workerTiers } from "../../start/local-config.ts";
 import { bytesText, durationText } from "../../output.ts";
 import { filesBelow } from "../data.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
-import { StepFailure } from "../run.ts";
+import { StepFailure, hashOf } from "../run.ts";
 
 const input = "/tour/text";
 const output = "/tour/text.sorted";
@@ -40,9 +40,7 @@ export const lostOutput: Step = {
     await runner.weir(["fs", "mkdir", "--parents", "/tour"]);
     await runner.weir(["fs", "put", text, input]);
     await runner.weir(["fs", "persist", "--wait", input]);
-    const expected = hashOf(
-      (await runner.run("sh", ["-c", 'sort "$1" | sha256sum', "sh", text])).stdout,
-    );
+    const expected = hashOf(await runner.run("sh", ["-c", 'sort "$1" | sha256sum', "sh", text]));
 
     const { id } = await runner.weirJson<Lineage>([
       ...["lineage", "record", "--in", input, "--out", output, "--env", "LC_ALL=C"],
@@ -59,7 +57,7 @@ export const lostOutput: Step = {
     await holder.kill();
     wipeTiers(tour, holder.name);
     try {
-      const got = hashOf((await readOutput(tour)).stdout);
+      const got = hashOf(await readOutput(tour));
       const recoveredMs = performance.now() - lostMs;
       expectEqual("sha256 of the output", got, expected, cluster.layout.logs);
       const after = await runner.weirJson<Lineage>(["lineage", "show", String(id)]);
@@ -102,7 +100,7 @@ function childAt({ cluster }: TourContext, { address, worker }: Location): Super
   const child = cluster.workers.find((each) => each.readiness()?.port === port);
   if (child !== undefined) return child;
   throw new StepFailure(
-    `worker ${String(worker)} at ${address} to belong to this cluster`,
+    `worker ${worker} at ${address} to belong to this cluster`,
     "none has that port",
   );
 }
@@ -118,8 +116,4 @@ async function readOutput({ runner, mount }: TourContext) {
   const options = { limitMs: recoveryLimitMs };
   if (mount === undefined) return runner.weir(["fs", "checksum", output], options);
   return runner.run("sh", ["-c", 'cat "$1" | sha256sum', "sh", join(mount, output)], options);
-}
-
-function hashOf(stdout: string): string {
-  return stdout.split(" ")[0]!.trim();
 }

@@ -9,7 +9,7 @@ import { bytesText, countText, durationText, rateText } from "../../output.ts";
 import { fileUri } from "../../../lib/config/local-layout.ts";
 import { removeTree } from "../../start/remove-tree.ts";
 import { measureTree } from "../data.ts";
-import type { TimedOutput } from "../run.ts";
+import { type TimedOutput, hashOf } from "../run.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 
 const largeBytes = 128_000_000;
@@ -23,15 +23,16 @@ export const realTree: Step = {
     let compared: TimedOutput;
     if (mount === undefined) {
       const copy = join(scratch, "tree");
-      const fetched = await runner.weir(["fs", "get", "--recursive", "/tree", copy]);
+      compared = await runner.weir(["fs", "get", "--recursive", "/tree", copy]);
       await runner.run("diff", ["-r", "--no-dereference", data, copy]);
       removeTree(copy);
-      compared = fetched;
     } else {
       compared = await runner.run("diff", ["-r", "--no-dereference", data, join(mount, "tree")]);
     }
 
-    const large = await largeFile(tour);
+    const large = join(scratch, "large", "random.bin");
+    await mkdir(dirname(large), { recursive: true });
+    await writeFile(large, randomBytes(largeBytes));
     await runner.weir(["fs", "mount", "/large", fileUri(dirname(large)), "--read-only"]);
     const inside = `/large/${basename(large)}`;
     await runner.weir(["fs", "free", inside]);
@@ -47,19 +48,7 @@ export const realTree: Step = {
   },
 };
 
-/** Writes a large file of random bytes and returns its path. */
-async function largeFile({ scratch }: TourContext): Promise<string> {
-  const file = join(scratch, "large", "random.bin");
-  await mkdir(dirname(file), { recursive: true });
-  await writeFile(file, randomBytes(largeBytes));
-  return file;
-}
-
 async function hashThrough({ runner, mount }: TourContext, path: string): Promise<TimedOutput> {
   if (mount !== undefined) return runner.run("sha256sum", [join(mount, path)]);
   return runner.weir(["fs", "checksum", path]);
-}
-
-function hashOf({ stdout }: TimedOutput): string {
-  return stdout.split(" ")[0]!.trim();
 }

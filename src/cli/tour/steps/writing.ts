@@ -56,8 +56,8 @@ async function writeByMount(tour: TourContext, sample: string, mount: string): P
     { copy: "unpacked", format: listing },
   ];
   for (const { copy, format } of checks) {
-    const wanted = await sortedListing(tour, sample, format);
-    expectSameListing(wanted, await sortedListing(tour, join(home, copy), format), copy);
+    const expected = await sortedListing(tour, sample, format);
+    expectSameListing(expected, await sortedListing(tour, join(home, copy), format), copy);
     await runner.run("diff", ["-r", "--no-dereference", sample, join(home, copy)]);
   }
   await runner.run("mv", [join(home, "copy"), join(home, "kept")]);
@@ -92,12 +92,16 @@ async function sortedListing(
     .sort();
 }
 
-function expectSameListing(wanted: readonly string[], got: readonly string[], copy: string): void {
-  const place = wanted.findIndex((line, index) => line !== got[index]);
-  if (place === -1 && wanted.length === got.length) return;
-  const at = place === -1 ? wanted.length : place;
+function expectSameListing(
+  expected: readonly string[],
+  got: readonly string[],
+  copy: string,
+): void {
+  const place = expected.findIndex((line, index) => line !== got[index]);
+  if (place === -1 && expected.length === got.length) return;
+  const at = place === -1 ? expected.length : place;
   throw new StepFailure(
-    `in ${copy}: "${wanted[at] ?? "no more names"}"`,
+    `in ${copy}: "${expected[at] ?? "no more names"}"`,
     `"${got[at] ?? "no more names"}"`,
   );
 }

@@ -4,10 +4,10 @@ import { once } from "node:events";
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import { parseReadiness, SupervisedChild } from "../../src/cli/start/child.ts";
-import { layoutOf } from "../../src/lib/config/local-layout.ts";
-import { clearLeftovers, wipeState } from "../../src/cli/start/leftovers.ts";
-import { LocalCluster } from "../../src/cli/start/local-cluster.ts";
+import { parseReadiness, SupervisedChild } from "../../../src/cli/start/child.ts";
+import { layoutOf } from "../../../src/lib/config/local-layout.ts";
+import { clearLeftovers, wipeState } from "../../../src/cli/start/leftovers.ts";
+import { LocalCluster } from "../../../src/cli/start/local-cluster.ts";
 import {
   localConfig,
   localConfigText,
@@ -16,15 +16,20 @@ import {
   type Sizes,
   workerEnvironment,
   workerTiers,
-} from "../../src/cli/start/local-config.ts";
-import { lockHolder, takeLock } from "../../src/lib/os/pid-lock.ts";
-import { readPidFiles, writePidFile } from "../../src/lib/os/pid-file.ts";
-import { autoPorts, requireFree, defaultClusterPorts } from "../../src/cli/start/ports.ts";
-import { requireFuse, requireSpace } from "../../src/cli/start/preflight.ts";
-import { identify, isAlive, parseStat, signalProcess } from "../../src/lib/os/process-identity.ts";
-import { loadConfig } from "../../src/lib/config/config.ts";
-import { eventually } from "../support/eventually.ts";
-import { withTempDir } from "../support/temp-dir.ts";
+} from "../../../src/cli/start/local-config.ts";
+import { lockHolder, takeLock } from "../../../src/lib/os/pid-lock.ts";
+import { readPidFiles, writePidFile } from "../../../src/lib/os/pid-file.ts";
+import { autoPorts, requireFree, defaultClusterPorts } from "../../../src/cli/start/ports.ts";
+import { requireFuse, requireSpace } from "../../../src/cli/start/preflight.ts";
+import {
+  identify,
+  isAlive,
+  parseStat,
+  signalProcess,
+} from "../../../src/lib/os/process-identity.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { eventually } from "../../support/eventually.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 
 const gibibyte = 1024 ** 3;
 const mebibyte = 1024 ** 2;
@@ -186,8 +191,6 @@ describe("preflight checks", () => {
     }));
 });
 
-describe("the mount table", () => {});
-
 describe("a supervised process", () => {
   async function withChild(
     script: string,
@@ -255,7 +258,7 @@ describe("a supervised process", () => {
         await child.ready(10_000);
         await child.stop(200);
         assert.equal(child.pid, undefined);
-        assert.match(events.join("\n"), /did not end within 0.2 s and was killed/);
+        assert.match(events.join("\n"), /did not exit within 0.2 s and was killed/);
       },
     ));
 

@@ -21,7 +21,7 @@ export function stepText(record: StepRecord, output: Output): string {
   const title = paint(output, "bold", record.title.padEnd(titleWidth));
   const duration = durationText(record.durationMs).padStart(8);
   const figures = record.figures.join(" · ");
-  const head = ` ${String(record.number)} ${mark} ${title} ${duration}  ${figures}`.trimEnd();
+  const head = ` ${record.number} ${mark} ${title} ${duration}  ${figures}`.trimEnd();
   if (record.failure === undefined) return `${head}\n`;
   const { expected, got, log } = record.failure;
   return `${head}\n     expected  ${expected}\n     got       ${got}\n     log       ${log}\n`;
@@ -66,8 +66,8 @@ export function summaryText(
   const passed = records.length - failed.length;
   const verdict =
     failed.length === 0
-      ? `all ${String(passed)} steps passed`
-      : `${String(passed)} passed, ${String(failed.length)} failed: ${failed.map((record) => record.title).join(", ")}`;
+      ? `all ${passed} steps passed`
+      : `${passed} passed, ${failed.length} failed: ${failed.map((record) => record.title).join(", ")}`;
   const record: StepRecord = {
     number: context.number,
     title: "Summary",

@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { mkdir, readFile, rename, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import type { CliContext } from "../../src/cli/context.ts";
-import { runProgram } from "../../src/cli/program.ts";
-import type { SessionId } from "../../src/lib/ids.ts";
-import { encode } from "../../src/lib/codec/schema.ts";
-import { encodeConfiguration } from "../../src/raft/configuration-codec.ts";
-import type { Entry, Term } from "../../src/raft/types.ts";
-import { entryPayload } from "../../src/rpc/protocol/commands.ts";
-import { entryAt, identity } from "../contract/journal.ts";
-import { JournalDirectory } from "../support/journal-directory.ts";
+import type { CliContext } from "../../../../src/cli/context.ts";
+import { runProgram } from "../../../../src/cli/program.ts";
+import type { SessionId } from "../../../../src/lib/ids.ts";
+import { encode } from "../../../../src/lib/codec/schema.ts";
+import { encodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
+import type { Entry, Term } from "../../../../src/raft/types.ts";
+import { entryPayload } from "../../../../src/rpc/protocol/commands.ts";
+import { entryAt, identity } from "../../../contract/journal.ts";
+import { JournalDirectory } from "../../../support/journal-directory.ts";
 
 async function weir(
   ...args: string[]

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { copyTree } from "../../src/cli/commands/fs/copy-tree.ts";
-import { WeirError } from "../../src/lib/errors.ts";
-import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
+import { copyTree } from "../../../../src/cli/commands/fs/copy-tree.ts";
+import { WeirError } from "../../../../src/lib/errors.ts";
+import type { FileStatus } from "../../../../src/rpc/protocol/namespace.ts";
 
 type Copier = Parameters<typeof copyTree>[0];
 

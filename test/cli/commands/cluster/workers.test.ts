@@ -5,9 +5,9 @@
 import assert from "node:assert/strict";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { WeirError } from "../../src/lib/errors.ts";
-import { withTempDir } from "../support/temp-dir.ts";
-import { weirIn } from "../integration/support/weir-command.ts";
+import { WeirError } from "../../../../src/lib/errors.ts";
+import { withTempDir } from "../../../support/temp-dir.ts";
+import { weirIn } from "../../../integration/support/weir-command.ts";
 
 interface Worker {
   readonly id: number;

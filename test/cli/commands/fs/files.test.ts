@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { touch } from "../../src/cli/commands/fs/files.ts";
-import type { FileStatus } from "../../src/rpc/protocol/namespace.ts";
+import { touch } from "../../../../src/cli/commands/fs/files.ts";
+import type { FileStatus } from "../../../../src/rpc/protocol/namespace.ts";
 
 describe("weir fs touch", () => {
   it("requests the current time instead of a timestamp, so that write permission suffices", async () => {

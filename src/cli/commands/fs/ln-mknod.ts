@@ -1,16 +1,14 @@
 /** `weir fs ln|mkfifo|mknod`: create links and special files. */
 import { randomUUID } from "node:crypto";
-import { type Command, InvalidArgumentError } from "commander";
+import { InvalidArgumentError } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { FileKind, FileStatus } from "../../../rpc/protocol/namespace.ts";
-import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { eachInTurn } from "../../each-path.ts";
+import { attempt, forEachOperand } from "../../attempt.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
-import { createOperationOf, type Move, resolveMoveTargets, showCreated } from "./names.ts";
-
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
+import { createOperationOf, type Move, resolveMoveTargets, showCreated } from "./mkdir-mv-rm.ts";
+import { fromText } from "../../../client/path-names.ts";
 
 const kindOfType: Readonly<Record<string, FileKind>> = {
   p: "fifo",
@@ -19,7 +17,7 @@ const kindOfType: Readonly<Record<string, FileKind>> = {
   b: "blockDevice",
 };
 
-export function registerNodes(command: FsCommand, context: CliContext): void {
+export function registerLinksAndDevices(command: AddCommand, context: CliContext): void {
   command("ln <target> <path...>", "Create hard links or symbolic links", [
     "ln /data/a.txt /data/same.txt",
     "ln /data/a.txt /data/b.txt /directory",
@@ -36,13 +34,12 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
       ) =>
         withClient(context, options, async (client, output) => {
           const places = await resolveMoveTargets(client, [first, ...others], false);
-          const linking = ({ from, to }: Move) => ({
-            ...{ verb: "link", subjects: [from, to], preposition: "as" },
-          });
-          const made = await eachInTurn(context, places, linking, async (place) => ({
-            ...{ path: place.to, status: await link(client, place, options) },
+          const linking = ({ from, to }: Move) => ["link", from, "as", to] as const;
+          const created = await forEachOperand(context, places, linking, async (place) => ({
+            path: place.to,
+            status: await link(client, place, options),
           }));
-          showCreated(output, made);
+          showCreated(output, created);
         }),
     );
   command("mkfifo <path...>", "Create named pipes", [
@@ -53,10 +50,11 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
     .action((paths: string[], options: CommonOptions & { mode: number }) =>
       withClient(context, options, async (client, output) => {
         const { mode } = options;
-        const made = await eachInTurn(context, paths, createOperationOf, async (path) => ({
-          ...{ path, status: await client.makeNode(parsePath(path), { kind: "fifo", mode }) },
+        const created = await forEachOperand(context, paths, createOperationOf, async (path) => ({
+          path,
+          status: await client.makeNode(parsePath(path), { kind: "fifo", mode }),
         }));
-        showCreated(output, made);
+        showCreated(output, created);
       }),
     );
   command(
@@ -76,8 +74,8 @@ export function registerNodes(command: FsCommand, context: CliContext): void {
         withClient(context, options, (client, output) =>
           attempt(createOperationOf(path), async () => {
             const kind =
-              kindOfType[type] ?? reject(path, `unknown type "${type}", expected c, b, p or s`);
-            const rdev = deviceOf(path, kind, [major, minor]);
+              kindOfType[type] ?? reject(`unknown type "${type}", expected c, b, p or s`);
+            const rdev = deviceOf(kind, [major, minor]);
             const { mode } = options;
             const status = await client.makeNode(parsePath(path), { kind, mode, rdev });
             showCreated(output, [{ path, status }]);
@@ -92,42 +90,38 @@ async function link(
   { from, to }: Move,
   options: { readonly symbolic?: true; readonly force?: true },
 ): Promise<FileStatus> {
-  const make = (at: string) =>
+  const create = (at: string) =>
     options.symbolic === true
-      ? client.symlink(Buffer.from(from, "utf8").toString("latin1"), at)
+      ? client.symlink(fromText(from), at)
       : client.link(parsePath(from), at);
   const at = parsePath(to);
   try {
-    return await make(at);
+    return await create(at);
   } catch (error) {
     if (options.force !== true || !hasCode(error, "AlreadyExists")) throw error;
     const { kind, inode } = await client.stat(at);
     if (kind === "directory") throw error;
     const temporary = `${at.slice(0, at.lastIndexOf("/") + 1)}.weir-ln-${randomUUID()}`;
-    const made = await make(temporary);
+    const created = await create(temporary);
     // rename(2) between two links to one inode is a no-op and would leave the temporary name.
-    if (made.inode === inode) await client.remove(temporary);
+    if (created.inode === inode) await client.remove(temporary);
     else await client.rename(temporary, at);
     return client.stat(at);
   }
 }
 
 /** Returns major · 2^32 + minor for a device, and undefined for other kinds. */
-function deviceOf(
-  path: string,
-  kind: FileKind,
-  numbers: readonly (string | undefined)[],
-): number | undefined {
+function deviceOf(kind: FileKind, numbers: readonly (string | undefined)[]): number | undefined {
   if (kind !== "charDevice" && kind !== "blockDevice") {
     if (numbers.every((each) => each === undefined)) return undefined;
-    return reject(path, `a ${kind} has no device numbers`);
+    return reject(`a ${kind} has no device numbers`);
   }
   const [major, minor] = numbers.map((text, i) => {
     const number = Number(text);
     const limit = i === 0 ? maxMajor : maxMinor;
     if (text !== undefined && /^\d+$/.test(text) && number <= limit) return number;
     const which = i === 0 ? "major" : "minor";
-    return reject(path, `a device needs a ${which} number from 0 to ${String(limit)}`);
+    return reject(`a device needs a ${which} number from 0 to ${limit}`);
   }) as [number, number];
   return major * 2 ** 32 + minor;
 }
@@ -136,8 +130,8 @@ function deviceOf(
 const maxMajor = 0xfff;
 const maxMinor = 0xf_ffff;
 
-function reject(path: string, reason: string): never {
-  throw new WeirError("InvalidArgument", `Cannot create "${path}": ${reason}`);
+function reject(reason: string): never {
+  throw new WeirError("InvalidArgument", reason);
 }
 
 function parseMode(text: string): number {

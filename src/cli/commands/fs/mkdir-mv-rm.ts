@@ -1,19 +1,15 @@
 /** `weir fs mkdir|mv|rm`, with the options of the POSIX tools. */
-import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { changedMode, parseModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
-import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { attempt } from "../../attempt.ts";
-import { eachInTurn } from "../../each-path.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
+import { attempt, forEachOperand, ignoreMissing } from "../../attempt.ts";
 import { printResult, type Output } from "../../output.ts";
 import { joinPath, lastPart, parsePath } from "../../paths.ts";
 import { statusValue } from "./file-text.ts";
 
-type FsCommand = (name: string, description: string, examples: readonly string[]) => Command;
-
-export function registerNames(command: FsCommand, context: CliContext): void {
+export function registerMkdirMvRm(command: AddCommand, context: CliContext): void {
   command("mkdir <path...>", "Create directories", [
     "mkdir /reports /logs",
     "mkdir --parents --mode 750 /reports/2026/05",
@@ -25,10 +21,11 @@ export function registerNames(command: FsCommand, context: CliContext): void {
         const change = options.mode === undefined ? undefined : parseModeChange(options.mode);
         const mode = change === undefined ? undefined : changedMode(change, 0o777, true);
         const parents = options.parents === true;
-        const made = await eachInTurn(context, paths, createOperationOf, async (path) => ({
-          ...{ path, status: await client.mkdir(parsePath(path), { parents, mode }) },
+        const created = await forEachOperand(context, paths, createOperationOf, async (path) => ({
+          path,
+          status: await client.mkdir(parsePath(path), { parents, mode }),
         }));
-        showCreated(output, made);
+        showCreated(output, created);
       }),
     );
   command("mv <from> <to...>", "Rename a path, or move paths into a directory", [
@@ -48,9 +45,9 @@ export function registerNames(command: FsCommand, context: CliContext): void {
       ) =>
         withClient(context, options, async (client, output) => {
           const { clobber, exchange } = options;
-          const isPlain = !options.targetDirectory || exchange === true;
-          const moves = await resolveMoveTargets(client, [first, ...others], isPlain);
-          await eachInTurn(context, moves, renameOf, ({ from, to }) =>
+          const noTargetDirectory = !options.targetDirectory || exchange === true;
+          const moves = await resolveMoveTargets(client, [first, ...others], noTargetDirectory);
+          await forEachOperand(context, moves, renameOf, ({ from, to }) =>
             client.rename(parsePath(from), parsePath(to), { noReplace: !clobber, exchange }),
           );
           printResult(output, moves.length === 1 ? moves[0]! : { moved: moves }, () => "");
@@ -64,7 +61,7 @@ export function registerNames(command: FsCommand, context: CliContext): void {
     .option("-f, --force", "Ignore missing paths")
     .action((paths: string[], options: CommonOptions & { recursive?: true; force?: true }) =>
       withClient(context, options, async (client, output) => {
-        await eachInTurn(context, paths, removeOf, (path) => remove(client, path, options));
+        await forEachOperand(context, paths, removeOf, (path) => remove(client, path, options));
         printResult(output, { removed: paths }, () => "");
       }),
     );
@@ -73,17 +70,15 @@ export function registerNames(command: FsCommand, context: CliContext): void {
 /** Prints created paths with --json: one as an object, several as a list. */
 export function showCreated(
   output: Output,
-  made: readonly { readonly path: string; readonly status: FileStatus }[],
+  created: readonly { readonly path: string; readonly status: FileStatus }[],
 ): void {
-  const values = made.map(({ path, status }) => ({ path, ...statusValue(status) }));
-  printResult(output, values.length === 1 ? values[0]! : { made: values }, () => "");
+  const values = created.map(({ path, status }) => ({ path, ...statusValue(status) }));
+  printResult(output, values.length === 1 ? values[0]! : { created: values }, () => "");
 }
 
-export const createOperationOf = (path: string) => ({ verb: "create", subjects: [path] });
-const removeOf = (path: string) => ({ verb: "remove", subjects: [path] });
-const renameOf = ({ from, to }: Move) => ({
-  ...{ verb: "rename", subjects: [from, to], preposition: "to" },
-});
+export const createOperationOf = (path: string) => ["create", path] as const;
+const removeOf = (path: string) => ["remove", path] as const;
+const renameOf = ({ from, to }: Move) => ["rename", from, "to", to] as const;
 
 /** A source and its target, as the user typed them. */
 export interface Move {
@@ -98,15 +93,15 @@ export interface Move {
 export async function resolveMoveTargets(
   client: WeirClient,
   paths: readonly string[],
-  isPlain: boolean,
+  noTargetDirectory: boolean,
 ): Promise<Move[]> {
   const sources = paths.slice(0, -1);
   const to = paths.at(-1)!;
-  const isInto = !isPlain && (await isDirectory(client, to));
+  const isInto = !noTargetDirectory && (await isDirectory(client, to));
   if (sources.length > 1 && !isInto) {
     throw new WeirError(
       "NotDirectory",
-      `Cannot put ${String(sources.length)} paths at "${to}": expected an existing directory`,
+      `Cannot put ${sources.length} paths at "${to}": expected an existing directory`,
     );
   }
   return sources.map((from) => {
@@ -116,16 +111,8 @@ export async function resolveMoveTargets(
 }
 
 async function isDirectory(client: WeirClient, path: string): Promise<boolean> {
-  const operation = { verb: "stat", subjects: [path] };
-  try {
-    return await attempt(operation, async () => {
-      const { kind } = await client.stat(parsePath(path), { follow: true });
-      return kind === "directory";
-    });
-  } catch (error) {
-    if (hasCode(error, "NotFound", "NotDirectory")) return false;
-    throw error;
-  }
+  const stat = () => client.stat(parsePath(path), { follow: true }).catch(ignoreMissing);
+  return (await attempt(["stat", path], stat))?.kind === "directory";
 }
 
 async function remove(
@@ -139,7 +126,6 @@ async function remove(
   } catch (error) {
     if (options.force === true && hasCode(error, "NotFound", "NotDirectory")) return;
     if (recursive || !hasCode(error, "NotEmpty")) throw error;
-    const message = `Cannot remove "${path}": it is not empty; use --recursive`;
-    throw new WeirError("NotEmpty", message, { cause: error });
+    throw new WeirError("NotEmpty", "it is not empty; use --recursive", { cause: error });
   }
 }

@@ -1,4 +1,0 @@
-/** Quotes text as a single shell word, if necessary. */
-export function shellWord(text: string): string {
-  return /^[\w./@%+=:,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}

@@ -110,7 +110,7 @@ class Log {
         if (applied === undefined) return;
         feed.publish(index, applied.changes);
         const failed = applied.results.flat().find((result) => !result.ok);
-        if (failed !== undefined) throw new Error(`Cannot go on: ${JSON.stringify(failed)}`);
+        if (failed !== undefined) throw new Error(`A command failed: ${JSON.stringify(failed)}`);
       },
       onInstalled: () => undefined,
     });
@@ -128,7 +128,7 @@ class Log {
     for (const name of ["parent", "batched", "warmUp"] as const) {
       await this.#applyOne({ ...create(rootInodeId, name), fileKind: "directory" });
       const found = lookup(this.#metastore, rootInodeId, name);
-      if (!found.found) throw new Error(`Cannot go on: "${name}" was not made`);
+      if (!found.found) throw new Error(`Set-up failed: "${name}" was not created`);
       this[name] = found.inode.id;
     }
   }
@@ -144,7 +144,7 @@ class Log {
       this.#session = session;
     }
     const found = lookup(this.#metastore, rootInodeId, "appended");
-    if (!found.found) throw new Error("Cannot go on: the file was not made");
+    if (!found.found) throw new Error("Set-up failed: the file was not created");
     const { id: inode } = found.inode;
     const entries = Array.from({ length: count }, () => {
       const fileOffset = appendedBytes * this.#appended;

@@ -82,7 +82,8 @@ function withFile(path: string, flags: "r" | "w", use: (file: number) => unknown
 
 function fill(file: number, buffer: Buffer, position: number): void {
   const got = readSync(file, buffer, 0, buffer.length, position);
-  if (got !== buffer.length) throw new Error(`Got ${String(got)} bytes at ${String(position)}`);
+  if (got !== buffer.length)
+    throw new Error(`Wrong read length: ${String(got)} bytes at ${String(position)}`);
 }
 
 if (process.argv[1] === import.meta.filename) {

@@ -257,5 +257,5 @@ async function answerOf(program: ChildProcess): Promise<number[]> {
   const events = ["message", "exit"].map((event) => once(program, event, { signal: over.signal }));
   const [answer] = (await Promise.race(events).finally(() => over.abort())) as unknown[];
   if (Array.isArray(answer)) return answer as number[];
-  throw new WeirError("Internal", "Cannot measure: a program has failed, as it says above");
+  throw new WeirError("Internal", "Cannot measure: a program failed; see its output above");
 }

@@ -84,29 +84,29 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
 });
 const name = positionals[0] ?? "";
 const load = benches[name];
-if (load === undefined) refuse(`Cannot run bench "${name}": wanted one of ${known}`, usage);
+if (load === undefined) refuse(`Cannot run bench "${name}": expected one of ${known}`, usage);
 const seconds = Number(values.seconds ?? 10);
 if (!(seconds > 0 && seconds <= 3600)) {
-  refuse(`Cannot run for "${values.seconds ?? ""}" seconds: wanted 1 to 3600`, usage);
+  refuse(`Cannot run for "${values.seconds ?? ""}" seconds: expected 1 to 3600`, usage);
 }
 const kills = Number(values.kills ?? 60);
 if (!(Number.isInteger(kills) && kills >= 1 && kills <= 10_000)) {
-  refuse(`Cannot kill "${values.kills ?? ""}" leaders: wanted 1 to 10000`, usage);
+  refuse(`Cannot kill "${values.kills ?? ""}" leaders: expected 1 to 10000`, usage);
 }
 const files = values.files === undefined ? undefined : Number(values.files);
 if (files !== undefined && !(Number.isInteger(files) && files >= 1000 && files <= 1e9)) {
-  refuse(`Cannot make "${values.files ?? ""}" files: wanted 1000 to 1000000000`, usage);
+  refuse(`Cannot create "${values.files ?? ""}" files: expected 1000 to 1000000000`, usage);
 }
 const masters = Number(values.masters ?? 3);
 if (masters !== 1 && masters !== 3) {
-  refuse(`Cannot run "${values.masters ?? ""}" masters: wanted 1 or 3`, usage);
+  refuse(`Cannot run "${values.masters ?? ""}" masters: expected 1 or 3`, usage);
 }
 if (values.apart && availableParallelism() < 2) {
   refuse("Cannot set the leader apart: it takes two processors", usage);
 }
 const jobKib = Number(values["job-kib"] ?? 1024);
 if (!(Number.isInteger(jobKib) && jobKib >= 1 && jobKib <= 8192)) {
-  refuse(`Cannot have jobs sort "${values["job-kib"] ?? ""}" KiB: wanted 1 to 8192`, usage);
+  refuse(`Cannot have jobs sort "${values["job-kib"] ?? ""}" KiB: expected 1 to 8192`, usage);
 }
 try {
   const figures = await (await load()).run({

@@ -340,7 +340,7 @@ class Driver {
     const command = create(rootInodeId, name);
     const [result] = await this.mutate([{ ...command, fileKind: "directory" }]);
     const inode = result?.ok === true ? result.status?.inode : undefined;
-    if (inode === undefined) throw new WeirError("Internal", `Cannot make "${name}": no inode`);
+    if (inode === undefined) throw new WeirError("Internal", `Cannot create "${name}": no inode`);
     return inode;
   }
 }

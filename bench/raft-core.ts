@@ -43,7 +43,7 @@ export function run(): Promise<Figure[]> {
   const payload = Buffer.alloc(payloadBytes, 1);
   const turn = () => {
     for (let i = 0; i < proposalsPerTurn; i++) {
-      if (!leader.propose(payload).ok) throw new Error("the leader refuses a proposal");
+      if (!leader.propose(payload).ok) throw new Error("The leader rejected a proposal");
     }
     settle(cores);
     for (const core of cores.values()) core.step({ kind: "compact", index: core.appliedIndex });

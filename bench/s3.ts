@@ -287,5 +287,6 @@ const size = `${String(objectBytes / 2 ** 20)} MiB in 1 MiB requests, tier on tm
 const random = `${String(randomReads)} reads of 4 KiB, one at a time, in ${String(objectBytes / 2 ** 20)} MiB that are cold`;
 
 function needAll(bytes: number): void {
-  if (bytes !== objectBytes) throw new WeirError("Internal", `Got ${String(bytes)} bytes`);
+  if (bytes !== objectBytes)
+    throw new WeirError("Internal", `Wrong read length: ${String(bytes)} bytes`);
 }

@@ -216,7 +216,8 @@ class Stream {
         received += chunk.length;
       }
     }
-    if (received !== fileBytes) throw new WeirError("Internal", `Got ${String(received)} bytes`);
+    if (received !== fileBytes)
+      throw new WeirError("Internal", `Wrong read length: ${String(received)} bytes`);
   }
 
   async #peerRead(count: number, bytes: number): Promise<void> {
@@ -257,7 +258,8 @@ class Stream {
     const before = await taken();
     await sendAll(nats, peerSubjects.take, { count, bytes });
     // The request is ordered after the messages, so its response counts all of them.
-    if ((await taken()) !== before + count) throw new WeirError("Internal", "The peer lost some");
+    if ((await taken()) !== before + count)
+      throw new WeirError("Internal", "The baseline transfer lost data");
   }
 
   /** Returns time-to-first-byte samples for Weir and the peer, measured alternately. */

@@ -73,6 +73,8 @@ export async function runClient<Of extends Timed>(
   }
   const [code] = (await exited) as [number | null];
   if (code !== 0)
-    throw new Error(`A client (${program}) ended with status ${code ?? "of a signal"}`);
+    throw new Error(
+      `A client (${program}) ended with status ${code ?? "unknown (killed by a signal)"}`,
+    );
   return history;
 }

@@ -51,7 +51,7 @@ async function runHere(run: PlannedRun): Promise<boolean> {
     return true;
   } catch (error) {
     // Continue with the remaining runs.
-    return fail(`it came to no end: ${(error as Error).message}`);
+    return fail(`the run did not finish: ${(error as Error).message}`);
   }
 }
 

@@ -40,14 +40,14 @@ export async function wrongStates(
   // On a busy machine a request may time out in mid-response.
   const findings = await Promise.all(
     masters.each.map((master) =>
-      eventually("a master to look through its state", () => findingsOf(master), attemptTimeoutMs),
+      eventually("a master to check its metadata", () => findingsOf(master), attemptTimeoutMs),
     ),
   );
   return [
     ...(diverging.length > 0 ? [`masters diverge: ${diverging.join(", ")}`] : []),
     ...findings
       .flat()
-      .map(({ check, subject, is, wanted }) => `${check}: ${subject} ${is}, wanted ${wanted}`),
+      .map(({ check, subject, is, wanted }) => `${check}: ${subject} ${is}, expected ${wanted}`),
   ];
 }
 

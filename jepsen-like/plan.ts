@@ -63,7 +63,7 @@ export function readPlan(): Plan {
     const value = Number(values[option]);
     if (value >= min && value <= max && (Number.isInteger(value) || option === "soak"))
       return value;
-    return refuse(`Cannot use --${option} "${values[option]}": wanted ${min} to ${max}`, usage);
+    return refuse(`Cannot use --${option} "${values[option]}": expected ${min} to ${max}`, usage);
   };
   const { all: isMatrix, out } = values;
   const soakHours = number("soak", 0.001, 1000);
@@ -76,7 +76,7 @@ export function readPlan(): Plan {
   const words = values.nemesis?.split(",") ?? (isLong && !isMatrix ? ["all"] : undefined);
   const without = kindsOf(values.without?.split(",") ?? []);
   // scripts/jepsen.sh supplies a directory and removes it after a successful run.
-  if (out === undefined) refuse("Cannot run without a directory: wanted --out", usage);
+  if (out === undefined) refuse("Cannot run without a directory: expected --out", usage);
 
   const columns = isMatrix ? (words ?? [...nemeses, "all"]) : [undefined];
   const cells = columns.flatMap((nemesis) =>
@@ -91,7 +91,7 @@ export function readPlan(): Plan {
       if (faults.length === 0 && wanted.length > 0) {
         if (isLong) return [];
         refuse(
-          `Cannot run "${name}" under these faults: wanted some of ${workload.faults.join(",")}`,
+          `Cannot run "${name}" under these faults: expected one or more of ${workload.faults.join(",")}`,
           usage,
         );
       }
@@ -101,7 +101,7 @@ export function readPlan(): Plan {
       };
     }),
   );
-  if (cells.length === 0) refuse("Cannot run: none of the workloads knows these faults", usage);
+  if (cells.length === 0) refuse("Cannot run: no workload supports these faults", usage);
   return {
     runsOf: (round) =>
       cells.map((cell, i) => ({ ...cell, seed: firstSeed + round * cells.length + i })),
@@ -129,7 +129,8 @@ export function argumentsOf({
 function workloadOf(name: string) {
   const operation = `Cannot run workload "${name}"`;
   const known = Object.keys(workloads);
-  if (!known.includes(name)) refuse(`${operation}: wanted some of ${known.join(", ")}`, usage);
+  if (!known.includes(name))
+    refuse(`${operation}: expected one or more of ${known.join(", ")}`, usage);
   const workload = workloads[name]!;
   if (workload.needsMount && lacks("fuse")) {
     refuse(`${operation} without FUSE: name others with --workload`, usage);
@@ -138,9 +139,9 @@ function workloadOf(name: string) {
 }
 
 function kindsOf(words: readonly string[]): FaultKind[] {
-  const wanted = "wanted none, all, a nemesis, or a kind of fault";
+  const wanted = "expected none, all, a nemesis, or a kind of fault";
   return words.flatMap(
-    (word) => kindsNamed(word) ?? refuse(`Cannot inflict "${word}": ${wanted}`, usage),
+    (word) => kindsNamed(word) ?? refuse(`Cannot inject "${word}": ${wanted}`, usage),
   );
 }
 
@@ -154,7 +155,7 @@ function refuseImpossible(faults: readonly FaultKind[]): void {
   if (kinds.length === 0) return;
   const needs = [...new Set(kinds.map(needOf))].join(" and ");
   refuse(
-    `Cannot inflict all that without ${needs}. Leave out by name: --without ${kinds.join(",")}`,
+    `Cannot inject these faults without ${needs}. Skip them with --without ${kinds.join(",")}`,
     usage,
   );
 }

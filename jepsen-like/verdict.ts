@@ -23,9 +23,9 @@ export function verdictOf(options: Pick<RunOptions, "faults">, judged: Judged): 
   const wrong = faults
     .flatMap(({ kind, unhealed }) => (unhealed === undefined ? [] : `after ${kind}: ${unhealed}`))
     .concat(judged.wrong);
-  if (count("ok") === 0) wrong.push("it shows nothing: no client was answered");
+  if (count("ok") === 0) wrong.push("inconclusive: no operation succeeded");
   if (options.faults.length > 0 && faults.length === 0)
-    wrong.push("it shows nothing: no fault struck");
+    wrong.push("inconclusive: no fault was injected");
   const spared = options.faults.filter((kind) => !faults.some((fault) => fault.kind === kind));
   const unavailableMs = longestUnavailableMs(shown);
   const parts = [
@@ -52,7 +52,7 @@ export async function wrongWith(
   { mayLose }: { readonly mayLose: boolean },
 ): Promise<readonly string[]> {
   const ended = [...cluster.masters, ...cluster.workers].filter(({ running }) => !running);
-  if (ended.length > 0) return ended.map(({ name }) => `${name} has ended by itself`);
+  if (ended.length > 0) return ended.map(({ name }) => `${name} exited unexpectedly`);
   return complaintsOf(() => wrongStates(masters, { mayLose }));
 }
 
@@ -60,5 +60,7 @@ export async function wrongWith(
 export async function complaintsOf(
   look: () => Promise<readonly string[]>,
 ): Promise<readonly string[]> {
-  return look().catch((error: unknown) => [`it does not heal: ${(error as Error).message}`]);
+  return look().catch((error: unknown) => [
+    `the cluster did not recover: ${(error as Error).message}`,
+  ]);
 }

@@ -35,7 +35,7 @@ fi
 
 stamp=dist/.built
 if is_stale "$stamp"; then
-  echo "Building what programs import …"
+  echo "Building the SDK …"
   [ -e "$stamp" ] || rm -f dist/.tsbuildinfo # else the compiler believes that dist/src is whole
   touch dist/.building
   if ! node_modules/.bin/tsc -p tsconfig.build.json; then

@@ -4,14 +4,14 @@ cd "$(dirname "$0")/.." || exit 1
 PATH=$PWD/node_modules/.bin:$PATH
 status=0
 
-# check WHAT CURE COMMAND …
+# check WHAT HINT COMMAND …
 check() {
-  what=$1 cure=$2
+  what=$1 hint=$2
   shift 2
-  if said=$("$@" 2>&1); then
+  if output=$("$@" 2>&1); then
     echo "check: $what ok"
   else
-    printf '%s\n' "$said" "check: $what FAILED${cure:+; hint: $cure}"
+    printf '%s\n' "$output" "check: $what FAILED${hint:+; hint: $hint}"
     status=1
   fi
 }

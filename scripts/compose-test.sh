@@ -7,7 +7,7 @@ set -eu
 cd "$(dirname "$0")/.."
 if docker compose version >/dev/null 2>&1; then compose="docker compose"; else compose=docker-compose; fi
 command -v "${compose%% *}" >/dev/null 2>&1 && docker info >/dev/null 2>&1 || {
-  echo "Cannot run compose.yaml: no docker engine answers. Hint: start one, and set DOCKER_HOST where it is not local" >&2
+  echo "Cannot run compose.yaml: no Docker engine responds. Hint: start one, and set DOCKER_HOST if it is remote" >&2
   exit 1
 }
 compose="$compose --project-name weir-compose-test --file compose.yaml"
@@ -43,13 +43,13 @@ say "leader $leader, two workers"
 date >expected.$$
 trap 'rm -f expected.$$; $compose down --volumes --timeout 10 >/dev/null 2>&1' EXIT INT TERM
 weir fs put - /before <expected.$$ >/dev/null || fail "a file could not be written"
-[ "$(weir fs cat /before)" = "$(cat expected.$$)" ] || fail "the file reads differently"
+[ "$(weir fs cat /before)" = "$(cat expected.$$)" ] || fail "the file has the wrong content"
 say "a file written and read"
 
 $compose kill -s SIGKILL "$leader" >/dev/null 2>&1
 [ "$(weir fs cat /before)" = "$(cat expected.$$)" ] || fail "the file cannot be read without $leader"
 weir fs put - /after <expected.$$ >/dev/null || fail "nothing can be written without $leader"
-[ "$(weir fs cat /after)" = "$(cat expected.$$)" ] || fail "the second file reads differently"
+[ "$(weir fs cat /after)" = "$(cat expected.$$)" ] || fail "the second file has the wrong content"
 say "$leader killed: $(leader_of) leads, a file read and another written"
 
 # New containers have an empty /dev/shm and new host names.

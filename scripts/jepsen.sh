@@ -33,7 +33,7 @@ echo $$ >"$out/under-way"
 set -- node --import tsx jepsen-like/main.ts --out "$out" "$@"
 if [ -n "$hosts" ]; then
   if ! unshare --mount --net --pid --fork true; then
-    echo "Cannot run a workload: namespaces may not be made here. Do without by name: WEIR_TEST_WITHOUT=${WEIR_TEST_WITHOUT:+$WEIR_TEST_WITHOUT,}netns" >&2
+    echo "Cannot run a workload: this user cannot create namespaces. To run without them, set WEIR_TEST_WITHOUT=${WEIR_TEST_WITHOUT:+$WEIR_TEST_WITHOUT,}netns" >&2
     rm -rf "$out"
     exit 1
   fi
@@ -42,7 +42,7 @@ if [ -n "$hosts" ]; then
   export WEIR_JEPSEN_HOSTS=1
   set -- sh scripts/in-namespaces.sh "$@"
 else
-  echo "Without network namespaces, which root may make: all is on loopback behind proxies, with fewer kinds of fault" >&2
+  echo "Network namespaces require root; using loopback proxies, which support fewer kinds of fault" >&2
   set -- setpriv --pdeathsig KILL "$@"
 fi
 "$@" &

@@ -60,10 +60,10 @@ install_missing() {
   done
   [ -n "$missing" ] || return 0
   how="apt-get install --no-install-recommends$missing"
-  command -v apt-get >/dev/null || fail "there is no$missing; install Ceph's packages of these names"
+  command -v apt-get >/dev/null || fail "missing programs:$missing; install Ceph's packages of these names"
   as_root=
   if [ "$(id -u)" -ne 0 ]; then
-    command -v sudo >/dev/null && sudo -n true 2>/dev/null || fail "there is no$missing; as root: $how"
+    command -v sudo >/dev/null && sudo -n true 2>/dev/null || fail "missing programs:$missing; as root: $how"
     as_root="sudo -n"
   fi
   {

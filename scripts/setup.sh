@@ -29,14 +29,14 @@ complain() { printf '%s\n' "$*" >&2; }
 
 # --- Node ---
 if ! command -v node >/dev/null 2>&1; then
-  complain "Cannot set up Weir: Node.js is missing, wanted 20.19 or newer (https://nodejs.org, or your system's package)"
+  complain "Cannot set up Weir: Node.js is missing, expected 20.19 or newer (https://nodejs.org, or your system's package)"
   exit 1
 fi
 version=$(node -p process.versions.node)
 major=${version%%.*} rest=${version#*.}
 minor=${rest%%.*}
 if [ "$major" -lt 20 ] || { [ "$major" -eq 20 ] && [ "$minor" -lt 19 ]; }; then
-  complain "Cannot set up Weir: Node.js is $version, wanted 20.19 or newer (https://nodejs.org, or your system's package)"
+  complain "Cannot set up Weir: Node.js is $version, expected 20.19 or newer (https://nodejs.org, or your system's package)"
   exit 1
 fi
 
@@ -112,11 +112,11 @@ purpose_of() {
     nats-server) echo "carries block bytes between workers and clients" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
-    git | rsync | gcc | make | python3 | fio | libc6-dev) echo "one of the programs that are tried on a mount" ;;
+    git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;
     curl | jq) echo "used by the scripts in test/scenarios" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;
-    iproute2 | nftables | e2fsprogs) echo "makes the hosts and disks of fault runs, and cuts them off" ;;
-    munge | slurmctld | slurmd | python3-distributed) echo "of an engine on which tests run jobs" ;;
+    iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
+    munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
     *) echo "the S3 server of tests and of --s3" ;;
   esac
 }
@@ -177,7 +177,7 @@ done
 # --- the FUSE device ---
 if [ "$want_fuse" = yes ]; then
   if [ ! -e /dev/fuse ]; then
-    complain "Missing: /dev/fuse. Hint:  sudo modprobe fuse  (in a container: --device /dev/fuse --cap-add SYS_ADMIN), or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
+    complain "Missing: /dev/fuse. Hint:  sudo modprobe fuse  (in a container: --device /dev/fuse --cap-add SYS_ADMIN), or start without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
     failed=yes
   elif [ ! -r /dev/fuse ] || [ ! -w /dev/fuse ]; then
     complain "Not accessible: /dev/fuse is $(stat -c '%A, owner %U' /dev/fuse). Cure until the next boot:  sudo chmod 666 /dev/fuse  For good:  echo 'KERNEL==\"fuse\", MODE=\"0666\"' | sudo tee /etc/udev/rules.d/99-fuse.rules  Or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"

@@ -39,7 +39,7 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
     const [results] = applyEntry(metastore, index, entry).results;
     metastore.applied(index, term);
     return results!.map((result) => {
-      if (!result.ok) throw new WeirError("Internal", `Cannot make a file: ${result.detail}`);
+      if (!result.ok) throw new WeirError("Internal", `Cannot create a file: ${result.detail}`);
       return result.status?.inode;
     });
   };

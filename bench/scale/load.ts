@@ -26,7 +26,7 @@ export async function loadUntil(session: TestSession, end: { until: boolean }): 
     while (!end.until) {
       const making = createCommand(top, nameOf(directories++), "directory");
       const { results } = await session.send([{ ...making, writeType } as ClientCommand], startMs);
-      const parent = unwrap(results[0]!, "Cannot make a directory").status!.inode;
+      const parent = unwrap(results[0]!, "Cannot create a directory").status!.inode;
       for (let from = 0; from < filesPerDirectory && !end.until; from += batchSize) {
         made += batchSize;
         const names = Array.from({ length: batchSize }, (_, i) => nameOf(from + i));

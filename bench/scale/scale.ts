@@ -258,7 +258,7 @@ class Scale {
       const { results } = await session.send(commands);
       for (const result of results) {
         if (!result.ok)
-          throw new WeirError("Internal", `Cannot make a directory: ${result.detail}`);
+          throw new WeirError("Internal", `Cannot create a directory: ${result.detail}`);
         this.#directories.push(result.status!.inode);
       }
     }
@@ -286,7 +286,7 @@ class Scale {
         const { results } = await session.send(commands, startMs);
         const refused = results.find((each) => !each.ok);
         if (refused?.ok === false) {
-          throw new WeirError("Internal", `Cannot make a file: ${refused.detail}`);
+          throw new WeirError("Internal", `Cannot create a file: ${refused.detail}`);
         }
       }
     };
@@ -344,7 +344,7 @@ class Scale {
       }
     });
     if (entries !== this.wide) {
-      const wanted = `wanted ${String(this.wide)}`;
+      const wanted = `expected ${String(this.wide)}`;
       throw new WeirError("Internal", `Cannot list: there are ${String(entries)} names, ${wanted}`);
     }
     const how = `${entries.toLocaleString("en-US")} entries in pages of ${String(pageSize)}`;
@@ -379,7 +379,7 @@ class Scale {
     const begin = performance.now();
     const [first] = await damageIn(leader);
     if (first !== undefined) {
-      throw new WeirError("Corrupt", `Cannot go on: the checker finds ${JSON.stringify(first)}`);
+      throw new WeirError("Corrupt", `The metadata check found ${JSON.stringify(first)}`);
     }
     this.#meter.row(
       "fsck",

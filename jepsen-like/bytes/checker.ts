@@ -168,7 +168,7 @@ function settle({ files, renamed }: Name, reading: BytesReading): string | undef
     if (version >= 0) file.settle(version, reading.returnedNs);
     return version >= 0;
   });
-  if (at < 0) return "it is neither as before nor as after the change of unknown outcome";
+  if (at < 0) return "it matches neither the state before nor after the change of unknown outcome";
   if (files.isInDoubt && renamed !== undefined) renamed.isDone = at > base;
   files.settle(at, reading.returnedNs);
   return undefined;
@@ -200,8 +200,8 @@ function explain({ files }: Name, reading: BytesReading): string {
   const isOld = files.all.some((each) =>
     (each?.all ?? [undefined]).some((old) => difference(old, reading) === undefined),
   );
-  const past = isOld ? "so it was at another time" : "and it never was so";
-  return `${wrong ?? "an older version was seen than before"}; ${past}`;
+  const past = isOld ? "this matches another version" : "this matches no version";
+  return `${wrong ?? "a read went back to an older version"}; ${past}`;
 }
 
 function compare(a: bigint, b: bigint): number {

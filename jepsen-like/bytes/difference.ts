@@ -13,7 +13,7 @@ export function difference(
   const { from, length } = input.kind === "read" ? input : { from: 0, length: wholeFile };
   const wanted = Math.max(0, Math.min(length, sizeOf(content) - from));
   if (output.length !== wanted) {
-    return `${output.length} bytes were read from ${from} on, wanted ${wanted}`;
+    return `${output.length} bytes were read from ${from} on, expected ${wanted}`;
   }
   const checksums = sumsAt(content, from, length);
   const wrong = checksums.findIndex((sum, i) => sum !== output.checksums[i]);

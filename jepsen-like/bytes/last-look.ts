@@ -60,7 +60,7 @@ export async function lookAtAll(
       for (const { mount } of stores) await weir.persist(mount, { wait: true });
       return (await client.writeback.count()) === 0;
     };
-    await eventually("them to have all", haveAll, healingMs);
+    await eventually("write-back to finish", haveAll, healingMs);
   } catch (error) {
     const { message, cause } = error as Error;
     const why = cause instanceof Error ? `${message}: ${cause.message}` : message;

@@ -38,7 +38,7 @@ export class Line<T> {
 
   /** Adds versions. Without `byNs` they are uncertain and must be settled before the next add. */
   add(values: readonly T[], when: Pick<Version<T>, "sinceNs" | "byNs">): void {
-    if (this.isInDoubt) throw new Error("Cannot go on with a history: what is in doubt is changed");
+    if (this.isInDoubt) throw new Error("Cannot add a version while the previous one is uncertain");
     if (when.byNs === undefined) this.#base = this.#versions.length - 1;
     this.#versions.push(...values.map((value) => ({ value, ...when })));
   }

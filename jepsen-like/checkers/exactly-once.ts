@@ -54,7 +54,7 @@ function positionsTwice(history: readonly Op[]): Violation<Op>[] {
     const other = first.get(position);
     if (other === undefined) first.set(position, operation);
     else if (requestOf(other) !== requestOf(operation)) {
-      const explanation = `two requests were answered that they took position ${position}`;
+      const explanation = `two requests both returned position ${position}`;
       violations.push({ explanation, operations: [operation, other] });
     }
   }
@@ -80,7 +80,7 @@ function checkPair(history: readonly Op[]): Violation<Op>[] {
         result.kind !== "ok" && result.code === "SessionExpired" && returnedNs < aliveUntilNs,
     );
     if (forgotten !== undefined) {
-      const explanation = "a session is gone that was in use a moment ago";
+      const explanation = "a recently used session has disappeared";
       violations.push({
         explanation,
         operations: [forgotten, ...(turns.at(-1)?.operations ?? [])],
@@ -104,7 +104,7 @@ function checkPair(history: readonly Op[]): Violation<Op>[] {
     if (before.some(({ doneNs }) => doneNs === undefined || doneNs >= calledNs)) continue;
     if ((before.length % 2 === 1) === result.output.isTurned) continue;
     const last = before.at(-1)?.operations ?? [];
-    const explanation = `after ${before.length} requests the pair lies ${result.output.isTurned ? "" : "not "}turned`;
+    const explanation = `after ${before.length} requests the pair is ${result.output.isTurned ? "" : "not "}swapped`;
     violations.push({ explanation, operations: [operation, ...last] });
     // Later observations would repeat the same violation.
     break;

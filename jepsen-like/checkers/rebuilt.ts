@@ -28,13 +28,13 @@ export function checkRebuilt(history: readonly Op[]): Violation<Op>[] {
       ...{ explanation: `${input.path} ${explanation}`, operations: [operation] },
     });
     if (result.kind !== "ok") {
-      if (client === lastReader) return validationError(`is not made again: ${result.code}`);
+      if (client === lastReader) return validationError(`was not recomputed: ${result.code}`);
       return result.code === "NotFound" ? validationError("is gone, though it was recorded") : [];
     }
     if (result.output.kind !== "lines") return [];
     const { lines, version } = result.output;
     if (lines.join("\n") !== input.lines.join("\n")) {
-      return validationError(`has "${lines.join()}", wanted "${input.lines.join()}"`);
+      return validationError(`has "${lines.join()}", expected "${input.lines.join()}"`);
     }
     const known = versions.get(input.path) ?? version;
     versions.set(input.path, known);

@@ -47,7 +47,7 @@ export class Disk {
     const content = await readFile(synced, "utf8");
     const names = await readdir(this.directory);
     if (content !== "as it was" || names.includes("held")) {
-      throw new Error(`${this.directory} has after a loss of power what was not synced`);
+      throw new Error(`${this.directory} still has unsynced data after a power loss`);
     }
     await rm(synced);
   }

@@ -85,7 +85,7 @@ export class Machine {
       console.log(Date.now(), performance.now() - beganMs);`;
     const said = await run([...this.command, process.execPath, "-e", program, path]);
     const [now, tookMs] = said.split(" ").map(Number);
-    if (now! > Date.now() + clockOffsetMs / 2) throw new Error("clocks cannot be put wrong");
-    if (tookMs! < syncDelayMs) throw new Error("disks cannot be made slow");
+    if (now! > Date.now() + clockOffsetMs / 2) throw new Error("cannot skew clocks");
+    if (tookMs! < syncDelayMs) throw new Error("cannot slow down disks");
   }
 }

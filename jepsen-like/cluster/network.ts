@@ -92,7 +92,7 @@ export class Network implements Links {
   /** @throws Error if the host does not exist */
   host(name: string): Host {
     const host = this.#hosts.get(name);
-    if (host === undefined) throw new Error(`Cannot find host "${name}": it was not made`);
+    if (host === undefined) throw new Error(`Cannot find host "${name}": it was never created`);
     return host;
   }
 
@@ -150,7 +150,7 @@ export class Network implements Links {
     });
     const ended = once(child, "exit");
     const isReady = await Promise.race([once(child.stdout, "data"), ended.then(() => false)]);
-    if (isReady === false) throw new Error(`packets of ${host} cannot be held up`);
+    if (isReady === false) throw new Error(`cannot delay the packets of ${host}`);
     return async () => {
       child.kill("SIGKILL");
       await ended;

@@ -45,7 +45,7 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
     if (wanted === "") return undefined;
     return await make().catch((cause: unknown) => {
       const { message } = cause as Error;
-      throw new Error(`Cannot inflict ${wanted} here: ${message}; without: --without ${wanted}`, {
+      throw new Error(`Cannot inject ${wanted} here: ${message}; skip with --without ${wanted}`, {
         cause,
       });
     });

@@ -27,10 +27,10 @@ export function damageStrikes(victims: Victims) {
     const heal = async () => {
       if (await comesUp(master)) {
         if (mayBeRunning) return;
-        throw new Error(`${master.name} goes on with a damaged ${victim}`);
+        throw new Error(`${master.name} kept running with a corrupt ${victim}`);
       }
       const isRefusal = (await master.gone()) === exitCodeOf.Corrupt;
-      if (!isRefusal) throw new Error(`${master.name} crashes with a damaged ${victim}`);
+      if (!isRefusal) throw new Error(`${master.name} crashed on a corrupt ${victim}`);
       await joinAnew(master, victims);
     };
     return { victim, heal };

@@ -43,7 +43,7 @@ export async function joinAnew(
   await wipe(join(directory, master.name));
   master.start();
   await eventually(
-    `${name} to decide again`,
+    `${name} to become a voter again`,
     async () => {
       const now = await member();
       if (now !== undefined && now.nodeId !== former.nodeId) return now.role === "voter";

@@ -64,7 +64,7 @@ export async function startAgain(ended: ControlledProcess): Promise<void> {
   ended.start();
   if (await comesUp(ended)) return;
   throw new Error(
-    `${ended.name} does not start: ${(await ended.log()).trim().split("\n").at(-1)!}`,
+    `${ended.name} failed to start: ${(await ended.log()).trim().split("\n").at(-1)!}`,
   );
 }
 
@@ -77,7 +77,7 @@ export async function comesUp(started: ControlledProcess): Promise<boolean> {
 
 /** @throws Error if the process has crashed, which the restart after a fault would hide */
 export function needRunning({ name, running }: ControlledProcess): void {
-  if (!running) throw new Error(`${name} has ended by itself`);
+  if (!running) throw new Error(`${name} exited unexpectedly`);
 }
 
 /** Sends SIGKILL. Healing restarts the process. */

@@ -52,7 +52,7 @@ export function latencyPlot(run: Plotted): string {
     line("p99", colours.high, 0.99),
     line("median", colours.middle, 0.5),
   ];
-  return plot(run, "Time to an answer", lines, logarithmic(lines.flatMap(({ values }) => values)));
+  return plot(run, "Latency", lines, logarithmic(lines.flatMap(({ values }) => values)));
 }
 
 /** Plots operations per second by outcome. */

@@ -63,7 +63,7 @@ export function timelinePage<Of extends ShownOperation>(run: Run<Of>): string {
     verdict: run.isGood ? "good" : "bad",
     summary: escapeText(run.summary),
     thinned: thinned
-      ? `${count(bars.length)} of ${count(run.history.length)} operations are shown: what is wrong, what was not answered, the slowest, and of the others one every so often. All are in history.jsonl.`
+      ? `${count(bars.length)} of ${count(run.history.length)} operations are shown: violations, unanswered and slowest operations, and a sample of the rest. All are in history.jsonl.`
       : `All ${count(bars.length)} operations are shown.`,
     plots: latencyPlot(run) + ratePlot(run),
     // Escape "<", so that the data cannot close the script element or open a comment.

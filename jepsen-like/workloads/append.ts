@@ -64,7 +64,7 @@ export const append: MastersWorkload<Input, Output> = {
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "append-last" });
     for (const file of new Set(history.map(({ input }) => input.file))) {
       const look = async () => (await read(options, new Weir(client), file)).kind === "ok";
-      await eventually(`a last look at ${file}`, look, 60_000);
+      await eventually(`a final read of ${file}`, look, 60_000);
     }
     await client.close();
   },

@@ -38,7 +38,7 @@ export const createsModel: Model<State, CreatesInput, CreatesOutput> = {
     const { after = "" } = input;
     const { names, more = false } = output;
     const last = names.at(-1);
-    if (more && last === undefined) return "a page without a name says that more follow";
+    if (more && last === undefined) return "an empty page claims that more entries follow";
     const isInPage = (name: string) => name > after && (!more || name <= last!);
     const listed = new Set(names);
     if (listed.size !== names.length) return `a name is listed twice: ${twice(names)}`;

@@ -114,7 +114,7 @@ function wrongResult(operation: Op): Violation[] {
   const violation = (explanation: string) => [{ explanation, operations: [operation] }];
   if (result.kind === "ok") {
     const isWrong = input.kind === "read-unlinked" && result.output !== unlinkedText;
-    return isWrong ? violation("an unlinked file has other bytes") : [];
+    return isWrong ? violation("an unlinked file has the wrong content") : [];
   }
   const isChange = input.kind === "append" || input.kind === "mkdir-rmdir";
   const mayFail = isChange && result.code === "EIO" && mayBeKilled(client);

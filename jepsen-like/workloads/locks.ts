@@ -185,7 +185,10 @@ async function awaitLock(
   const { id } = await holder.execute({ kind: "endLockWait", inode, wait });
   // The lock was granted before the wait was cancelled.
   if (id === 1 && (await isHeld())) return;
-  throw new WeirError("Locked", `Cannot lock inode ${String(inode)}: others have it`);
+  throw new WeirError(
+    "Locked",
+    `Cannot lock inode ${String(inode)}: another client holds the lock`,
+  );
 }
 
 async function inodesOf(options: Options): Promise<ReadonlyMap<string, InodeId> | undefined> {

@@ -130,10 +130,7 @@ async function answered(options: Options, input: Input): Promise<Answer<MountsOu
       const store = (await list(options, inode)).join();
       // A mount removed between the two calls looks empty, which says nothing about the name.
       if (store === "" && (await find(options, input)) !== inode) {
-        throw new WeirError(
-          "Stale",
-          `Cannot look into "${input.name}": it was unmounted meanwhile`,
-        );
+        throw new WeirError("Stale", `Cannot list "${input.name}": it was unmounted meanwhile`);
       }
       return ok({ kind: "store", store });
     }

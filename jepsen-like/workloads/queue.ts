@@ -54,7 +54,7 @@ export const queue: MastersWorkload<QueueInput, QueueOutput> = {
     const clients = new Set(history.map(({ client }) => client));
     for (const place of [waiting, ...[...clients].map(takenBy)]) {
       const directory = await placeOf(options, place);
-      await eventually(`a last look at what is ${place}`, async () => {
+      await eventually(`a final listing of what is ${place}`, async () => {
         const elements = await listAll(options, directory).catch(() => undefined);
         if (elements === undefined) return false;
         const output = { kind: "elements", elements } as const;

@@ -27,7 +27,7 @@ export function switchedOff(variable: string | undefined): Need[] {
     const need = needs.find((each) => each === word);
     if (need === undefined) {
       throw new Error(
-        `Cannot leave out "${word}" (WEIR_TEST_WITHOUT): wanted some of ${needs.join(", ")}`,
+        `Cannot leave out "${word}" (WEIR_TEST_WITHOUT): expected one or more of ${needs.join(", ")}`,
       );
     }
     return need;
@@ -69,7 +69,7 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       accessSync("/dev/fuse", constants.R_OK | constants.W_OK);
     } catch {
       return {
-        problem: "/dev/fuse may not be opened by this user",
+        problem: "/dev/fuse is not accessible to this user",
         hint: `sudo chmod 666 /dev/fuse (for good: echo 'KERNEL=="fuse", MODE="0666"' | sudo tee /etc/udev/rules.d/99-fuse.rules)`,
       };
     }

@@ -64,13 +64,13 @@ describe("scripts/setup.sh", () => {
     withTempDir(async (directory) => {
       const missing = runSetup(directory, { programs: {} });
       assert.equal(missing.status, 1);
-      assert.match(missing.stderr, /Node\.js is missing, wanted 20\.19 or newer/);
+      assert.match(missing.stderr, /Node\.js is missing, expected 20\.19 or newer/);
       for (const version of ["18.20.4", "20.18.3"]) {
         writeFileSync(join(directory, "bin", "node"), `#!/bin/sh\necho ${version}\n`, {
           mode: 0o755,
         });
         const old = runSetup(directory, { programs: {} });
-        assert.match(old.stderr, new RegExp(`Node\\.js is ${version}, wanted 20\\.19 or newer`));
+        assert.match(old.stderr, new RegExp(`Node\\.js is ${version}, expected 20\\.19 or newer`));
       }
     }));
 
@@ -140,7 +140,7 @@ describe("scripts/setup.sh", () => {
       const programs = { ...node, ...nats, id: "echo 1000" };
       const ended = runSetup(directory, { programs, args: ["--no-fuse", "--programs"] });
       assert.equal(ended.status, 1);
-      assert.match(ended.stderr, /Missing: rsync: one of the programs .*apt-get install rsync\n/);
+      assert.match(ended.stderr, /Missing: rsync: run on a mount .*apt-get install rsync\n/);
     }));
 
   it("installs with apt-get as root, updating the lists only when it must", () =>

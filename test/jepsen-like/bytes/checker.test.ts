@@ -69,14 +69,14 @@ describe("the file content checker", () => {
     const other = overwritten([one], 65_536, { noise: 2, from: 0, length: 1 });
     assert.deepEqual(wrong(written, operation(whole, bytes([one]), [2, 3])), []);
     const [why] = wrong(written, operation(whole, bytes(other), [2, 3]));
-    assert.match(why!, /from 65536 on are others; and it never was so/);
+    assert.match(why!, /from 65536 on are others; this matches no version/);
   });
 
   it("detects missing trailing zeros and zeros that were never written", () => {
     const tail = operation(write([one, zeros]), done, [0, 1]);
     assert.match(
       wrong(tail, operation(whole, bytes([one]), [2, 3]))[0]!,
-      /100000 .* wanted 170000/,
+      /100000 .* expected 170000/,
     );
     const hollow = [
       { ...one, length: 65_536 },
@@ -87,9 +87,12 @@ describe("the file content checker", () => {
 
   it("finds an acknowledged write that is lost, and a file that is gone", () => {
     const again = operation(write([two]), done, [2, 3]);
-    assert.match(wrong(written, again, operation(whole, bytes([one]), [4, 5]))[0]!, /another time/);
+    assert.match(
+      wrong(written, again, operation(whole, bytes([one]), [4, 5]))[0]!,
+      /another version/,
+    );
     assert.deepEqual(wrong(written, operation(whole, bytes(undefined), [4, 5])), [
-      "it is not there; so it was at another time",
+      "it is not there; this matches another version",
     ]);
   });
 
@@ -137,7 +140,7 @@ describe("the file content checker", () => {
       );
     }
     const third = operation(settle, bytes([two]), [30, 31]);
-    assert.match(wrong(written, doubtful, third)[0]!, /neither as before nor as after/);
+    assert.match(wrong(written, doubtful, third)[0]!, /neither the state before nor after/);
   });
 
   it("detects a change that took effect although it was reported as failed", () => {

@@ -44,7 +44,7 @@ describe("the exactly-once checker", () => {
     assert.match(validationErrors(turn(1, 0, 50), turn(1, 2, 60))[0]!, /with 2 positions/);
     assert.match(
       validationErrors(turn(1, 0, 50), turn(1, 2, "?"), see(4, false))[0]!,
-      /not turned/,
+      /not swapped/,
     );
   });
 
@@ -52,7 +52,7 @@ describe("the exactly-once checker", () => {
     const lateMs = sessionTimeoutMs * 1e6;
     assert.match(
       validationErrors(turn(1, 0, 50), turn(2, 2, "SessionExpired"))[0]!,
-      /session is gone/,
+      /session has disappeared/,
     );
     assert.deepEqual(validationErrors(turn(1, 0, 50), turn(2, lateMs, "SessionExpired")), []);
     assert.deepEqual(validationErrors(turn(1, 0, "SessionExpired")), []);

@@ -10,7 +10,6 @@ import {
   type CommonOptions,
   commandsBelow,
   withClient,
-  type AddCommand,
   addGroup,
 } from "../../context.ts";
 import { printResult, bytesText, sheet, table } from "../../output.ts";

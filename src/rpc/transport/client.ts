@@ -367,7 +367,13 @@ class Link {
         const held = this.#held ?? [];
         this.#held = undefined;
         for (const { id, request } of held) {
-          if (this.#pending.has(id)) this.#connection.send({ kind: "request", id, ...request });
+          if (!this.#pending.has(id)) continue;
+          try {
+            this.#connection.send({ kind: "request", id, ...request });
+          } catch (thrown) {
+            // An oversized request fails without affecting the others.
+            this.cancel(id, toWeirError(thrown, `Cannot call "${request.method}"`));
+          }
         }
       },
       (thrown: unknown) => this.close(toWeirError(thrown, `Cannot talk to ${this.address}`)),

@@ -58,6 +58,12 @@ describe("MasterConnection", () => {
     assert.deepEqual(calls, [1, 0, 2]);
   });
 
+  it("calls a leader reported through noteLeader without trying the previous one", async () => {
+    connection.noteLeader(connection.each[2]!);
+    await connection.call(who, {}, { deadlineMs: 5000, idempotent: false });
+    assert.deepEqual(calls, [0, 0, 1]);
+  });
+
   it("keeps searching while there is no leader", async () => {
     leader = undefined;
     const call = connection.call(who, {}, { deadlineMs: 5000, idempotent: false });

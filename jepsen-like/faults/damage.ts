@@ -51,7 +51,7 @@ export function damageStrikes(victims: Victims) {
       await joinAnew(master, victims);
       machine.set({ snapshotDamage: 0 });
       // Early in a run the log is not yet compacted, so no snapshot is sent.
-      if (!(await master.log()).includes("a snapshot comes in")) return undefined;
+      if (!(await master.log()).includes("receiving a snapshot")) return undefined;
       return { victim: master.name, heal: () => Promise.resolve() };
     },
 

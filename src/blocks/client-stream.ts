@@ -45,22 +45,14 @@ export class ClientStream {
     this.#options = options;
     const { connection, clusterName, worker, deadlineMs } = options;
     this.#inbox = connection.openInbox(inboxRoot(clusterName), {
-      message: (body) => {
-        this.#receive(body);
-      },
-      noResponders: () => {
-        this.fail(this.unavailable("it is not connected to NATS"));
-      },
-      disconnected: (error) => {
-        this.fail(this.unavailable(error.message, error));
-      },
+      message: (body) => this.#receive(body),
+      noResponders: () => this.fail(this.unavailable("it is not connected to NATS")),
+      disconnected: (error) => this.fail(this.unavailable(error.message, error)),
     });
     this.#root = workerSubject(clusterName, worker);
     this.#flow = `${this.#root}.flow.${streamOfInbox(this.#inbox.subject)}`;
     this.#tickMs = Math.max(50, Math.min(1000, deadlineMs / 4));
-    this.#ticker = setInterval(() => {
-      this.#tick();
-    }, this.#tickMs);
+    this.#ticker = setInterval(() => this.#tick(), this.#tickMs);
   }
 
   get ended(): boolean {

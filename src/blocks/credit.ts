@@ -77,11 +77,11 @@ export class CreditPool {
       get held() {
         return held;
       },
-      take: (wanted) => {
-        if (closed || wanted <= 0) return 0;
-        const floor = Math.min(wanted, Math.max(0, floorBytes - (held - shared)));
+      take: (requested) => {
+        if (closed || requested <= 0) return 0;
+        const floor = Math.min(requested, Math.max(0, floorBytes - (held - shared)));
         const fair = Math.floor(this.#sharedTotal / this.#openFrom(0)) - shared;
-        const more = Math.max(0, Math.min(wanted - floor, fair, this.#sharedFree));
+        const more = Math.max(0, Math.min(requested - floor, fair, this.#sharedFree));
         this.#sharedFree -= more;
         shared += more;
         held += floor + more;
@@ -178,8 +178,8 @@ export class CreditPool {
 export interface CreditShare {
   /** Bytes taken and not given back. */
   readonly held: number;
-  /** Takes up to `wanted` bytes and returns the amount that may be granted to the sender. */
-  take(wanted: number): number;
+  /** Takes up to `requested` bytes and returns the amount that may be granted to the sender. */
+  take(requested: number): number;
   /** Returns credit for bytes that were received and consumed. */
   give(bytes: number): void;
   close(): void;

@@ -55,24 +55,24 @@ type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: 
 class Reading {
   readonly place: ReadSource;
   /** Never rejects. */
-  readonly first: Promise<{ readonly reading: Reading; readonly came: First }>;
+  readonly first: Promise<{ readonly reading: Reading; readonly result: First }>;
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #abort = new AbortController();
   readonly #outer: AbortSignal;
-  readonly #noted: ReplicaRead | undefined;
+  readonly #tracker: ReplicaRead | undefined;
 
   constructor(place: ReadSource, { read, signal, replicas }: HedgedReadOptions) {
     this.place = place;
     this.#outer = signal;
     signal.addEventListener("abort", this.#onAbort, { once: true });
-    this.#noted = replicas?.begin(place.worker);
+    this.#tracker = replicas?.begin(place.worker);
     this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
-        if (place.hasReplica) this.#noted?.answered();
-        return { reading: this, came: { chunk } };
+        if (place.hasReplica) this.#tracker?.answered();
+        return { reading: this, result: { chunk } };
       },
-      (error: unknown) => ({ reading: this, came: { error } }),
+      (error: unknown) => ({ reading: this, result: { error } }),
     );
   }
 
@@ -82,7 +82,7 @@ class Reading {
 
   async end(outcome: End): Promise<void> {
     this.#outer.removeEventListener("abort", this.#onAbort);
-    this.#noted?.ended(outcome);
+    this.#tracker?.ended(outcome);
     await this.#chunks.return?.();
   }
 
@@ -110,14 +110,12 @@ export async function* hedgedRead(
   let asked = [preferred];
   let reading: Reading | undefined;
   let outcome: End = "done";
-  let notLate: (() => void) | undefined;
+  let cancelHedge: (() => void) | undefined;
   try {
     let late: Promise<undefined> | undefined;
     if (replicas !== undefined && places[0]?.hasReplica === true) {
       late = new Promise((resolve) => {
-        notLate = replicas.whenLate(() => {
-          resolve(undefined);
-        });
+        cancelHedge = replicas.whenLate(() => resolve(undefined));
       });
     }
     let first: IteratorResult<Uint8Array> | undefined;
@@ -129,20 +127,20 @@ export async function* hedgedRead(
         if (replicas?.tryHedge() === true) asked.push(new Reading(places.shift()!, options));
         continue;
       }
-      const { came } = answer;
+      const { result } = answer;
       asked = asked.filter((each) => each !== answer.reading);
       reading = answer.reading;
-      if ("chunk" in came) {
-        first = came.chunk;
+      if ("chunk" in result) {
+        first = result.chunk;
       } else if (asked.length === 0) {
-        throw came.error;
+        throw result.error;
       } else {
-        onFailure(reading.place, came.error);
-        await reading.end(endBy(came.error));
+        onFailure(reading.place, result.error);
+        await reading.end(endBy(result.error));
         reading = undefined;
       }
     }
-    notLate?.();
+    cancelHedge?.();
     for (const slower of asked) {
       // Only the first request counts as slow when it loses, because the second started later.
       slower.cancel(slower === preferred ? "late" : "done");
@@ -155,7 +153,7 @@ export async function* hedgedRead(
     outcome = endBy(error);
     onFailure(reading.place, error);
   } finally {
-    notLate?.();
+    cancelHedge?.();
     for (const each of asked) each.cancel("done");
     await reading?.end(outcome);
   }

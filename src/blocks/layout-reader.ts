@@ -4,7 +4,7 @@
  * layer.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
-import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "./types.ts";
 
@@ -13,14 +13,7 @@ export interface Layout {
   readonly status: { readonly inode: InodeId; readonly size: number };
   readonly blockSizeBytes: number;
   readonly segments: readonly LayoutSegment[];
-  readonly ufs?:
-    | {
-        readonly mountId: MountId;
-        readonly path: string;
-        readonly fingerprint: string;
-        readonly writeId: WriteId;
-      }
-    | undefined;
+  readonly ufs?: (Omit<UfsSource, "blockOffset"> & { readonly writeId: WriteId }) | undefined;
 }
 
 export interface LayoutSegment {

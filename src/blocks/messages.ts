@@ -110,7 +110,7 @@ export function decodeMessage(body: Uint8Array): Message {
   if (headLength === 0 || payloadAt > body.length) {
     throw new WeirError(
       "ProtocolError",
-      `Cannot read a block message: its ${body.length} bytes do not hold its header`,
+      `Cannot read a block message: its ${body.length} bytes do not contain a complete header`,
     );
   }
   return {

@@ -47,12 +47,12 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
       throw new WeirError("ProtocolError", `${operation}: unexpected "${header.kind}" message`);
     }
     if (header.offset !== nextOffset) {
-      throw stream.unavailable(`byte ${nextOffset} was lost on the way`);
+      throw stream.unavailable(`byte ${nextOffset} was lost in transit`);
     }
     if (crc32(payload) !== header.crc) {
       throw new WeirError(
         "Corrupt",
-        `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their crc`,
+        `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their checksum`,
       );
     }
     nextOffset += payload.length;
@@ -69,10 +69,10 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     wake?.();
   };
   /** Round down to whole chunks, because a remainder would cost an extra message. */
-  const takeCredit = (wanted: number): number => {
-    const taken = share.take(wanted);
+  const takeCredit = (remaining: number): number => {
+    const taken = share.take(remaining);
     const { maxChunkBytes } = connection;
-    const rest = taken < wanted && taken > maxChunkBytes ? taken % maxChunkBytes : 0;
+    const rest = taken < remaining && taken > maxChunkBytes ? taken % maxChunkBytes : 0;
     share.give(rest);
     return taken - rest;
   };
@@ -105,12 +105,12 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
       if (chunk !== undefined) {
         yield chunk;
         share.give(chunk.length);
-        const wanted = endOffset - grantedTo;
-        if (wanted > 0 && !stream.ended) {
+        const remaining = endOffset - grantedTo;
+        if (remaining > 0 && !stream.ended) {
           // The sender would wait forever if its remaining credit is too small for a chunk.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
-          const more = takeCredit(wanted);
-          if (more >= Math.min(share.held * smallGrant, wanted) || isShort) {
+          const more = takeCredit(remaining);
+          if (more >= Math.min(share.held * smallGrant, remaining) || isShort) {
             grantedTo += more;
             stream.expecting = true;
             stream.send({ kind: "grant", bytes: more });

@@ -106,12 +106,7 @@ class ServedWrite {
       });
     }
     const credit = this.#share.take(windowBytes);
-    this.#stream.send({
-      kind: "opened",
-      credit,
-      holders: this.#holders(),
-      trouble: this.#downstreamError,
-    });
+    this.#stream.send({ kind: "opened", credit, ...this.#chainStatus() });
   }
 
   async handle({ header, payload }: Message): Promise<void> {
@@ -134,13 +129,7 @@ class ServedWrite {
     } else {
       throw new WeirError("ProtocolError", `${this.operation}: got a "${header.kind}" message`);
     }
-    const { id } = header;
-    this.#stream.send({
-      kind: "done",
-      id,
-      holders: this.#holders(),
-      trouble: this.#downstreamError,
-    });
+    this.#stream.send({ kind: "done", id: header.id, ...this.#chainStatus() });
   }
 
   /** Aborts an unclosed write, keeping only flushed data. */
@@ -159,7 +148,7 @@ class ServedWrite {
     if (header.offset !== sink.length) {
       throw new WeirError(
         "Unavailable",
-        `${this.operation}: bytes from ${sink.length} to ${header.offset} were lost on the way`,
+        `${this.operation}: bytes from ${sink.length} to ${header.offset} were lost in transit`,
       );
     }
     // The checksums verified here are reused for the disk and the next worker.
@@ -167,7 +156,7 @@ class ServedWrite {
     if (bufferChecksumOf(chunk) !== header.crc) {
       throw new WeirError(
         "Corrupt",
-        `${this.operation}: ${chunk.length} bytes at ${header.offset} do not match their crc`,
+        `${this.operation}: ${chunk.length} bytes at ${header.offset} do not match their checksum`,
       );
     }
     await this.#both(
@@ -187,9 +176,7 @@ class ServedWrite {
   ): Promise<void> {
     const next = this.#next;
     this.#stream.startIoTimeout();
-    const own = here().finally(() => {
-      this.#stream.stopIoTimeout();
-    });
+    const own = here().finally(() => this.#stream.stopIoTimeout());
     await Promise.all([own, next === undefined ? undefined : this.#withNext(() => there(next))]);
   }
 
@@ -204,7 +191,8 @@ class ServedWrite {
     }
   }
 
-  #holders(): readonly WorkerId[] {
-    return [this.#server.worker, ...(this.#next?.workers ?? [])];
+  #chainStatus() {
+    const holders = [this.#server.worker, ...(this.#next?.workers ?? [])];
+    return { holders, trouble: this.#downstreamError };
   }
 }

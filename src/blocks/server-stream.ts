@@ -38,9 +38,7 @@ export class ServerStream {
     this.#inbox = inbox;
     this.#onEnd = onEnd;
     this.#attemptTimeoutMs = attemptTimeoutMs;
-    this.#ticker = setInterval(() => {
-      this.#tick();
-    }, aliveMs / 2);
+    this.#ticker = setInterval(() => this.#tick(), aliveMs / 2);
   }
 
   /** Aborted when the client cancelled, went away, or the connection broke. */
@@ -109,7 +107,7 @@ export class ServerStream {
   #tick(): void {
     const now = performance.now();
     if (now - this.#heardAt > clientSilenceMs) {
-      this.abort(new WeirError("Unavailable", "The client of the stream went silent"));
+      this.abort(new WeirError("Unavailable", "The client stopped responding"));
     } else if (now > this.#dueAt) {
       this.fail(new WeirError("Unavailable", "its disk or UFS does not respond"));
     } else if (now - this.#sentAt >= aliveMs / 2) {

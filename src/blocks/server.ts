@@ -54,7 +54,7 @@ export function serveBlocks(
       const entry = streams.get(action.slice("flow.".length));
       if (entry !== undefined) entry.stream.receive(message);
       else if (reply !== undefined) {
-        const text = `worker ${worker} does not know the stream any more`;
+        const text = `worker ${worker} has already closed the stream`;
         connection.send(
           reply,
           encodeMessage({ kind: "error", code: "Unavailable", message: text }),

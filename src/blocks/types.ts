@@ -12,7 +12,7 @@ export interface BlockFileId {
 
 /** The file name of a block file, as used for keys and in logs. */
 export function blockFileName(blockFile: BlockFileId): string {
-  return `${String(blockFile.inode)}.${String(blockFile.writeId)}`;
+  return `${blockFile.inode}.${blockFile.writeId}`;
 }
 
 /** The UFS object to read a block from on a cache miss. */

@@ -32,9 +32,7 @@ interface Acknowledgement {
   readonly trouble: string | undefined;
 }
 
-/**
- * Opens the block file on the whole chain. @throws WeirError as `BlockClient.openBlockFile` says
- */
+/** Opens the block file on the whole chain. See `BlockClient.openBlockFile`. */
 export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
   const { connection, chain, deadlineMs, signal } = options;
   if (chain.length === 0 || new Set(chain).size !== chain.length) {
@@ -81,12 +79,8 @@ class StreamWriter implements BlockFileWriter {
       ...options,
       worker: options.chain[0]!,
       operation: this.#operation,
-      onMessage: (message) => {
-        this.#receive(message);
-      },
-      onFailure: (error) => {
-        this.stop(error);
-      },
+      onMessage: (message) => this.#receive(message),
+      onFailure: (error) => this.stop(error),
     });
   }
 
@@ -135,9 +129,9 @@ class StreamWriter implements BlockFileWriter {
 
   async flush(options: FlushOptions): Promise<void> {
     this.#check();
-    await this.#call((id) => {
-      this.#stream.send({ kind: "flush", id, sync: options.sync, toDisk: options.toDisk });
-    });
+    await this.#call((id) =>
+      this.#stream.send({ kind: "flush", id, sync: options.sync, toDisk: options.toDisk }),
+    );
   }
 
   async close(options: { keep: boolean }): Promise<void> {
@@ -146,9 +140,7 @@ class StreamWriter implements BlockFileWriter {
     try {
       // After a failure the worker discards unflushed data when the stream ends.
       if (this.#failure === undefined) {
-        await this.#call((id) => {
-          this.#stream.send({ kind: "close", id, keep: options.keep });
-        });
+        await this.#call((id) => this.#stream.send({ kind: "close", id, keep: options.keep }));
       } else if (options.keep) throw this.#failure;
     } finally {
       this.#stream.end({ cancel: this.#failure !== undefined });

@@ -23,7 +23,7 @@
 import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Entry, EntryKind, Index, NodeId, Term } from "../raft/types.ts";
-import type { JournalIdentity } from "./types.ts";
+import type { JournalIdentity } from "../raft/journal.ts";
 import { requireFormatVersion } from "../lib/codec/format-version.ts";
 
 export const sectorBytes = 512;

@@ -15,9 +15,9 @@ import {
   type SegmentHeader,
   sectorBytes,
 } from "./format.ts";
-import { readOpening } from "./opening.ts";
+import { readOpening, type TornTail } from "./opening.ts";
 import { segmentsAmong } from "./recovery.ts";
-import type { JournalState } from "./types.ts";
+import type { JournalState } from "../raft/journal.ts";
 
 /** One item of a journal listing. `offset` is a byte offset in the file `segment`. */
 export type Inspected =
@@ -47,11 +47,7 @@ export interface Verdict {
   readonly segmentCount: number;
   readonly frameCount: number;
   /** Byte ranges [from, to) of unacknowledged torn writes, which opening will discard. */
-  readonly tornTails: readonly {
-    readonly path: string;
-    readonly from: number;
-    readonly to: number;
-  }[];
+  readonly tornTails: readonly TornTail[];
 }
 
 /**
@@ -91,20 +87,9 @@ export async function* inspectJournal(files: ReadableFiles): AsyncGenerator<Insp
  * @throws WeirError `NotSupported`: the journal has a different format version
  */
 export async function verifyJournal(files: ReadableFiles): Promise<Verdict> {
-  const { state, sealed, active, unused, frameCount } = await readOpening(files);
-  const tails = [active, unused].filter((tail) => tail !== undefined);
-  return {
-    state,
-    segmentCount: sealed.length + tails.length,
-    frameCount,
-    tornTails: tails
-      .filter(({ segment, tornEnd }) => tornEnd > segment.end)
-      .map(({ segment, tornEnd }) => ({
-        path: join(files.directory, segment.name),
-        from: segment.end,
-        to: tornEnd,
-      })),
-  };
+  const { state, sealed, active, unused, frameCount, tornTails } = await readOpening(files);
+  const segmentCount = sealed.length + [active, unused].filter((tail) => tail !== undefined).length;
+  return { state, segmentCount, frameCount, tornTails };
 }
 
 function* inspectSegment(segment: string, bytes: Buffer): Generator<Inspected> {

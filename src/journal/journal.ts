@@ -12,17 +12,15 @@
  */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { join } from "node:path";
 import type { Clock } from "../lib/clock.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { HardState, Index, Term } from "../raft/types.ts";
-import { DiskSpace } from "./disk-space.ts";
+import { DiskSpace, Segments } from "./segments.ts";
 import { type JournalFiles, openJournalFiles } from "./files.ts";
 import { frameBytes, type JournalRecord, recordBytes } from "./format.ts";
 import { readOpening } from "./opening.ts";
-import { Segments } from "./segments.ts";
-import type { Journal, JournalBatch, JournalIdentity, JournalState } from "./types.ts";
+import type { Journal, JournalBatch, JournalIdentity, JournalState } from "../raft/journal.ts";
 
 /** Size limit for batching appends into one group commit. */
 const maxGroupBytes = 8 * 1024 * 1024;
@@ -77,12 +75,8 @@ async function recover(
 ): Promise<JournalState> {
   const opening = await readOpening(files);
   const { state, active } = opening;
-  for (const tail of [active, opening.unused]) {
-    if (tail === undefined || tail.tornEnd <= tail.segment.end) continue;
-    logger.warn(
-      { path: join(files.directory, tail.segment.name), from: tail.segment.end, to: tail.tornEnd },
-      "discarding the torn tail of an unacknowledged write",
-    );
+  for (const tail of opening.tornTails) {
+    logger.warn(tail, "discarding the torn tail of an unacknowledged write");
   }
   // A killed process may have left data or directory entries only in the page cache. Make the
   // recovered state durable before relying on it.

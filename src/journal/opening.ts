@@ -3,7 +3,7 @@ import { join } from "node:path";
 import type { ReadableFiles } from "./files.ts";
 import { journalCorruptError, recoverSegments } from "./recovery.ts";
 import { Replay } from "./replay.ts";
-import type { JournalState } from "./types.ts";
+import type { JournalState } from "../raft/journal.ts";
 import type { SegmentHeader } from "./format.ts";
 
 export interface Segment {
@@ -26,6 +26,9 @@ export interface Tail {
   readonly tornEnd: number;
 }
 
+/** The bytes [from, to) of an unacknowledged, partly written frame. */
+export type TornTail = { readonly path: string; readonly from: number; readonly to: number };
+
 export interface Opening {
   readonly state: JournalState;
   /** The segments before the active one, oldest first. */
@@ -35,6 +38,7 @@ export interface Opening {
   /** A preallocated, empty segment after the active one. */
   readonly unused: Tail | undefined;
   readonly frameCount: number;
+  readonly tornTails: readonly TornTail[];
 }
 
 /**
@@ -48,18 +52,17 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
   let active: Tail | undefined;
   let unused: Tail | undefined;
   let frameCount = 0;
+  const tornTails: TornTail[] = [];
   for await (const recovered of recoverSegments(files)) {
     const { name, header, frames, end, lastFrame, tornEnd, isNextAnnounced } = recovered;
+    const path = join(files.directory, name);
+    if (tornEnd > end) tornTails.push({ path, from: end, to: tornEnd });
     let maxIndex = 0;
     for (const { offset, records } of frames) {
       for (const record of records) {
         const problem = replay.add(record);
         if (problem !== undefined) {
-          throw journalCorruptError(
-            join(files.directory, name),
-            offset - header.startOffset,
-            problem,
-          );
+          throw journalCorruptError(path, offset - header.startOffset, problem);
         }
         if (record.type === "entry") maxIndex = Math.max(maxIndex, record.entry.index);
       }
@@ -78,5 +81,5 @@ export async function readOpening(files: ReadableFiles): Promise<Opening> {
     const first = sealed[0] ?? active!.segment;
     throw journalCorruptError(join(files.directory, first.name), 0, state);
   }
-  return { state, sealed, active, unused, frameCount };
+  return { state, sealed, active, unused, frameCount, tornTails };
 }

@@ -15,7 +15,7 @@ import {
   zeroTerm,
 } from "../raft/types.ts";
 import type { JournalRecord } from "./format.ts";
-import type { JournalIdentity, JournalState } from "./types.ts";
+import type { JournalIdentity, JournalState } from "../raft/journal.ts";
 
 export class Replay {
   #identity: JournalIdentity | undefined;

@@ -10,7 +10,6 @@
  * 3. Sealed segments are deleted oldest first, each durably, so a crash leaves no gap.
  */
 import type { Logger } from "../lib/logger.ts";
-import type { DiskSpace } from "./disk-space.ts";
 import type { JournalFiles, SegmentWriter } from "./files.ts";
 import {
   encodeFrame,
@@ -24,6 +23,7 @@ import {
 import type { Opening, Segment } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
+import type { Clock } from "../lib/clock.ts";
 
 /** Small, so that a new journal opens quickly. Each later segment is up to four times larger. */
 const firstSegmentBytes = 1024 * 1024;
@@ -190,11 +190,8 @@ export class Segments {
 
   async #prepare(sizeBytes: number): Promise<void> {
     const files = this.#files;
-    const { startOffset: activeOffset, sizeBytes: activeBytes } = this.#active?.segment.header ?? {
-      startOffset: 0,
-      sizeBytes: 0,
-    };
-    const startOffset = activeOffset + activeBytes;
+    const active = this.#active?.segment.header;
+    const startOffset = active === undefined ? 0 : active.startOffset + active.sizeBytes;
     const header = { version: formatVersion, salt: this.#newSalt(), startOffset, sizeBytes };
     const name = nameOfSegment(startOffset);
     this.#preparingBytes = sizeBytes;
@@ -254,14 +251,10 @@ export class Segments {
     return total;
   }
 
-  /** Waits for background preallocation and deletion to finish. */
-  async settle(): Promise<void> {
+  /** Waits for background preallocation and deletion, then closes the files. */
+  async close(): Promise<void> {
     await this.#preparing;
     await this.#removal;
-  }
-
-  async close(): Promise<void> {
-    await this.settle();
     await this.#next?.writer.close();
     await this.#active?.writer.close();
     this.#next = this.#active = undefined;
@@ -275,4 +268,33 @@ function placeIn({ header, end }: Segment): FramePlace {
 /** Zeroes the bytes between the last valid frame and `tornEnd`. */
 async function eraseTornTail({ segment, writer }: OpenSegment, tornEnd: number): Promise<void> {
   if (tornEnd > segment.end) await writer.write(Buffer.alloc(tornEnd - segment.end), segment.end);
+}
+
+const checkEveryMs = 1000;
+
+/** Caches a disk's free space, so that checking it before every write is cheap. */
+export class DiskSpace {
+  readonly #files: Pick<JournalFiles, "freeBytes">;
+  readonly #clock: Clock;
+  #freeBytes = Number.MAX_SAFE_INTEGER;
+  #checkedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(files: Pick<JournalFiles, "freeBytes">, clock: Clock) {
+    this.#files = files;
+    this.#clock = clock;
+  }
+
+  /** Free bytes at the last check. Reading a stale value starts a background refresh. */
+  get freeBytes(): number {
+    if (this.#clock.monotonicMs() - this.#checkedAtMs >= checkEveryMs) {
+      // Keep the last value on failure. Journal writes will report the disk error.
+      this.check().catch(() => undefined);
+    }
+    return this.#freeBytes;
+  }
+
+  async check(): Promise<void> {
+    this.#checkedAtMs = this.#clock.monotonicMs();
+    this.#freeBytes = await this.#files.freeBytes();
+  }
 }

@@ -1,11 +1,10 @@
 /** Summarizes a stopped, possibly corrupt journal and extracts its readable log entries. */
 import { WeirError } from "../lib/errors.ts";
-import { decodeConfiguration } from "../raft/configuration-codec.ts";
-import type { Configuration, Entry, HardState, Index, Term } from "../raft/types.ts";
+import type { Entry, HardState, Index, Term } from "../raft/types.ts";
 import type { ReadableFiles } from "./files.ts";
 import type { JournalRecord } from "./format.ts";
 import { inspectJournal, verifyJournal } from "./inspect.ts";
-import type { JournalIdentity } from "./types.ts";
+import type { JournalIdentity } from "../raft/journal.ts";
 
 /** An inclusive range, or undefined if empty. */
 export type Span = { readonly first: number; readonly last: number } | undefined;
@@ -15,10 +14,10 @@ export interface SegmentSummary {
   /** The format version, or undefined if the header is unreadable. */
   readonly version: number | undefined;
   readonly sizeBytes: number;
-  readonly recordCount: number;
+  recordCount: number;
   /** Index range of the segment's entries, including superseded ones. */
-  readonly indexes: Span;
-  readonly terms: Span;
+  indexes: Span;
+  terms: Span;
 }
 
 export interface JournalProblem {
@@ -53,16 +52,23 @@ export interface ReadableLog {
 /** Reads all readable entries. For an intact journal, the result matches normal recovery. */
 export async function readLog(files: ReadableFiles): Promise<ReadableLog> {
   const log = new Log();
-  const segments: SegmentStats[] = [];
+  const segments: SegmentSummary[] = [];
   const problems: JournalProblem[] = [];
   for await (const found of inspectJournal(files)) {
     const { segment: name } = found;
     switch (found.kind) {
       case "segment":
-        segments.push(new SegmentStats(name, found.header?.version, found.sizeBytes));
+        segments.push({
+          name,
+          version: found.header?.version,
+          sizeBytes: found.sizeBytes,
+          recordCount: 0,
+          indexes: undefined,
+          terms: undefined,
+        });
         break;
       case "record":
-        segments[segments.length - 1]!.add(found.record);
+        countRecord(segments.at(-1)!, found.record);
         log.add(found.record);
         break;
       case "problem":
@@ -81,20 +87,12 @@ export async function readLog(files: ReadableFiles): Promise<ReadableLog> {
       baseTerm: log.base.term,
       indexes: first && { first: first.index, last: entries[entries.length - 1]!.index },
       sizeBytes: segments.reduce((total, { sizeBytes }) => total + sizeBytes, 0),
-      segments: segments.map((stats) => stats.summary),
+      segments,
       problems,
       refusal: await openErrorOf(files),
     },
     entries,
   };
-}
-
-/**
- * Decodes the payload of a configuration entry.
- * @throws WeirError `ProtocolError` if the payload is invalid
- */
-export function configurationIn(entry: Entry): Configuration {
-  return decodeConfiguration(entry.payload);
 }
 
 async function openErrorOf(files: ReadableFiles): Promise<string | undefined> {
@@ -140,32 +138,11 @@ class Log {
   }
 }
 
-class SegmentStats {
-  readonly name: string;
-  readonly version: number | undefined;
-  readonly sizeBytes: number;
-  #recordCount = 0;
-  #indexes: Span;
-  #terms: Span;
-
-  constructor(name: string, version: number | undefined, sizeBytes: number) {
-    this.name = name;
-    this.version = version;
-    this.sizeBytes = sizeBytes;
-  }
-
-  add(record: JournalRecord): void {
-    this.#recordCount++;
-    if (record.type !== "entry") return;
-    this.#indexes = widened(this.#indexes, record.entry.index);
-    this.#terms = widened(this.#terms, record.entry.term);
-  }
-
-  get summary(): SegmentSummary {
-    const { name, version, sizeBytes } = this;
-    const [recordCount, indexes, terms] = [this.#recordCount, this.#indexes, this.#terms];
-    return { name, version, sizeBytes, recordCount, indexes, terms };
-  }
+function countRecord(segment: SegmentSummary, record: JournalRecord): void {
+  segment.recordCount++;
+  if (record.type !== "entry") return;
+  segment.indexes = widened(segment.indexes, record.entry.index);
+  segment.terms = widened(segment.terms, record.entry.term);
 }
 
 function widened(span: Span, value: number): Span {

@@ -65,9 +65,9 @@ export class WriteThread {
       name: "journal",
       workerData: { control, data },
     });
-    this.#worker.on("message", (problem: string) => {
-      this.#settle(problem === "" ? undefined : new Error(problem));
-    });
+    this.#worker.on("message", (problem: string) =>
+      this.#settle(problem === "" ? undefined : new Error(problem)),
+    );
     this.#worker.on("error", (error: Error) => this.#end(error));
     this.#worker.on("exit", () => {
       process.off("exit", this.#onProcessExit);
@@ -83,13 +83,7 @@ export class WriteThread {
   }
 
   /** Writes all of `bytes`, durably if the descriptor has O_DSYNC. Calls must not overlap. */
-  write(descriptor: number, bytes: Uint8Array, position: number): Promise<void> {
-    return bytes.length <= pieceBytes
-      ? this.#writePiece(descriptor, bytes, position)
-      : this.#writePieces(descriptor, bytes, position);
-  }
-
-  async #writePieces(descriptor: number, bytes: Uint8Array, position: number): Promise<void> {
+  async write(descriptor: number, bytes: Uint8Array, position: number): Promise<void> {
     for (let at = 0; at < bytes.length; at += pieceBytes) {
       await this.#writePiece(descriptor, bytes.subarray(at, at + pieceBytes), position + at);
     }

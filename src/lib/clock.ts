@@ -19,9 +19,7 @@ export const systemClock: Clock = {
   wallMs: () => Date.now(),
   after: (delayMs, callback) => {
     const timer = setTimeout(callback, delayMs);
-    return () => {
-      clearTimeout(timer);
-    };
+    return () => clearTimeout(timer);
   },
 };
 
@@ -77,10 +75,7 @@ export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Pro
   });
 }
 
-/**
- * A deterministic generator (xorshift128, Marsaglia 2003) for simulations and tests: equal seeds,
- * equal sequences.
- */
+/** Returns a deterministic generator (xorshift128, Marsaglia 2003) for simulations and tests. */
 export function seededRandom(seed: number): Random {
   let [x, y, z, w] = [seed >>> 0 || 1, 362436069, 521288629, 88675123];
   const next = () => {

@@ -6,25 +6,22 @@
 /** Minimum interval between sweeps, so that nearby deadlines share one sweep. */
 const sweepPauseMs = 5;
 
+interface SweepOptions<T> {
+  /** Lists the pending items. */
+  readonly open: () => Iterable<T>;
+  /** Returns an item's deadline on the `performance.now` clock. */
+  readonly deadlineMs: (item: T) => number;
+  /** Called within `sweepPauseMs` of an item's deadline. Must remove the item from `open`. */
+  readonly onLate: (item: T) => void;
+}
+
 export class DeadlineSweep<T> {
-  readonly #open: () => Iterable<T>;
-  readonly #deadlineMs: (item: T) => number;
-  readonly #onLate: (item: T) => void;
+  readonly #options: SweepOptions<T>;
   #timer: NodeJS.Timeout | undefined;
   #armedForMs = Number.POSITIVE_INFINITY;
 
-  /**
-   * `open` lists the pending items, and `deadlineMs` uses the `performance.now` clock. `onLate` is
-   * called within `sweepPauseMs` of an item's deadline and must remove it from `open`.
-   */
-  constructor(options: {
-    open: () => Iterable<T>;
-    deadlineMs: (item: T) => number;
-    onLate: (item: T) => void;
-  }) {
-    this.#open = options.open;
-    this.#deadlineMs = options.deadlineMs;
-    this.#onLate = options.onLate;
+  constructor(options: SweepOptions<T>) {
+    this.#options = options;
   }
 
   /** Must be called with the deadline of each new item. */
@@ -50,14 +47,14 @@ export class DeadlineSweep<T> {
     this.#armedForMs = Number.POSITIVE_INFINITY;
     let nextMs = Number.POSITIVE_INFINITY;
     const late: T[] = [];
-    for (const item of this.#open()) {
-      const deadlineMs = this.#deadlineMs(item);
+    for (const item of this.#options.open()) {
+      const deadlineMs = this.#options.deadlineMs(item);
       if (deadlineMs <= nowMs) late.push(item);
       else if (deadlineMs < nextMs) nextMs = deadlineMs;
     }
     if (nextMs < Number.POSITIVE_INFINITY) {
       this.#arm(Math.max(nextMs, nowMs + sweepPauseMs), nowMs);
     }
-    for (const item of late) this.#onLate(item);
+    for (const item of late) this.#options.onLate(item);
   }
 }

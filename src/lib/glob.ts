@@ -52,10 +52,7 @@ export function compileGlobAbove(pattern: string): (directory: string) => boolea
 
 function tokensOf(pattern: string): Token[] {
   if (pattern === "" || pattern.length > longestPattern) {
-    throw validationError(
-      pattern,
-      `it has ${String(pattern.length)} characters, expected 1 to 1024`,
-    );
+    throw validationError(pattern, `it has ${pattern.length} characters, expected 1 to 1024`);
   }
   const tokens: Token[] = [];
   let at = 0;

@@ -9,14 +9,14 @@ import { isVoter, membersOf } from "./configuration.ts";
 import { decodeConfiguration } from "./configuration-codec.ts";
 import { type Configuration, type Entry, type Index, type NodeId, zeroIndex } from "./types.ts";
 
-/** A configuration and its log index. */
-interface Indexed {
+/** A configuration and its log index (0 for the bootstrap configuration). */
+export interface IndexedConfiguration {
   readonly index: Index;
   readonly configuration: Configuration;
 }
 
 export class ConfigurationHistory {
-  #history: Indexed[];
+  #history: IndexedConfiguration[];
 
   /** Starts from the configuration stored in the state machine or the journal. */
   constructor(base: Configuration, index: Index = zeroIndex) {
@@ -35,7 +35,7 @@ export class ConfigurationHistory {
    * Returns the latest superseded configuration that includes the node, if any. It must be
    * committed, because a leader starts a change only after the previous one commits.
    */
-  settledWith(id: NodeId): Indexed | undefined {
+  settledWith(id: NodeId): IndexedConfiguration | undefined {
     const settled = this.#history.slice(0, -1);
     return settled.findLast(({ configuration }) => membersOf(configuration).includes(id));
   }
@@ -75,7 +75,7 @@ export class ConfigurationHistory {
   }
 
   /** Resets to a snapshot's configuration or, if it has none, to the last committed one. */
-  reset(commitIndex: number, placed: Indexed | undefined): void {
+  reset(commitIndex: number, placed: IndexedConfiguration | undefined): void {
     this.settle(commitIndex);
     this.#history = [placed ?? this.#history[0]!];
   }

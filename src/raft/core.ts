@@ -10,7 +10,7 @@
  * 3. Send a snapshot to each follower in `snapshots` and report the result as `snapshotDone`.
  */
 import assert from "node:assert/strict";
-import { applied, installed, takeApply } from "./application.ts";
+import { applied, installed, takeApply, type Installed } from "./application.ts";
 import { isSoleVoter } from "./configuration.ts";
 import { onGone } from "./election.ts";
 import type { MemberChange } from "./member-change.ts";
@@ -55,14 +55,7 @@ export type Input =
    * A snapshot from `from` was durably installed. `configuration` is the one active at `index`,
    * logged at `configurationIndex`. It defaults to the last committed one known locally.
    */
-  | {
-      readonly kind: "installed";
-      readonly index: Index;
-      readonly term: Term;
-      readonly from: NodeId | undefined;
-      readonly configuration?: Configuration | undefined;
-      readonly configurationIndex?: Index | undefined;
-    }
+  | ({ readonly kind: "installed" } & Installed)
   /** Discards the log up to `index`, which must already be applied. */
   | { readonly kind: "compact"; readonly index: Index }
   /** Like the `transfer` method, but ignores the result. */

@@ -80,9 +80,7 @@ export function onRequestVote(state: State, message: RequestVote): void {
   }
 }
 
-/**
- * Called for a reply of our term, or for a granted pre-vote of the term that we would campaign in.
- */
+/** Handles a vote reply in the current term, or a granted pre-vote for the next term. */
 export function onVoteReply(state: State, message: VoteReply): void {
   const awaited = message.preVote ? "preCandidate" : "candidate";
   if (state.role !== awaited) return;

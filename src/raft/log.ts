@@ -103,10 +103,7 @@ export class Log {
     })();
   }
 
-  /**
-   * The largest index at or before `index` whose term is at most `term`, and the term there (fast
-   * backtrack).
-   */
+  /** Returns the last position up to `index` with a term of at most `term`, for backtracking. */
   lastAtOrBelow(index: number, term: number): { index: Index; term: Term } {
     let at = Math.min(index, this.lastIndex);
     while (at > this.#baseIndex && this.termAt(at)! > term) at--;

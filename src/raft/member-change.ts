@@ -34,7 +34,7 @@ export type Plan =
 export function planChange(current: Configuration, change: MemberChange): Plan {
   switch (change.kind) {
     case "addLearner": {
-      const taken = whyTaken(current, change.member, undefined);
+      const taken = validateNewMember(current, change.member, undefined);
       if (taken !== undefined) return refuse(`Cannot add "${change.member.name}"`, taken);
       return plan(current, {
         learners: [...current.learners, change.member.nodeId],
@@ -46,15 +46,15 @@ export function planChange(current: Configuration, change: MemberChange): Plan {
     case "remove": {
       const { nodeId } = change;
       const operation = `Cannot remove "${nameOf(current, nodeId)}"`;
-      const missing = whyNotRemovable(current, nodeId);
-      if (missing !== undefined) return refuse(operation, missing);
+      const reason = validateRemoval(current, nodeId);
+      if (reason !== undefined) return refuse(operation, reason);
       return plan(current, without(current, nodeId));
     }
     case "replace": {
       const { nodeId, member } = change;
       const operation = `Cannot replace "${nameOf(current, nodeId)}"`;
-      const missing = whyNotRemovable(current, nodeId) ?? whyTaken(current, member, nodeId);
-      if (missing !== undefined) return refuse(operation, missing);
+      const reason = validateRemoval(current, nodeId) ?? validateNewMember(current, member, nodeId);
+      if (reason !== undefined) return refuse(operation, reason);
       const rest = without(current, nodeId);
       return plan(current, {
         ...rest,
@@ -87,7 +87,7 @@ export function nameOf(configuration: Configuration, nodeId: NodeId): string {
 
 function planPromotion(current: Configuration, nodeId: NodeId): Plan {
   const operation = `Cannot promote "${nameOf(current, nodeId)}"`;
-  if (current.voters.includes(nodeId)) return refuse(operation, "it is a voter already");
+  if (current.voters.includes(nodeId)) return refuse(operation, "it is already a voter");
   if (!current.learners.includes(nodeId)) return refuse(operation, "it is not a member");
   return plan(current, {
     voters: [...current.voters, nodeId],
@@ -121,7 +121,7 @@ export function validateMove(
   const operation = `Cannot move "${member?.name ?? nodeId}" to "${host}:${raftPort}"`;
   if (member === undefined) return `${operation}: it is not a member with a known address`;
   if (member.host === host && member.raftPort === raftPort && member.rpcPort === rpcPort) {
-    return `${operation}: it is there already`;
+    return `${operation}: it already has that address`;
   }
   for (const other of members) {
     if (other.nodeId === nodeId) continue;
@@ -129,11 +129,10 @@ export function validateMove(
     const at = next ?? other;
     if (at.host !== host) continue;
     if (at.raftPort === raftPort) {
-      const why = next === undefined ? `the log has "${other.name}"` : `"${other.name}" moves`;
-      return `${operation}: ${why} there`;
+      return `${operation}: "${other.name}" ${next === undefined ? "has" : "is moving to"} that address`;
     }
     if (at.rpcPort !== rpcPort || rpcPort === 0) continue;
-    return `${operation}: clients find "${other.name}" at "${host}:${rpcPort}"`;
+    return `${operation}: "${other.name}" already serves clients at "${host}:${rpcPort}"`;
   }
   return undefined;
 }
@@ -162,14 +161,14 @@ function plan(current: Configuration, next: Partial<Configuration>): Plan {
   };
 }
 
-function whyNotRemovable(current: Configuration, nodeId: NodeId): string | undefined {
+function validateRemoval(current: Configuration, nodeId: NodeId): string | undefined {
   if (current.learners.includes(nodeId)) return undefined;
   if (!current.voters.includes(nodeId)) return "it is not a member";
   return current.voters.length === 1 ? "it is the last voter" : undefined;
 }
 
 /** Returns an error message if the id or name is in use. The name of `replaced` may be reused. */
-function whyTaken(
+function validateNewMember(
   current: Configuration,
   member: Member,
   replaced: NodeId | undefined,
@@ -184,6 +183,6 @@ function whyTaken(
   return isNameTaken ? `the name "${member.name}" is already in use` : undefined;
 }
 
-function refuse(operation: string, why: string): Plan {
-  return { ok: false, reason: `${operation}: ${why}` };
+function refuse(operation: string, reason: string): Plan {
+  return { ok: false, reason: `${operation}: ${reason}` };
 }

@@ -14,17 +14,13 @@ import { encodeConfiguration } from "./configuration-codec.ts";
 import { leaveJoint, type MemberChange, nameOf, planChange } from "./member-change.ts";
 import { Progress } from "./progress.ts";
 import type { State } from "./state.ts";
-import { resign } from "./transfer.ts";
+import { resign, refuse, type Rejection } from "./transfer.ts";
 import type { Configuration, Index, Term } from "./types.ts";
 
 /** The log position of an accepted change, or the reason for rejection. `Busy` is transient. */
 export type MembersChanged =
   | { readonly ok: true; readonly index: Index; readonly term: Term }
-  | {
-      readonly ok: false;
-      readonly code: "NotLeader" | "Busy" | "InvalidArgument";
-      readonly reason: string;
-    };
+  | Rejection;
 
 /** Begins a change on the leader. */
 export function changeMembers(state: State, change: MemberChange): MembersChanged {
@@ -38,7 +34,7 @@ export function changeMembers(state: State, change: MemberChange): MembersChange
   const { configuration } = planned;
   if (change.kind === "promote" && !isKeepingUp(state, change.nodeId)) {
     const name = nameOf(state.configuration, change.nodeId);
-    return refuse("Busy", `Cannot promote "${name}": it does not keep up with the log yet`);
+    return refuse("Busy", `Cannot promote "${name}": it has not caught up with the log yet`);
   }
   const isVoterChange = configuration.outgoing.length > 0;
   if (isVoterChange && !state.hasActiveQuorum(configuration)) {
@@ -132,8 +128,4 @@ function followMembers(state: State): void {
   for (const each of progress.values()) {
     if (!members.has(each.id)) each.leavingTicks ??= 2 * state.electionTicks;
   }
-}
-
-function refuse(code: "NotLeader" | "Busy" | "InvalidArgument", reason: string): MembersChanged {
-  return { ok: false, code, reason };
 }

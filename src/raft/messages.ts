@@ -159,7 +159,7 @@ function checkFields(term: Term, body: MessageBody): void {
       checkPosition(prevIndex, prevTerm, term);
       let last: number = prevTerm;
       for (const entry of entries) {
-        if (entry.term < last || entry.term > term) fail("an entry of a term that does not fit");
+        if (entry.term < last || entry.term > term) fail("an entry whose term is out of order");
         if (!Number.isSafeInteger(entry.index)) fail("an index beyond 2^53");
         if (entry.kind === "configuration") decodeConfiguration(entry.payload);
         last = entry.term;
@@ -185,8 +185,9 @@ function checkFields(term: Term, body: MessageBody): void {
 
 /** Validates a log position: only index 0 has term 0, and no term exceeds the sender's. */
 function checkPosition(index: Index, indexTerm: Term, term: Term): void {
-  if ((index === 0) !== (indexTerm === 0)) fail("an entry without a term, or a term without one");
-  if (indexTerm > term) fail("an entry of a term that has not begun");
+  if ((index === 0) !== (indexTerm === 0))
+    fail("a log position with only its index or only its term set to 0");
+  if (indexTerm > term) fail("an entry from a future term");
 }
 
 function decodeBody(kind: Kind, flags: number, reader: Reader): MessageBody {
@@ -201,7 +202,7 @@ function decodeBody(kind: Kind, flags: number, reader: Reader): MessageBody {
     case "voteReply":
       return { kind, preVote: hasFirst, granted: hasSecond };
     case "append":
-      return { kind, ...decodeAppend(reader) };
+      return decodeAppend(reader);
     case "appendReply": {
       const index = reader.number() as Index;
       const hintIndex = reader.number() as Index;
@@ -228,12 +229,7 @@ function decodeBody(kind: Kind, flags: number, reader: Reader): MessageBody {
   }
 }
 
-function decodeAppend(reader: Reader): {
-  prevIndex: Index;
-  prevTerm: Term;
-  commit: Index;
-  entries: readonly Entry[];
-} {
+function decodeAppend(reader: Reader): MessageBody {
   const prevIndex = reader.number() as Index;
   const prevTerm = reader.number() as Term;
   const commit = reader.number() as Index;
@@ -246,7 +242,7 @@ function decodeAppend(reader: Reader): {
     const payload = reader.bytes(reader.unsigned());
     entries.push({ index: (prevIndex + 1 + place) as Index, term, kind, payload });
   }
-  return { prevIndex, prevTerm, commit, entries };
+  return { kind: "append", prevIndex, prevTerm, commit, entries };
 }
 
 class Reader {
@@ -279,7 +275,7 @@ class Reader {
 
   #skip(length: number): number {
     const at = this.#at;
-    if (at + length > this.#bytes.length) fail("less bytes than its fields need");
+    if (at + length > this.#bytes.length) fail("too few bytes");
     this.#at += length;
     return at;
   }

@@ -70,20 +70,12 @@ export class ReadQueue {
    * requests are silently dropped after `requestTicks`.
    */
   tick(ownTicks: number, requestTicks: number): readonly number[] {
-    const late: number[] = [];
-    let hasDropped = false;
-    for (const each of this.#waiting) {
-      each.ticks++;
-      if (each.ticks < (each.from === undefined ? ownTicks : requestTicks)) continue;
-      hasDropped = true;
-      if (each.from === undefined) late.push(each.id);
-    }
-    if (hasDropped) {
-      this.#waiting = this.#waiting.filter(
-        ({ from, ticks }) => ticks < (from === undefined ? ownTicks : requestTicks),
-      );
-    }
-    return late;
+    const isLate = ({ from, ticks }: Waiting) =>
+      ticks >= (from === undefined ? ownTicks : requestTicks);
+    for (const each of this.#waiting) each.ticks++;
+    const late = this.#waiting.filter(isLate);
+    this.#waiting = this.#waiting.filter((each) => !isLate(each));
+    return late.filter(({ from }) => from === undefined).map(({ id }) => id);
   }
 
   /** Starts a round for all waiting reads. Call just before sending heartbeats. */

@@ -4,7 +4,7 @@ import { onReadReply, onReadRequest } from "./reads.ts";
 import {
   onAppend,
   onAppendReply,
-  onCommitNotice,
+  takeCommit,
   onHeartbeat,
   onHeartbeatReply,
   onSnapshotDone,
@@ -38,7 +38,7 @@ export function receive(state: State, message: Message): void {
       onHeartbeat(state, message);
       return;
     case "commitNotice":
-      onCommitNotice(state, message);
+      takeCommit(state, message);
       return;
     case "timeoutNow":
       onTimeoutNow(state, message.from);

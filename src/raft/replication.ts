@@ -77,11 +77,7 @@ export function onHeartbeat(state: State, message: Heartbeat): void {
   });
 }
 
-export function onCommitNotice(state: State, message: CommitNotice): void {
-  takeCommit(state, message);
-}
-
-function takeCommit(state: State, { from, commit }: Heartbeat | CommitNotice): void {
+export function takeCommit(state: State, { from, commit }: Heartbeat | CommitNotice): void {
   followLeader(state, from);
   assert(
     commit <= state.log.lastIndex,

@@ -16,10 +16,7 @@ export function becomeFollower(state: State, term: Term, leader: NodeId | undefi
   state.leader = leader;
 }
 
-/**
- * Asks whether an election could be won, without raising the term (section 9.6 of the
- * dissertation).
- */
+/** Starts a pre-vote, which does not raise the term (section 9.6 of the dissertation). */
 export function becomePreCandidate(state: State): void {
   leaveRole(state);
   state.role = "preCandidate";

@@ -211,10 +211,7 @@ export class State {
     );
   }
 
-  /**
-   * True while a leader was heard within the shortest election timeout: votes are then refused
-   * (vote stickiness).
-   */
+  /** Whether a leader made contact within the minimum election timeout (vote stickiness). */
   get hearsLeader(): boolean {
     return this.leader !== undefined && this.electionElapsed < this.electionTicks;
   }

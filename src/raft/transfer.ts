@@ -9,13 +9,14 @@ import type { State } from "./state.ts";
 import type { NodeId } from "./types.ts";
 
 /** The transfer target, or the reason for rejection. */
-export type TransferStarted =
-  | { readonly ok: true; readonly target: NodeId }
-  | {
-      readonly ok: false;
-      readonly code: "NotLeader" | "Busy" | "InvalidArgument";
-      readonly reason: string;
-    };
+export type TransferStarted = { readonly ok: true; readonly target: NodeId } | Rejection;
+
+/** Why a leadership transfer or membership change was not started. `Busy` is transient. */
+export interface Rejection {
+  readonly ok: false;
+  readonly code: "NotLeader" | "Busy" | "InvalidArgument";
+  readonly reason: string;
+}
 
 /** Starts a transfer to `target`, or to the most up-to-date active voter. */
 export function startTransfer(state: State, target: NodeId | undefined): TransferStarted {
@@ -32,11 +33,14 @@ export function startTransfer(state: State, target: NodeId | undefined): Transfe
     return refuse("InvalidArgument", "Cannot hand over the leadership: the target is not a voter");
   }
   if (target === state.id) {
-    return refuse("InvalidArgument", "Cannot hand over the leadership: the target leads already");
+    return refuse(
+      "InvalidArgument",
+      "Cannot hand over the leadership: the target is already the leader",
+    );
   }
   const successor = target === undefined ? bestSuccessor(state) : state.progress.get(target);
   if (successor === undefined) {
-    return refuse("Busy", "Cannot hand over the leadership: no other voter answers");
+    return refuse("Busy", "Cannot hand over the leadership: no other voter is responding");
   }
   state.transferTarget = successor.id;
   state.transferElapsed = 0;
@@ -68,6 +72,6 @@ export function resign(state: State): void {
   becomeFollower(state, state.term, undefined);
 }
 
-function refuse(code: "NotLeader" | "Busy" | "InvalidArgument", reason: string): TransferStarted {
+export function refuse(code: Rejection["code"], reason: string): Rejection {
   return { ok: false, code, reason };
 }

@@ -55,13 +55,6 @@ export interface Configuration {
   readonly members?: readonly Member[] | undefined;
 }
 
-/** The last entry included in a snapshot, and the configuration active at that entry. */
-export interface SnapshotMeta {
-  readonly index: Index;
-  readonly term: Term;
-  readonly configuration: Configuration;
-}
-
 /** A Raft message. `term` is the sender's term, or the proposed term for a pre-vote. */
 export type Message = {
   readonly from: NodeId;

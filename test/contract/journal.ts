@@ -1,6 +1,6 @@
 /** Contract tests that both the file and the in-memory `Journal` must pass. */
 import assert from "node:assert/strict";
-import type { Journal } from "../../src/journal/types.ts";
+import type { Journal } from "../../src/raft/journal.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
 
 /** A storage location that outlives the journals opened on it. */

@@ -10,7 +10,7 @@ import {
   sectorBytes,
 } from "../../src/journal/format.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
-import type { JournalState } from "../../src/journal/types.ts";
+import type { JournalState } from "../../src/raft/journal.ts";
 import { entryAt } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 import { readDisk } from "../support/recorded-files.ts";

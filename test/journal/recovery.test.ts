@@ -4,7 +4,7 @@ import fc from "fast-check";
 import { sectorBytes } from "../../src/journal/format.ts";
 import { readJournalFiles } from "../../src/journal/files.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
-import type { JournalState } from "../../src/journal/types.ts";
+import type { JournalState } from "../../src/raft/journal.ts";
 import { type Clock, systemClock } from "../../src/lib/clock.ts";
 import type { Entry, Index, Term } from "../../src/raft/types.ts";
 import { entriesOf, entryAt, identity } from "../contract/journal.ts";

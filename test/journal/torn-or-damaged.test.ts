@@ -8,7 +8,7 @@ import { sectorBytes } from "../../src/journal/format.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
 import { openJournal } from "../../src/journal/journal.ts";
 import { nameOfSegment } from "../../src/journal/recovery.ts";
-import type { Journal, JournalState } from "../../src/journal/types.ts";
+import type { Journal, JournalState } from "../../src/raft/journal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";

@@ -191,11 +191,11 @@ describe("raft membership", () => {
         return `${changed.code}: ${changed.reason}`;
       };
       const verb = 'InvalidArgument: Cannot move "name of n2" to "127.0.0.1';
-      assert.equal(refused("n2", place(2)), `${verb}:2": it is there already`);
-      assert.equal(refused("n2", place(1)), `${verb}:1": the log has "name of n1" there`);
+      assert.equal(refused("n2", place(2)), `${verb}:2": it already has that address`);
+      assert.equal(refused("n2", place(1)), `${verb}:1": "name of n1" has that address`);
       assert.equal(
         refused("n2", place(9, 101)),
-        `${verb}:9": clients find "name of n1" at "127.0.0.1:101"`,
+        `${verb}:9": "name of n1" already serves clients at "127.0.0.1:101"`,
       );
       assert.match(
         refused("n3", place(9)),
@@ -226,10 +226,13 @@ describe("raft membership", () => {
         return changed.reason;
       };
       const verb = 'Cannot move "name of n1" to "127.0.0.1';
-      assert.equal(refused(place(9), place(9, 3)), `${verb}:9": "name of n2" moves there`);
+      assert.equal(
+        refused(place(9), place(9, 3)),
+        `${verb}:9": "name of n2" is moving to that address`,
+      );
       assert.equal(
         refused(place(9), place(8, 109)),
-        `${verb}:9": clients find "name of n2" at "127.0.0.1:109"`,
+        `${verb}:9": "name of n2" already serves clients at "127.0.0.1:109"`,
       );
       assert.ok(move(place(2), place(1)).ok);
       cluster.settle();
@@ -684,7 +687,7 @@ describe("raft membership", () => {
         { kind: "addLearner", member: sameName },
         'Cannot add "name of n1": the name "name of n1" is already in use',
       ],
-      [{ kind: "promote", nodeId: "n1" }, 'Cannot promote "name of n1": it is a voter already'],
+      [{ kind: "promote", nodeId: "n1" }, 'Cannot promote "name of n1": it is already a voter'],
       [{ kind: "promote", nodeId: "n7" }, 'Cannot promote "n7": it is not a member'],
       [{ kind: "remove", nodeId: "n7" }, 'Cannot remove "n7": it is not a member'],
       [{ kind: "remove", nodeId: "n1" }, 'Cannot remove "name of n1": it is the last voter'],

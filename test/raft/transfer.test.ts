@@ -94,7 +94,10 @@ describe("leadership transfer", () => {
     const cannot = "Cannot hand over the leadership";
     assert.equal(reasonOf("n1", "n3"), `InvalidArgument: ${cannot}: the target is not a voter`);
     assert.equal(reasonOf("n1", "n9"), `InvalidArgument: ${cannot}: the target is not a voter`);
-    assert.equal(reasonOf("n1", "n1"), `InvalidArgument: ${cannot}: the target leads already`);
+    assert.equal(
+      reasonOf("n1", "n1"),
+      `InvalidArgument: ${cannot}: the target is already the leader`,
+    );
     assert.equal(reasonOf("n2", undefined), `NotLeader: ${cannot}: this node is not the leader`);
     assert.equal(cluster.core("n1").propose(Buffer.from("a")).ok, true);
     const alone = led(1).core("n1").transfer(undefined);

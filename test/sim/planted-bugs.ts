@@ -77,7 +77,7 @@ export const plantedBugs = {
       }),
   },
   "writes nothing of its term": {
-    claim: /has another entry|votes for|lowers the term|of a term that has not begun/u,
+    claim: /has another entry|votes for|lowers the term|from a future term/u,
     journal: (journal) =>
       altered(journal, { append: ({ entries }) => journal.append({ entries }) }),
   },

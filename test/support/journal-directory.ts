@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { systemClock } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { type JournalOptions, openJournal } from "../../src/journal/journal.ts";
-import type { Journal } from "../../src/journal/types.ts";
+import type { Journal } from "../../src/raft/journal.ts";
 
 export class JournalDirectory {
   readonly root: string;

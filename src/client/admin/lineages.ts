@@ -1,16 +1,16 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
-import { hasLabels } from "../../rpc/protocol/job-labels.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type {
-  FileStatus,
-  Job,
-  LineageInfo,
-  LineageInput,
-  LineageNode,
+import {
+  hasLabels,
+  type FileStatus,
+  type Job,
+  type LineageInfo,
+  type LineageInput,
+  type LineageNode,
+  type RecoveryBound,
 } from "../../rpc/protocol/namespace.ts";
-import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 

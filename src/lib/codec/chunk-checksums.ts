@@ -60,10 +60,10 @@ let tables: Uint32Array | undefined;
 
 function makeTables(): Uint32Array {
   const unit = new Uint8Array(unitBytes);
-  const alone = crc32(unit);
+  const zerosCrc = crc32(unit);
   const result = new Uint32Array(4 * 256);
   for (let bit = 0; bit < 32; bit++) {
-    const shifted = crc32(unit, (1 << bit) >>> 0) ^ alone;
+    const shifted = crc32(unit, (1 << bit) >>> 0) ^ zerosCrc;
     const table = 256 * (bit >>> 3);
     const place = 1 << (bit & 7);
     for (let low = 0; low < place; low++)

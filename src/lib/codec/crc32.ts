@@ -3,29 +3,28 @@
  * where its call overhead makes zlib faster. Pure.
  */
 import { createRequire } from "node:module";
-import { crc32 as zlibs } from "node:zlib";
+import { crc32 as zlibCrc32 } from "node:zlib";
 
 type Checksum = (bytes: Uint8Array, before?: number) => number;
 
+type Library = Record<"crc32" | "crc32c", Checksum>;
+
 const native = load();
 const fewBytes = native === undefined ? Number.POSITIVE_INFINITY : 512;
-const fast = native?.crc32 ?? zlibs;
+const fast = native?.crc32 ?? zlibCrc32;
 
 /** Returns the zlib CRC-32. `before` is the checksum of the preceding data. */
 export function crc32(bytes: Uint8Array, before = 0): number {
-  return bytes.length < fewBytes ? zlibs(bytes, before) : fast(bytes, before);
+  return bytes.length < fewBytes ? zlibCrc32(bytes, before) : fast(bytes, before);
 }
 
 /** CRC-32C (Castagnoli), as used by LevelDB. */
 export const crc32c: Checksum = native?.crc32c ?? portableCrc32c;
 
 /** Returns undefined if the optional package or its binary is missing. */
-function load(): { crc32: Checksum; crc32c: Checksum } | undefined {
+function load(): Library | undefined {
   try {
-    return createRequire(import.meta.url)("@node-rs/crc32") as {
-      crc32: Checksum;
-      crc32c: Checksum;
-    };
+    return createRequire(import.meta.url)("@node-rs/crc32") as Library;
   } catch {
     return undefined;
   }

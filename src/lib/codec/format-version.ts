@@ -27,7 +27,7 @@ function requireMark(found: unknown): undefined {
   if (found === mark) return undefined;
   throw new WeirError(
     "NotSupported",
-    `Cannot serve a caller of another format version than ${formatVersion}: run the same build of Weir on masters, workers and clients`,
+    `Cannot serve a caller whose format version is not ${formatVersion}: run the same build of Weir on masters, workers and clients`,
   );
 }
 

@@ -118,7 +118,7 @@ export class FrameReader {
   #chunks: Buffer[] = [];
   #buffered = 0;
   /** Total size of the incomplete frame, or the header size until the header has arrived. */
-  #wanted = frameHeaderBytes;
+  #frameBytes = frameHeaderBytes;
 
   /**
    * Limits the first `untrustedFrames` frames to `untrustedFrameBytes`, until `trust` is called.
@@ -144,29 +144,29 @@ export class FrameReader {
     let at = 0;
     while (this.#buffered > 0) {
       // Take only the rest of the incomplete frame, so that later frames are not copied.
-      const taken = chunk.subarray(at, at + this.#wanted - this.#buffered);
+      const taken = chunk.subarray(at, at + this.#frameBytes - this.#buffered);
       this.#chunks.push(taken);
       this.#buffered += taken.length;
       at += taken.length;
-      if (this.#buffered < this.#wanted) return payloads;
+      if (this.#buffered < this.#frameBytes) return payloads;
       const begun = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
-      const wanted = frameHeaderBytes + this.#lengthAt(begun, 0);
-      if (begun.length < wanted) {
+      const frameBytes = frameHeaderBytes + this.#lengthAt(begun, 0);
+      if (begun.length < frameBytes) {
         this.#chunks = [begun];
-        this.#wanted = wanted;
+        this.#frameBytes = frameBytes;
         if (at === chunk.length) return payloads;
         continue;
       }
-      payloads.push(payloadAt(begun, 0, wanted));
+      payloads.push(payloadAt(begun, 0, frameBytes));
       if (this.#untrustedFrames > 0) this.#untrustedFrames--;
       this.#chunks = [];
       this.#buffered = 0;
-      this.#wanted = frameHeaderBytes;
+      this.#frameBytes = frameHeaderBytes;
     }
     while (at + frameHeaderBytes <= chunk.length) {
       const end = at + frameHeaderBytes + this.#lengthAt(chunk, at);
       if (end > chunk.length) {
-        this.#wanted = end - at;
+        this.#frameBytes = end - at;
         break;
       }
       payloads.push(payloadAt(chunk, at, end));
@@ -188,7 +188,7 @@ export class FrameReader {
       const first = isUntrusted ? " from an unidentified peer" : "";
       throw new WeirError(
         "ProtocolError",
-        `Cannot read a frame: it announces ${String(length)} bytes, expected at most ${String(maxBytes)}${first}`,
+        `Cannot read a frame: it announces ${length} bytes, expected at most ${maxBytes}${first}`,
       );
     }
     return length;
@@ -199,7 +199,7 @@ export class FrameReader {
 function payloadAt(bytes: Buffer, at: number, end: number): Buffer {
   const payload = bytes.subarray(at + frameHeaderBytes, end);
   if (crc32(payload) !== readUInt32(bytes, at + 4)) {
-    throw new WeirError("ProtocolError", "Cannot read a frame: its crc is wrong");
+    throw new WeirError("ProtocolError", "Cannot read a frame: checksum mismatch");
   }
   return payload;
 }

@@ -35,29 +35,29 @@ export type Infer<S> = S extends Schema<infer T> ? T : never;
 /** A decoding failure. The full field path is only built as the error propagates. */
 class DecodeFailure {
   readonly place: string;
-  readonly wanted: string;
+  readonly expected: string;
   readonly got: string;
 
-  constructor(place: string, wanted: string, got: string) {
+  constructor(place: string, expected: string, got: string) {
     this.place = place;
-    this.wanted = wanted;
+    this.expected = expected;
     this.got = got;
   }
 
   get error(): WeirError {
-    const message = `Cannot decode "${this.place}": got ${this.got}, expected ${this.wanted}`;
+    const message = `Cannot decode "${this.place}": got ${this.got}, expected ${this.expected}`;
     return new WeirError("ProtocolError", message, { cause: this });
   }
 }
 
-function fail(at: string, wanted: string, got: unknown): never {
-  throw new DecodeFailure(at, wanted, describe(got)).error;
+function fail(at: string, expected: string, got: unknown): never {
+  throw new DecodeFailure(at, expected, describe(got)).error;
 }
 
 /** Describes an untrusted value briefly, since the value itself may be huge. */
 function describe(got: unknown): string {
-  if (got instanceof Uint8Array) return `${String(got.length)} bytes`;
-  if (Array.isArray(got)) return `a list of ${String(got.length)}`;
+  if (got instanceof Uint8Array) return `${got.length} bytes`;
+  if (Array.isArray(got)) return `a list of ${got.length}`;
   if (got === undefined) return "nothing";
   if (got === null) return "null";
   if (typeof got === "string") return JSON.stringify(shortened(got));
@@ -69,9 +69,9 @@ function describe(got: unknown): string {
 /** Prefixes the field path of a decoding error with `at`. */
 function withPathPrefix(at: string, error: unknown): unknown {
   if (!(error instanceof WeirError && error.cause instanceof DecodeFailure)) return error;
-  const { place, wanted, got } = error.cause;
+  const { place, expected, got } = error.cause;
   const separator = at === "" || place === "" || place.startsWith("[") ? "" : ".";
-  return new DecodeFailure(`${at}${separator}${place}`, wanted, got).error;
+  return new DecodeFailure(`${at}${separator}${place}`, expected, got).error;
 }
 
 const wordBytes = 8;
@@ -84,8 +84,8 @@ export function unsigned<T extends number = number>(): Schema<T> {
 }
 
 /** Rejects a value that could not be decoded again. */
-function unwritable(value: unknown, wanted: string): never {
-  throw new WeirError("InvalidArgument", `Cannot encode "${String(value)}": expected ${wanted}`);
+function unwritable(value: unknown, expected: string): never {
+  throw new WeirError("InvalidArgument", `Cannot encode "${String(value)}": expected ${expected}`);
 }
 
 const anyUnsigned: Schema<number> = {
@@ -154,10 +154,7 @@ export const bytes: Schema<Uint8Array> = {
   weigh: (value) => 100 + value.length,
 };
 
-/**
- * A name or path of the namespace: bytes on the wire, a latin1 string (one character per byte) in
- * the heap.
- */
+/** A file name or path: bytes on the wire, and a latin1 string in memory. */
 export const name: Schema<string> = {
   toWire: (value) =>
     isLatin1(value)
@@ -191,9 +188,7 @@ export function word<const W extends readonly string[]>(...words: W): Schema<W[n
 /** Maps each schema created by `optional` to its inner schema. */
 const optionals = new WeakMap<Schema<never>, Schema<unknown>>();
 
-/**
- * A value that may be absent: `undefined` in the heap, nil (or a missing last field) on the wire.
- */
+/** A value that may be `undefined`, encoded as nil or as a missing trailing field. */
 export function optional<T>(schema: Schema<T>): Schema<T | undefined> {
   const made: Schema<T | undefined> = {
     toWire: (value) => (value === undefined ? null : schema.toWire(value)),
@@ -231,7 +226,7 @@ export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
       try {
         for (; i < wire.length; i++) values[i] = schema.fromWire(wire[i], "");
       } catch (error) {
-        throw withPathPrefix(`${at}[${String(i)}]`, error);
+        throw withPathPrefix(`${at}[${i}]`, error);
       }
       return values;
     },
@@ -384,10 +379,10 @@ function compiled(
   }
   const base = String(objectBytes + wordBytes * (entries.length + (kind === undefined ? 0 : 1)));
   const code = `return {
-    write(writer, value) { writer.list(${String(entries.length)}); ${writes.join("\n")} },
+    write(writer, value) { writer.list(${entries.length}); ${writes.join("\n")} },
     read(reader) {
       const length = reader.list();
-      if (length < ${String(needed)} || length > ${String(entries.length)}) throw unfit;
+      if (length < ${needed} || length > ${entries.length}) throw unfit;
       ${reads.join("\n")}
       return { ${made.join(", ")} };
     },
@@ -398,7 +393,7 @@ function compiled(
       return made;
     },
   };`;
-  const names = schemas.map((_, i) => `schema${String(i)}`);
+  const names = schemas.map((_, i) => `schema${i}`);
   const make = compileFunction(code, ["unfit", ...names]) as (...field: unknown[]) => unknown;
   return make(unfit, ...schemas);
 }
@@ -444,13 +439,15 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
   };
 }
 
+/** The envelope version that precedes every encoded value. */
+const version = 1;
 const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
 
 const writer = new Writer();
 const reader = new Reader();
 
 /** The bytes of `value`, preceded by the version of its format. */
-export function encode<T>(schema: Schema<T>, value: T, version = 1): Buffer {
+export function encode<T>(schema: Schema<T>, value: T): Buffer {
   writer.begin();
   try {
     writer.list(2);
@@ -468,12 +465,12 @@ export function encodeSpan<T>(into: Writer, schema: Schema<T>, value: T, span: S
   into.begin();
   try {
     into.list(2);
-    into.number(1);
+    into.number(version);
     schema.write(into, value);
     into.takeSpan(span);
   } catch (thrown) {
     if (thrown !== unfit) throw thrown;
-    span.chunk = packr.pack([1, schema.toWire(value)]);
+    span.chunk = packr.pack([version, schema.toWire(value)]);
     span.start = 0;
     span.end = span.chunk.length;
   }
@@ -485,25 +482,15 @@ export function decodeSpan<T>(
   { chunk, start, end }: { readonly chunk: Buffer; readonly start: number; readonly end: number },
   at: string,
 ): T {
-  return (
-    readDirectly(schema, chunk, start, end, 1) ?? decode(schema, chunk.subarray(start, end), at)
-  );
+  return readDirectly(schema, chunk, start, end) ?? decode(schema, chunk.subarray(start, end), at);
 }
 
 /**
  * Decodes bytes written by `encode`.
  * @throws WeirError `ProtocolError` for invalid msgpack, a newer version or a mistyped field
  */
-export function decode<T>(
-  schema: Schema<T>,
-  encoded: Uint8Array,
-  at: string,
-  newestVersion = 1,
-): T {
-  return (
-    readDirectly(schema, encoded, 0, encoded.length, newestVersion) ??
-    decodeAny(schema, encoded, at, newestVersion)
-  );
+export function decode<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T {
+  return readDirectly(schema, encoded, 0, encoded.length) ?? decodeAny(schema, encoded, at);
 }
 
 /** Decodes on the fast path. Returns undefined if the general path is needed. */
@@ -512,11 +499,10 @@ function readDirectly<T>(
   encoded: Uint8Array,
   start: number,
   end: number,
-  newestVersion: number,
 ): T | undefined {
   reader.begin(encoded, start, end);
   try {
-    if (reader.list() === 2 && reader.unsigned() <= newestVersion) {
+    if (reader.list() === 2 && reader.unsigned() <= version) {
       const value = schema.read(reader);
       if (reader.isAtEnd) return value;
     }
@@ -529,12 +515,7 @@ function readDirectly<T>(
 }
 
 /** Decodes with msgpackr, which supports all encodings, and reports precise errors. */
-function decodeAny<T>(
-  schema: Schema<T>,
-  encoded: Uint8Array,
-  at: string,
-  newestVersion: number,
-): T {
+function decodeAny<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T {
   let wire: unknown;
   try {
     wire = packr.unpack(encoded);
@@ -544,6 +525,6 @@ function decodeAny<T>(
     });
   }
   if (!Array.isArray(wire) || typeof wire[0] !== "number") fail(at, "a versioned value", wire);
-  if (wire[0] > newestVersion) fail(at, `version ${String(newestVersion)} or older`, wire[0]);
+  if (wire[0] > version) fail(at, `version ${version} or older`, wire[0]);
   return schema.fromWire(wire[1], at);
 }

@@ -88,7 +88,7 @@ export function settingsOfMasters(text: string): Settings {
       );
     }
     const rpcPort = port === undefined ? {} : { rpcPort: Number(port) };
-    return { name: `master-${String(index + 1)}`, host, ...rpcPort };
+    return { name: `master-${index + 1}`, host, ...rpcPort };
   });
   return {
     masters: masters.map((master) => ({ ...master, host: master.host.replace(/^\[|\]$/g, "") })),

@@ -5,7 +5,7 @@ import { runMountTool } from "./mount-tool.ts";
 const deadStatus = 10;
 /** Uses statfs, which always reaches the server. stat could be served from the kernel's cache. */
 const script = `try { require("node:fs").statfsSync(process.argv[1]) } catch (error) {
-  process.exit(["ENOTCONN", "ECONNABORTED"].includes(error.code) ? ${String(deadStatus)} : 0) }`;
+  process.exit(["ENOTCONN", "ECONNABORTED"].includes(error.code) ? ${deadStatus} : 0) }`;
 
 /** Returns whether a mount is disconnected. Hanging or inaccessible mounts are not dead. */
 export async function isDeadMount(directory: string): Promise<boolean> {

@@ -20,7 +20,7 @@ const nameBytes = 107;
 const maxPresenceBytes = 4096;
 
 function socketName(device: string, pid: number): string {
-  return `\0${`weir-mount-${device}-${String(pid)}.`.padEnd(nameBytes, ".")}`;
+  return `\0${`weir-mount-${device}-${pid}.`.padEnd(nameBytes, ".")}`;
 }
 
 /** Serves `presence` until the process exits. @throws WeirError `Unavailable` */
@@ -61,9 +61,9 @@ export async function servedMounts(
  * must hold the socket, unless we lack permission to check that.
  */
 async function mayServe(pid: number, socket: string, user: number | undefined): Promise<boolean> {
-  const directory = `/proc/${String(pid)}/fd`;
+  const directory = `/proc/${pid}/fd`;
   try {
-    const { uid } = await stat(`/proc/${String(pid)}`);
+    const { uid } = await stat(`/proc/${pid}`);
     if (uid !== 0 && uid !== user) return false;
     const open = await readdir(directory);
     const links = open.map((name) => readlink(`${directory}/${name}`).catch(() => ""));

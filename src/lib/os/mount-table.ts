@@ -17,7 +17,7 @@ export function mountTable(): Mounted[] {
   return parseMountInfo(readFileSync("/proc/self/mountinfo", "latin1"));
 }
 
-/** The mount at exactly this path, the topmost where there are several. */
+/** Returns the topmost mount whose mount point is exactly `path`. */
 export function mountAt(path: string): Mounted | undefined {
   return mountTable().findLast((each) => each.mountPoint === path);
 }

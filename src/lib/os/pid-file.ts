@@ -18,13 +18,11 @@ export function removePidFile(directory: string, name: string): void {
 /** Reads a pid file. Returns undefined if it is missing or truncated. */
 export function readPidFile(path: string): ProcessIdentity | undefined {
   try {
-    const value = JSON.parse(readFileSync(path, "utf8")) as Partial<ProcessIdentity>;
-    if (
-      typeof value.pid === "number" &&
-      typeof value.startTicks === "number" &&
-      typeof value.bootId === "string"
-    ) {
-      return { pid: value.pid, startTicks: value.startTicks, bootId: value.bootId };
+    const { pid, startTicks, bootId } = JSON.parse(
+      readFileSync(path, "utf8"),
+    ) as Partial<ProcessIdentity>;
+    if (typeof pid === "number" && typeof startTicks === "number" && typeof bootId === "string") {
+      return { pid, startTicks, bootId };
     }
   } catch {
     // The file is missing, or its writer was killed.

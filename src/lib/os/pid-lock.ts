@@ -16,7 +16,7 @@ export interface Lock {
 export function takeLock(path: string): Lock {
   mkdirSync(dirname(path), { recursive: true });
   const own = identify(process.pid);
-  const draft = `${path}.${String(process.pid)}`;
+  const draft = `${path}.${process.pid}`;
   writeFileSync(draft, `${JSON.stringify(own)}\n`);
   try {
     for (let attempt = 0; attempt < 10; attempt++) {
@@ -30,7 +30,7 @@ export function takeLock(path: string): Lock {
       if (holder !== undefined) {
         throw new WeirError(
           "Busy",
-          `Cannot start: Weir is running here already (process ${String(holder.pid)}). ` +
+          `Cannot start: Weir is running here already (process ${holder.pid}). ` +
             "Hint: use it, or end it first: npx weir stop",
         );
       }

@@ -10,15 +10,13 @@ export interface ProcessIdentity {
 
 /** Returns the identity of a running process, or undefined if it is gone or a zombie. */
 export function identify(pid: number): ProcessIdentity | undefined {
-  let stat: string;
-  let bootId: string;
   try {
-    stat = readFileSync(`/proc/${String(pid)}/stat`, "latin1");
-    bootId = readFileSync("/proc/sys/kernel/random/boot_id", "latin1").trim();
+    const stat = readFileSync(`/proc/${pid}/stat`, "latin1");
+    const bootId = readFileSync("/proc/sys/kernel/random/boot_id", "latin1").trim();
+    return parseStat(pid, stat, bootId);
   } catch {
     return undefined;
   }
-  return parseStat(pid, stat, bootId);
 }
 
 /** Parses /proc/PID/stat. Fields count from the last ")", since the name may contain anything. */

@@ -19,7 +19,7 @@ import {
   nearestPersistable,
 } from "../../lineage/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../lineage/recovery-time.ts";
-import type { RecoveryBound } from "../../rpc/protocol/recovery-bound.ts";
+import type { RecoveryBound } from "../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { WritebackOp } from "../state/core/model.ts";

@@ -11,8 +11,13 @@ import type {
 } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
-import { hasLabels } from "../../rpc/protocol/job-labels.ts";
-import type { Extent, FileKind, FileStatus, LineageInfo } from "../../rpc/protocol/namespace.ts";
+import {
+  hasLabels,
+  type Extent,
+  type FileKind,
+  type FileStatus,
+  type LineageInfo,
+} from "../../rpc/protocol/namespace.ts";
 import { maxXattrs } from "../../rpc/posix/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { isInodeUnused, type BlockFileName } from "../state/content/block-files.ts";

@@ -3,6 +3,7 @@
  * them so that Raft stays responsive. Snapshot installation shares the queue and never overlaps.
  */
 import type { Entry, Index } from "../types.ts";
+import type { StateMachineHost } from "./node-options.ts";
 
 /** Batch limits, worth a few milliseconds of work. A batch always has at least one entry. */
 const maxEntriesPerCall = 128;
@@ -13,10 +14,7 @@ const maxBytesPerCall = 16 * 1024;
 const cold = { bytes: 4 * 1024 * 1024, maxBytesPerCall: 2 * 1024 };
 
 export interface ApplierOptions {
-  readonly machine: {
-    readonly appliedIndex: number;
-    apply(entries: readonly Entry[]): Promise<void>;
-  };
+  readonly machine: Pick<StateMachineHost, "appliedIndex" | "apply">;
   /** Runs a callback after pending socket reads, like `setImmediate`. */
   readonly afterPoll: (callback: () => void) => void;
   readonly onApplied: (index: Index) => void;

@@ -17,8 +17,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import type { Journal } from "../journal.ts";
-import type { Peer, Transport } from "./transport.ts";
-import { Refusal } from "./transport.ts";
+import { type Peer, type Transport, Refusal } from "./transport.ts";
 import type { Term } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import {
@@ -50,7 +49,7 @@ export interface BootstrapperOptions {
   readonly journal: Journal;
   readonly logger: Logger;
   /** Called after each poll of the other masters, until this node is a member. */
-  readonly onStartupMode: (prospect: StartupMode) => void;
+  readonly onStartupMode: (mode: StartupMode) => void;
   /** Returns whether this node id is or was a member. Undefined until the log has been read. */
   readonly wasMember: () => boolean | undefined;
 }
@@ -69,19 +68,8 @@ export class Bootstrapper {
     this.#options = options;
     const { name, clusterName, journal } = options;
     const { nodeId, clusterId, members, hardState } = journal.state;
-    if (nodeId === undefined) {
-      this.#identity = {
-        name,
-        clusterName,
-        stage: "empty",
-        nodeId: undefined,
-        clusterId: undefined,
-        members: undefined,
-      };
-      return;
-    }
-    checkOwn(name, members ?? [], nodeId);
-    const stage = hardState.term > 0 ? "member" : "forming";
+    if (nodeId !== undefined) checkOwn(name, members ?? [], nodeId);
+    const stage = nodeId === undefined ? "empty" : hardState.term > 0 ? "member" : "forming";
     this.#identity = { name, clusterName, stage, nodeId, clusterId, members };
   }
 
@@ -108,7 +96,7 @@ export class Bootstrapper {
       const request = await socket.next(replyTimeoutMs);
       const nodeId = await this.#join(decode(bootstrap, request, "admission"));
       const wasMember = this.#options.wasMember() ?? (this.#isNew ? false : undefined);
-      if (wasMember === undefined) throw new WeirError("Unavailable", "The log is not read yet");
+      if (wasMember === undefined) throw new WeirError("Unavailable", "The log is still loading");
       socket.write([encode(admitted, { nodeId, wasMember })]);
       // The leader closes the connection after reading the response.
       await socket.next(replyTimeoutMs);
@@ -207,7 +195,7 @@ export class Bootstrapper {
       this.#isWriting = false;
     }
     this.#identity = { name, clusterName, stage: "forming", nodeId, clusterId, members };
-    logger.info({ clusterId, nodeId }, "the members of the new cluster are written");
+    logger.info({ clusterId, nodeId }, "saved the member list of the new cluster");
   }
 
   /** Joins an existing cluster and returns this node's id. */
@@ -295,12 +283,12 @@ export class Bootstrapper {
   /** Rejects a member list that differs from the configuration file. */
   #checkListed(members: readonly Binding[]): void {
     const { name, peers } = this.#options;
-    const drawn = members.map((member) => member.name).sort();
+    const offered = members.map((member) => member.name).sort();
     const configured = peers.map((peer) => peer.name).sort();
-    if (drawn.join() === configured.join()) return;
+    if (offered.join() === configured.join()) return;
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot form a cluster of ${drawn.join(", ")}: the configuration of "${name}" lists ${configured.join(", ")}`,
+      `Cannot form a cluster of ${offered.join(", ")}: the configuration of "${name}" lists ${configured.join(", ")}`,
     );
   }
 
@@ -321,16 +309,16 @@ export class Bootstrapper {
       else holders.push(peer.name);
       const advice =
         view.boundTo === undefined
-          ? `"${peer.name}" holds data of cluster ${view.clusterId}, which does not have a member of that ` +
+          ? `"${peer.name}" belongs to cluster ${view.clusterId}, which does not have a member of that ` +
             `name; run "weir cluster add ${name}${options}", or start with empty masters only`
-          : `"${peer.name}" knows that name as node ${view.boundTo}, whose data is not here; restore the data ` +
+          : `"${peer.name}" has that name registered to node ${view.boundTo}, whose data is missing here; restore the data ` +
             `directory, or run "weir cluster replace ${name}${options}"`;
       this.#logOnce(`Cannot join cluster "${clusterName}" as "${name}" yet: ${advice}`);
     }
     if (clusters.size > 1) {
       const held = [...clusters].map(([id, holders]) => `${id} (${holders.join(", ")})`);
       this.#logOnce(
-        `Cannot tell which cluster "${name}" is to join: the configuration lists masters of ${held.join(" and ")}`,
+        `Cannot tell which cluster "${name}" should join: the configuration lists masters of ${held.join(" and ")}`,
       );
     }
     return clusters.size > 0;
@@ -352,7 +340,7 @@ export class Bootstrapper {
     if (withData.length > 0) {
       this.#options.logger.warn(
         { stage: this.#identity.stage, withData },
-        "this master has no data and waits to be added to the cluster of those that have",
+        "this master is empty and is waiting to be added to the existing cluster",
       );
       return;
     }
@@ -372,7 +360,7 @@ function checkOwn(name: string, members: readonly Binding[], nodeId: string): vo
   if (owner === undefined || owner === name) return;
   throw new WeirError(
     "ConfigInvalid",
-    `Cannot use the journal of "${name}": it belongs to "${owner}" of a cluster of ` +
+    `Cannot use the journal of "${name}": it belongs to "${owner}" in a cluster with the masters ` +
       members.map((member) => member.name).join(", "),
   );
 }

@@ -21,6 +21,7 @@ import type { LogOverflow } from "./log-overflow.ts";
 import { LogSize } from "./log-size.ts";
 import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
+import type { StateMachineHost } from "./node-options.ts";
 
 /** Multiple of `retainedBytes` held in memory for followers catching up from a snapshot. */
 const heldFactor = 2;
@@ -34,11 +35,7 @@ const readsPerTurn = 200;
 export interface DriverOptions {
   readonly core: RaftCore;
   readonly journal: Journal;
-  readonly machine: {
-    readonly appliedIndex: number;
-    apply(entries: readonly Entry[]): Promise<void>;
-    flushedIndex(): { index: number; term: number };
-  };
+  readonly machine: Pick<StateMachineHost, "appliedIndex" | "apply" | "flushedIndex">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly tickMs: number;
@@ -116,9 +113,7 @@ export class Driver {
       machine,
       afterPoll,
       onFatal,
-      onApplied: (index) => {
-        this.step({ kind: "applied", index });
-      },
+      onApplied: (index) => this.step({ kind: "applied", index }),
     });
     this.#weight = new LogSize(options.retainedBytes);
     this.#heldWeight = new LogSize(heldFactor * options.retainedBytes);
@@ -245,7 +240,7 @@ export class Driver {
     if (isStalled && core.role === "leader") {
       this.#options.logger.warn(
         { writeAgeMs: journal.oldestWriteAgeMs() },
-        "the disk stalls: giving up leadership",
+        "stepping down because the disk is stalled",
       );
       core.step({ kind: "stepDown" });
     } else if (core.role === "leader" && this.#persister.fullDiskAgeMs() > longestTimeoutMs) {
@@ -304,12 +299,12 @@ export class Driver {
     const needed = snapshotFloor((tail + core.lastIndex) / 2);
     overflow?.forget(needed);
     const floor = Math.max(needed, atMostHeld);
-    const wanted = Math.min(tail, floor);
-    if (wanted <= core.baseIndex) return;
+    const target = Math.min(tail, floor);
+    if (target <= core.baseIndex) return;
     const step = Math.max(1, Math.floor(retainedEntries * compactionStep));
-    const isMark = wanted === byBytes || wanted === atMostHeld;
-    if (wanted < core.baseIndex + step && !isMark) return;
-    const index = wanted as Index;
+    const isMark = target === byBytes || target === atMostHeld;
+    if (target < core.baseIndex + step && !isMark) return;
+    const index = target as Index;
     if (needed < index) {
       const { baseIndex: prevIndex } = core;
       const entries = core.lazyEntries(prevIndex + 1, index + 1);

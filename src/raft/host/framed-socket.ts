@@ -23,18 +23,18 @@ export class FramedSocket {
   readonly #socket: Socket;
   readonly #reader: FrameReader;
   readonly #gatherer = new FrameGatherer();
-  #waiting: Buffer[] = [];
+  readonly #waiting: Buffer[] = [];
   #handler: ((payload: Buffer) => void) | undefined;
   #wake: (() => void) | undefined;
   #isClosed = false;
   /** The framing error that closed the connection, if any. */
   #frameError: WeirError | undefined;
-  #closeCallbacks: (() => void)[] = [];
+  readonly #closeCallbacks: (() => void)[] = [];
 
-  /** Wraps a connected socket. The first `strangerFrames` frames must be small (`FrameReader`). */
-  constructor(socket: Socket, strangerFrames = 0) {
+  /** Wraps a connected socket. The first `untrustedFrames` frames must be small (`FrameReader`). */
+  constructor(socket: Socket, untrustedFrames = 0) {
     this.#socket = socket;
-    this.#reader = new FrameReader(maxFrameBytes, strangerFrames);
+    this.#reader = new FrameReader(maxFrameBytes, untrustedFrames);
     socket.setNoDelay(true);
     socket.setKeepAlive(true, keepAliveMs);
     socket.on("data", (chunk: Buffer) => this.#take(chunk));
@@ -64,9 +64,7 @@ export class FramedSocket {
   /** Delivers all queued and future frames to `handler`. */
   onFrame(handler: (payload: Buffer) => void): void {
     this.#handler = handler;
-    const waiting = this.#waiting;
-    this.#waiting = [];
-    for (const payload of waiting) handler(payload);
+    for (const payload of this.#waiting.splice(0)) handler(payload);
     this.#socket.resume();
   }
 
@@ -116,9 +114,7 @@ export class FramedSocket {
     this.#isClosed = true;
     this.#socket.destroy();
     this.#wake?.();
-    const callbacks = this.#closeCallbacks;
-    this.#closeCallbacks = [];
-    for (const callback of callbacks) callback();
+    for (const callback of this.#closeCallbacks.splice(0)) callback();
   }
 
   #take(chunk: Buffer): void {

@@ -112,11 +112,10 @@ export function helloOf(
   self: Identity,
   purpose: Hello["purpose"],
   to: string,
-  rest: { knownAt: number | undefined; place?: MemberAddress | undefined },
+  { knownAt, place }: { knownAt: number | undefined; place?: MemberAddress | undefined },
 ): Hello {
   const { clusterName, clusterId, nodeId, name } = self;
   const version = formatVersion;
-  const { knownAt, place } = rest;
   return { version, purpose, clusterName, clusterId, nodeId, name, to, knownAt, place };
 }
 
@@ -158,7 +157,7 @@ export function answerHello(
     caller.nodeId === self.nodeId &&
     caller.purpose !== "address"
   ) {
-    return refuse(`its data is a copy of that of "${self.name}": no two masters may share it`);
+    return refuse(`its data directory is a copy from "${self.name}"; each master needs its own`);
   }
   if (
     caller.clusterId !== undefined &&
@@ -166,8 +165,8 @@ export function answerHello(
     caller.clusterId !== self.clusterId
   ) {
     return refuse(
-      `its data is of cluster ${caller.clusterId}, expected ${self.clusterId}; ` +
-        "to have it join this one, remove its data directory and add it",
+      `its data belongs to cluster ${caller.clusterId}, expected ${self.clusterId}; ` +
+        "to join this cluster, remove its data directory and add it as a new member",
     );
   }
   const accept = (): HelloReply => {
@@ -179,7 +178,7 @@ export function answerHello(
     case "address":
       return accept();
     case "admission":
-      return caller.clusterId === undefined ? refuse("it has no cluster to admit to") : accept();
+      return caller.clusterId === undefined ? refuse("it sent no cluster id") : accept();
     case "bootstrap":
       if (caller.name === self.name) return refuse(`"${self.name}" is the name of another master`);
       // Not permanent: a master that will be added later may connect before bootstrap finishes.

@@ -8,7 +8,7 @@ import type { NodeId } from "../types.ts";
 export class LeadershipTransfer {
   readonly #clock: Clock;
   readonly #longestMs: number;
-  #heir: { readonly nodeId: NodeId; readonly untilMs: number } | undefined;
+  #target: { readonly nodeId: NodeId; readonly untilMs: number } | undefined;
   readonly #waiting = new Set<() => void>();
 
   /** `longestMs` is the transfer timeout. */
@@ -19,8 +19,10 @@ export class LeadershipTransfer {
 
   /** The transfer target, until a new leader is known or the transfer times out. */
   get successor(): NodeId | undefined {
-    const heir = this.#heir;
-    return heir === undefined || this.#clock.monotonicMs() > heir.untilMs ? undefined : heir.nodeId;
+    const target = this.#target;
+    return target === undefined || this.#clock.monotonicMs() > target.untilMs
+      ? undefined
+      : target.nodeId;
   }
 
   /**
@@ -33,7 +35,7 @@ export class LeadershipTransfer {
   ): Promise<void> {
     const started = driver.transfer(target);
     if (!started.ok) throw new WeirError(started.code, started.reason);
-    this.#heir = {
+    this.#target = {
       nodeId: started.target,
       untilMs: this.#clock.monotonicMs() + this.#longestMs,
     };
@@ -49,7 +51,7 @@ export class LeadershipTransfer {
       };
       const cancel = this.#clock.after(this.#longestMs, () => {
         finish();
-        reject(new WeirError("Unavailable", "Cannot hand over: no follower took the leadership"));
+        reject(new WeirError("Unavailable", "Cannot hand over: no follower became leader in time"));
       });
       this.#waiting.add(check);
     });
@@ -57,7 +59,7 @@ export class LeadershipTransfer {
 
   /** Call when the role, term or leader changes, before notifying status listeners. */
   observe(core: RaftCore): void {
-    if (core.leader !== undefined && core.leader !== core.id) this.#heir = undefined;
+    if (core.leader !== undefined && core.leader !== core.id) this.#target = undefined;
   }
 
   /** Resolves completed transfers. Call after notifying status listeners. */

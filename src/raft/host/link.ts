@@ -2,7 +2,6 @@
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { Logger } from "../../lib/logger.ts";
 import type { NodeId } from "../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { Accepted } from "./handshake.ts";
@@ -32,7 +31,6 @@ export interface LinkOptions {
   readonly peer: Peer;
   readonly nodeId: NodeId;
   readonly clock: Clock;
-  readonly logger: Logger;
   /** Connects and completes the handshake. */
   readonly connect: () => Promise<{
     readonly socket: FramedSocket;

@@ -78,8 +78,8 @@ export class LogOverflow {
   }
 
   /** Stores entries being compacted. The slowest follower needs the entries after `needed`. */
-  keep(stretch: EntryRange, needed: number): void {
-    const { prevIndex, lastIndex } = stretch;
+  keep(range: EntryRange, needed: number): void {
+    const { prevIndex, lastIndex } = range;
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
     // These entries are useless if earlier ones that the follower needs are already gone.
     if (needed < (this.#parts[0]?.prevIndex ?? prevIndex) || this.#isClosed) return;
@@ -88,7 +88,7 @@ export class LogOverflow {
       return;
     }
     this.#unwritten++;
-    const spool = this.#work.then(() => this.#write(stretch));
+    const spool = this.#work.then(() => this.#write(range));
     this.#work = spool.then(() => this.#unwritten--);
     this.#parts.push({ prevIndex, lastIndex, spool });
   }
@@ -132,16 +132,16 @@ export class LogOverflow {
     return this.#parts.find(({ prevIndex, lastIndex }) => prevIndex <= index && index < lastIndex);
   }
 
-  async #write(stretch: EntryRange): Promise<SnapshotSpool | undefined> {
+  async #write(range: EntryRange): Promise<SnapshotSpool | undefined> {
     // The part was discarded while queued.
-    if (!this.follows(stretch.prevIndex)) return undefined;
+    if (!this.follows(range.prevIndex)) return undefined;
     const path = join(this.#options.directory, "log.overflow");
     let spool: SnapshotSpool | undefined;
     try {
       spool = await SnapshotSpool.create(path);
       await rm(path);
       await this.#requireSpace();
-      for (const append of appendsOf(stretch)) await spool.add(encodeMessage(append));
+      for (const append of appendsOf(range)) await spool.add(encodeMessage(append));
       await spool.sync();
       this.#bytes += spool.bytes;
       return spool;
@@ -171,23 +171,23 @@ export class LogOverflow {
     await written?.remove().catch(() => undefined);
   }
 
-  #discard(why: string): void {
+  #discard(reason: string): void {
     const message = "discarding the log overflow; the follower will need another snapshot";
-    this.#options.logger.warn({ why }, message);
+    this.#options.logger.warn({ reason }, message);
     this.forget();
   }
 }
 
 /** Splits a range into append messages, each marking its own entries as committed. */
-function* appendsOf(stretch: EntryRange): Generator<Append, void, undefined> {
-  let { prevIndex, prevTerm } = stretch;
+function* appendsOf(range: EntryRange): Generator<Append, void, undefined> {
+  let { prevIndex, prevTerm } = range;
   let entries: Entry[] = [];
   let bytes = 0;
-  for (const entry of stretch.entries) {
+  for (const entry of range.entries) {
     entries.push(entry);
     bytes += entry.payload.length;
     const { index: commit, term } = entry;
-    if (bytes < appendBytes && commit < stretch.lastIndex) continue;
+    if (bytes < appendBytes && commit < range.lastIndex) continue;
     yield { kind: "append", from: nobody, to: nobody, term, prevIndex, prevTerm, entries, commit };
     [prevIndex, prevTerm, entries, bytes] = [commit, term, [], 0];
   }

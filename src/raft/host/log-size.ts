@@ -2,7 +2,7 @@
 import type { Index } from "../types.ts";
 
 /** Number of samples across the retained bytes, which determines the precision. */
-const marksKept = 16;
+const markCount = 16;
 
 interface Mark {
   readonly index: Index;
@@ -25,7 +25,7 @@ export class LogSize {
   /** Records the size of the next entry, which must be committed. */
   add(index: Index, bytes: number): void {
     this.#bytes += bytes;
-    if (this.#bytes - this.#markedBytes < this.#retainedBytes / marksKept) return;
+    if (this.#bytes - this.#markedBytes < this.#retainedBytes / markCount) return;
     this.#markedBytes = this.#bytes;
     this.#marks.push({ index, bytes: this.#bytes });
   }

@@ -1,6 +1,6 @@
 /**
  * Executes an operator's membership changes on the leader: resolves names, admits new masters and
- * waits for the commit. The core enforces the protocol rules.
+ * waits for the commit. The core enforces the protocol rules. `RaftNode` documents each change.
  *
  * Invariant: reporting an unknown outcome does not cancel a change. The current leader finishes it.
  */
@@ -8,11 +8,13 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { membersOf } from "../configuration.ts";
 import type { MemberChange, Move, MemberAddress } from "../member-change.ts";
-import type { Transport } from "./transport.ts";
+import { type Transport, Refusal } from "./transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
-import { admit } from "./admission.ts";
 import type { Driver } from "./driver.ts";
 import type { Members, MemberStatus } from "./members.ts";
+import { decode, encode } from "../../lib/codec/schema.ts";
+import { admitted, bootstrap, type Bootstrap } from "./handshake.ts";
+import type { Peer } from "./link.ts";
 
 /** Timeout for a started change to commit. */
 const changeTimeoutMs = 30_000;
@@ -64,7 +66,6 @@ export class MemberChanges {
     });
   }
 
-  /** See RaftNode.addMember. */
   async add(requested: NewMember): Promise<Member> {
     const { members } = this.#options;
     this.#requireLead();
@@ -91,7 +92,6 @@ export class MemberChanges {
     return member;
   }
 
-  /** See RaftNode.removeMember. */
   async remove(name: string): Promise<void> {
     this.#requireLead();
     const { members } = this.#options;
@@ -104,7 +104,6 @@ export class MemberChanges {
     else await this.#change({ kind: "remove", nodeId }, isGone);
   }
 
-  /** See RaftNode.promoteMember. */
   async promote(name: string): Promise<void> {
     const { members } = this.#options;
     this.#requireLead();
@@ -115,7 +114,6 @@ export class MemberChanges {
     else await this.#change({ kind: "promote", nodeId }, isVoter);
   }
 
-  /** See RaftNode.replaceMember. */
   async replace(name: string, place: MemberAddress): Promise<Member> {
     this.#requireLead();
     const { nodeId: old } = this.#find(name, "replace");
@@ -180,8 +178,12 @@ export class MemberChanges {
       const bindings = members.all.map((each) => ({ name: each.name, nodeId: each.nodeId }));
       const { lastIndex } = driver.core;
       const welcome = { clusterId, members: bindings, lastIndex };
-      const now = membersOf(members.active);
-      const nodeId = await admit(transport, { name, host, port }, welcome, now);
+      const nodeId = await admit(
+        transport,
+        { name, host, port },
+        welcome,
+        membersOf(members.active),
+      );
       return { nodeId, ...requested };
     } finally {
       this.#admitting = undefined;
@@ -257,4 +259,52 @@ function unknownOutcome(reason: string): WeirError {
   return new WeirError("Unavailable", `Cannot tell whether the members were changed: ${reason}`, {
     outcome: "unknown",
   });
+}
+
+/** Allows time for the new master to initialize its journal. */
+const replyTimeoutMs = 10_000;
+
+/**
+ * Admits the master at `peer` and returns its node id. Idempotent. A previously used id is accepted
+ * only if it is among the current members, `memberIds`.
+ * @throws WeirError `Unavailable` if the master is unreachable
+ * @throws WeirError `InvalidArgument` if it has the wrong name, cluster or version, or was removed
+ */
+async function admit(
+  transport: Transport,
+  peer: Peer,
+  cluster: Bootstrap,
+  memberIds: readonly NodeId[],
+): Promise<NodeId> {
+  const { name, host, port } = peer;
+  const place = `"${name}" at "${host}:${port}"`;
+  const { socket, accepted } = await transport
+    .connect(peer, "admission")
+    .catch((cause: unknown) => {
+      if (!(cause instanceof Refusal)) throw cause;
+      const { message } = cause;
+      throw new WeirError("InvalidArgument", `Cannot admit ${place}: ${message}`, { cause });
+    });
+  try {
+    if (accepted.stage === "forming") {
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot admit ${place}: it is bootstrapping another cluster; stop it, remove its data directory, and start ` +
+          "it with the masters of this cluster in its configuration",
+      );
+    }
+    socket.write([encode(bootstrap, cluster)]);
+    const reply = await socket.next(replyTimeoutMs);
+    const { nodeId, wasMember } = decode(admitted, reply, "admitted");
+    if (wasMember === true && !memberIds.includes(nodeId)) {
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot admit ${place}: it has the data of node ${nodeId}, which was removed; stop it, remove its data ` +
+          "directory, and start it again",
+      );
+    }
+    return nodeId;
+  } finally {
+    socket.close();
+  }
 }

@@ -8,12 +8,13 @@
  *    included it, so an unknown new node is not mistaken for a removed one. After a crash, a
  *    superseded configuration in the log also proves this node's earlier membership.
  */
-import { membersOf } from "../configuration.ts";
+import { membersOf, isVoter } from "../configuration.ts";
 import { decodeConfiguration } from "../configuration-codec.ts";
 import type { RaftCore } from "../core.ts";
 import { type Configuration, type Member, type NodeId, zeroIndex, type Index } from "../types.ts";
 import type { Binding, Roster } from "./handshake.ts";
 import type { Peer } from "./link.ts";
+import type { IndexedConfiguration } from "../configuration-history.ts";
 
 export interface MemberStatus extends Member {
   /** An `outgoing` member votes only until the current change completes. */
@@ -23,12 +24,6 @@ export interface MemberStatus extends Member {
   readonly matchIndex?: number;
   /** On the leader: whether the member was heard from within an election timeout. */
   readonly isActive?: boolean;
-}
-
-/** A configuration and its log index (0 for the bootstrap configuration). */
-export interface IndexedConfiguration {
-  readonly index: Index;
-  readonly configuration: Configuration;
 }
 
 /** Returns the state machine's stored configuration, or else the bootstrap configuration. */
@@ -58,8 +53,6 @@ export interface MembersOptions {
   readonly start: IndexedConfiguration;
   /** The members journaled at bootstrap or when this node was admitted. */
   readonly bindings: readonly Binding[];
-  /** Returns the log index of the active configuration (0 for the bootstrap configuration). */
-  readonly activeIndex: () => number;
   /** Called when the active configuration changes. */
   readonly onActive: () => void;
   /** Called when the committed configuration changes. */
@@ -97,10 +90,8 @@ export class Members implements Roster {
   }
   /** Whether a committed configuration ever included this node. If so, its id cannot be reused. */
   get wasMember(): boolean {
-    const { voters, outgoing } = this.#active;
-    const { self } = this.#options;
     // Every voter was first committed as a learner, so it has been a member.
-    return this.#wasMember || voters.includes(self) || outgoing.includes(self);
+    return this.#wasMember || isVoter(this.#active, this.#options.self);
   }
   get knownAt(): number | undefined {
     return this.#memberAt;

@@ -16,6 +16,7 @@ import { leavingTimeouts, Participant } from "./participant.ts";
 import type { RaftNodeOptions, RaftStatus } from "./node-options.ts";
 import { type Refusal, Transport } from "./transport.ts";
 import { type Index, type Member, type Term, zeroIndex, zeroTerm } from "../types.ts";
+import type { MemberAddress } from "../member-change.ts";
 
 export type { NewMember } from "./member-changes.ts";
 export type { MemberStatus } from "./members.ts";
@@ -36,7 +37,7 @@ export class RaftNode {
   /** Resolves once the node is a member or is bootstrapping, but not while it waits to be added. */
   readonly ready: Promise<void>;
   readonly #options: RaftNodeOptions;
-  readonly #forming: Bootstrapper;
+  readonly #bootstrapper: Bootstrapper;
   readonly #stopping = new AbortController();
   #setReady: () => void = () => undefined;
   #isJoining = false;
@@ -52,10 +53,10 @@ export class RaftNode {
     this.ready = new Promise((resolve) => {
       this.#setReady = resolve;
     });
-    this.#forming = new Bootstrapper({
+    this.#bootstrapper = new Bootstrapper({
       ...options,
-      onStartupMode: (prospect) => {
-        this.#isJoining = prospect === "joining";
+      onStartupMode: (mode) => {
+        this.#isJoining = mode === "joining";
         if (!this.#isJoining) this.#setReady();
       },
       wasMember: () => this.#cancelRemoval !== undefined || this.#participant?.members.wasMember,
@@ -77,23 +78,23 @@ export class RaftNode {
       peers,
       clock,
       logger,
-      identity: () => node.#forming.identity,
+      identity: () => node.#bootstrapper.identity,
       roster: () => node.#participant?.members ?? emptyRoster,
       onMessage: (message) => node.#participant?.driver.receive(message),
       onSnapshot: (socket, from) => {
         if (node.#participant === undefined) socket.close();
         else node.#participant.receiver.receive(socket, from);
       },
-      onBootstrap: (socket) => void node.#forming.serve(socket),
+      onBootstrap: (socket) => void node.#bootstrapper.serve(socket),
       onAdmission: (socket) => {
         if (node.#isStopped) socket.close();
-        else void node.#forming.serveAdmission(socket);
+        else void node.#bootstrapper.serveAdmission(socket);
       },
       onGone: (nodeId) => node.#participant?.driver.peerGone(nodeId),
       onRefused: (peer, refusal) => node.#noteRefusal(peer, refusal),
     });
     try {
-      if (node.#forming.identity.stage === "member") await node.#takePart();
+      if (node.#bootstrapper.identity.stage === "member") await node.#takePart();
       else node.#starting = node.#form();
     } catch (error) {
       await node.#transport.close();
@@ -109,11 +110,11 @@ export class RaftNode {
 
   /** Undefined until the cluster is formed. */
   get clusterId(): string | undefined {
-    return this.#forming.identity.clusterId;
+    return this.#bootstrapper.identity.clusterId;
   }
 
   get status(): RaftStatus {
-    const { nodeId = "", stage } = this.#forming.identity;
+    const { nodeId = "", stage } = this.#bootstrapper.identity;
     const core = this.#participant?.driver.core;
     const leader = core?.leader;
     const members = this.#participant?.members;
@@ -211,10 +212,7 @@ export class RaftNode {
    * as a learner and is promoted automatically. Resolves once the old node is removed.
    * @throws WeirError as `addMember`; `NotFound` for an unknown name
    */
-  async replaceMember(
-    name: string,
-    place: Pick<Member, "host" | "raftPort" | "rpcPort">,
-  ): Promise<Member> {
+  async replaceMember(name: string, place: MemberAddress): Promise<Member> {
     return this.#leading().changes.replace(name, place);
   }
 
@@ -263,7 +261,7 @@ export class RaftNode {
   async #form(): Promise<void> {
     const { signal } = this.#stopping;
     try {
-      await this.#forming.run(this.#transport, signal);
+      await this.#bootstrapper.run(this.#transport, signal);
       if (!signal.aborted) await this.#takePart();
     } catch (error) {
       if (!signal.aborted) this.#fail(error);
@@ -273,7 +271,7 @@ export class RaftNode {
   async #takePart(): Promise<void> {
     this.#participant = await Participant.take({
       ...this.#options,
-      identity: this.#forming.identity,
+      identity: this.#bootstrapper.identity,
       transport: this.#transport,
       notLeader: () => this.#notLeader(),
       onStatus: () => this.#options.onStatus(this.status),
@@ -286,7 +284,7 @@ export class RaftNode {
 
   #noteRefusal(peer: string, refusal: Refusal): void {
     if (refusal.removed) {
-      this.#removed(`as "${peer}" says`);
+      this.#removed(`according to "${peer}"`);
       return;
     }
     const { refusals } = this.#transport;
@@ -301,12 +299,12 @@ export class RaftNode {
   /** Shuts down a removed node after a grace period in which it still redirects clients. */
   #removed(evidence: string): void {
     const { name, clusterName, clock } = this.#options;
-    const { nodeId } = this.#forming.identity;
+    const { nodeId } = this.#bootstrapper.identity;
     this.#cancelRemoval ??= clock.after(leavingTimeouts * this.#electionMs, () => {
       this.#fail(
         new WeirError(
           "ConfigInvalid",
-          `Cannot go on as "${name}": node ${nodeId} was removed from cluster "${clusterName}", ${evidence}; ` +
+          `Cannot continue as "${name}": node ${nodeId} was removed from cluster "${clusterName}", ${evidence}; ` +
             `to use this master again, remove its data directory, start it and run "weir cluster add ${name}"`,
         ),
       );

@@ -15,10 +15,11 @@ import { LeadershipTransfer } from "./leadership-transfer.ts";
 import type { Identity } from "./handshake.ts";
 import { LogOverflow } from "./log-overflow.ts";
 import { MemberChanges } from "./member-changes.ts";
-import { Members, type IndexedConfiguration, startingConfiguration } from "./members.ts";
+import { Members, startingConfiguration } from "./members.ts";
 import { AddressChanges } from "./address-changes.ts";
 import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
+import type { IndexedConfiguration } from "../configuration-history.ts";
 
 /** Election timeouts without a leader before a node logs that its peers do not recognize it. */
 export const idleTimeouts = 10;
@@ -83,10 +84,9 @@ export class Participant {
       self: nodeId!,
       start,
       bindings,
-      activeIndex: () => driver.core.configurationIndex,
       onActive: () => this.#followMembers(),
       onCommitted: () => transport.disconnectRemoved(),
-      onRemoved: () => onRemoved("by a change of the members that is in its log"),
+      onRemoved: () => onRemoved("according to its log"),
     });
     this.receiver = new SnapshotReceiver({
       ...options,
@@ -163,7 +163,7 @@ export class Participant {
       for (const peer of isLost ? transport.disowning : []) {
         transport.logPeerProblem(
           peer,
-          `it does not know "${name}" with this data as a member; if it is not being added now, run ` +
+          `it does not recognize the node id of "${name}" as a member; if it is not being added now, run ` +
             `"weir cluster add ${name}", or remove its data directory if it was replaced`,
         );
       }

@@ -102,10 +102,6 @@ export class SnapshotReceiver {
     await rm(pathIn(directory), { force: true });
   }
 
-  get #path(): string {
-    return pathIn(this.#options.directory);
-  }
-
   async #arrive(socket: FramedSocket, from: NodeId): Promise<void> {
     const { driver } = this.#options;
     const header = decode(snapshotHeader, await socket.next(stallTimeoutMs), "snapshotHeader");
@@ -126,13 +122,14 @@ export class SnapshotReceiver {
       old.close();
       await over;
     }
-    const { promise: over, resolve } = withResolver();
+    let finish!: () => void;
+    const over = new Promise<void>((resolve) => (finish = resolve));
     this.#transfer = { from, term: header.term, socket, over };
     try {
       socket.write([(await this.#take(socket, from, header)) ? done : wantsRows]);
     } finally {
       this.#transfer = undefined;
-      resolve();
+      finish();
     }
     // The sender closes the connection after reading the response.
     await socket.next(stallTimeoutMs).catch(() => undefined);
@@ -148,7 +145,7 @@ export class SnapshotReceiver {
     try {
       const { spool } = partial;
       socket.write([encode(snapshotResume, { chunks: spool.count, crc: spool.crc })]);
-      logger.info({ from, index: meta.index, fromChunk: spool.count }, "a snapshot comes in");
+      logger.info({ from, index: meta.index, fromChunk: spool.count }, "receiving a snapshot");
       for (;;) {
         const chunk = await socket.next(stallTimeoutMs);
         if (chunk.length === 0) break;
@@ -240,7 +237,7 @@ export class SnapshotReceiver {
       return existing;
     }
     await this.#dropPartial();
-    const spool = await SnapshotSpool.create(this.#path);
+    const spool = await SnapshotSpool.create(pathIn(this.#options.directory));
     this.#partial = { id, spool, cancelExpiry: () => undefined };
     return this.#partial;
   }
@@ -248,7 +245,7 @@ export class SnapshotReceiver {
   /** Retains a partial transfer for resumption if only the connection failed. */
   async #keep(partial: Partial, error: unknown): Promise<void> {
     if (this.#partial !== partial || this.#isStopped) return;
-    const isUseless = partial.id === undefined || !isConnectionError(error);
+    const isUseless = partial.id === undefined || !hasCode(error, "Unavailable");
     if (isUseless) await this.#dropPartial();
     else partial.cancelExpiry = this.#options.clock.after(keepMs, () => void this.#dropPartial());
   }
@@ -262,18 +259,6 @@ export class SnapshotReceiver {
       this.#options.logger.warn({ error: String(error) }, "a spooled snapshot was not removed");
     });
   }
-}
-
-function isConnectionError(error: unknown): boolean {
-  return error instanceof WeirError && error.code === "Unavailable";
-}
-
-function withResolver(): { promise: Promise<void>; resolve: () => void } {
-  let resolve: () => void = () => undefined;
-  const promise = new Promise<void>((resolved) => {
-    resolve = resolved;
-  });
-  return { promise, resolve };
 }
 
 function pathIn(directory: string): string {

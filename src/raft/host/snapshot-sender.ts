@@ -7,8 +7,8 @@
  *    follower has caught up. Both hold only while progress is being made.
  * 3. Memory is limited to two unsent chunks, one prefetched chunk and the socket's high-water mark.
  * 4. Transfers are rate-limited while the log grows, unless the log overflow is at risk of filling.
- * 6. A follower whose next entries are in the overflow (log-overflow.ts) gets those instead.
- * 7. Snapshots are sent as files if possible, falling back to rows that this node verifies.
+ * 5. A follower whose next entries are in the overflow (log-overflow.ts) gets those instead.
+ * 6. Snapshots are sent as files if possible, falling back to rows that this node verifies.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/codec/crc32.ts";

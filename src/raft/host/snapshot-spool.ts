@@ -9,8 +9,8 @@ import { dirname } from "node:path";
 import { writeAll } from "../../lib/os/file-io.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { frameHeader, frameHeaderBytes } from "../../lib/codec/framing.ts";
 
-const headerBytes = 8;
 const syncBytes = 32 * 1024 * 1024;
 
 export class SnapshotSpool {
@@ -47,10 +47,7 @@ export class SnapshotSpool {
 
   /** Appends a chunk. It is not necessarily durable on return. */
   async add(chunk: Uint8Array): Promise<void> {
-    const header = Buffer.allocUnsafe(headerBytes);
-    header.writeUInt32BE(chunk.length, 0);
-    header.writeUInt32BE(crc32(chunk), 4);
-    const record = Buffer.concat([header, chunk]);
+    const record = Buffer.concat([frameHeader(chunk), chunk]);
     // Use an explicit offset, so that the next write overwrites a partly failed one.
     await writeAll(this.#file, record, this.#bytes);
     if (this.#bytes - this.#syncedBytes >= syncBytes) await this.sync();
@@ -71,11 +68,11 @@ export class SnapshotSpool {
    */
   async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
     for (let at = 0; at < this.#bytes; ) {
-      const header = await this.#read(at, headerBytes);
-      const chunk = await this.#read(at + headerBytes, header.readUInt32BE(0));
+      const header = await this.#read(at, frameHeaderBytes);
+      const chunk = await this.#read(at + frameHeaderBytes, header.readUInt32BE(0));
       if (crc32(chunk) !== header.readUInt32BE(4)) throw this.#damaged(at);
       yield chunk;
-      at += headerBytes + chunk.length;
+      at += frameHeaderBytes + chunk.length;
     }
   }
 
@@ -99,7 +96,7 @@ export class SnapshotSpool {
   #damaged(at: number): WeirError {
     return new WeirError(
       "Corrupt",
-      `Cannot read the snapshot that came in from "${this.#path}": it is damaged at byte ${at}`,
+      `Cannot read the spooled snapshot "${this.#path}": it is damaged at byte ${at}`,
     );
   }
 }

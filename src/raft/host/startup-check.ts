@@ -3,12 +3,9 @@ import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Journal } from "../journal.ts";
 import { type StartingLog, startingLog } from "../starting-log.ts";
+import type { StateMachineHost } from "./node-options.ts";
 
-/** The position of the last applied entry. */
-interface AppliedState {
-  readonly appliedIndex: number;
-  readonly appliedTerm: number;
-}
+type AppliedState = Pick<StateMachineHost, "appliedIndex" | "appliedTerm">;
 
 /**
  * Checks that neither the journal nor the state has been lost.
@@ -25,14 +22,14 @@ export function checkState(options: {
   if (nodeId === undefined && appliedIndex > 0) {
     throw new WeirError(
       "Corrupt",
-      `Cannot start "${name}": its journal is empty, but its state stands at entry ${appliedIndex}; ` +
+      `Cannot start "${name}": its journal is empty, but its state is at entry ${appliedIndex}; ` +
         "the journal was lost: restore it, or remove the state too and replace the member",
     );
   }
   if (appliedIndex < baseIndex) {
     throw new WeirError(
       "Corrupt",
-      `Cannot start "${name}": its state stands at entry ${appliedIndex}, but its journal begins ` +
+      `Cannot start "${name}": its state is at entry ${appliedIndex}, but its journal begins ` +
         `after entry ${baseIndex}; the state was lost: restore it, or replace the member`,
     );
   }

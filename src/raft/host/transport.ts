@@ -24,7 +24,6 @@ import {
   type Hello,
   hello,
   helloOf,
-  type HelloReply,
   helloReply,
   type Identity,
   type Roster,
@@ -40,7 +39,7 @@ export type { Peer } from "./link.ts";
 
 const handshakeTimeoutMs = 2000;
 /** Limit on connections awaiting a handshake, and separately on non-member connections. */
-const maxStrangers = 64;
+const maxUntrusted = 64;
 /** Limit on log messages remembered for deduplication, so that peers cannot exhaust memory. */
 const maxComplaints = 1000;
 /** Maximum length of a logged reason, in characters. */
@@ -75,7 +74,7 @@ export class Refusal extends WeirError {
   /** Whether the peer has a node id, as opposed to being an empty master. */
   readonly hasData: boolean;
 
-  constructor(peer: string, refused: Extract<HelloReply, { kind: "refused" }>) {
+  constructor(peer: string, refused: Refused) {
     super("NotPermitted", `Cannot connect to "${peer}": it refused this master: ${refused.reason}`);
     this.permanent = refused.permanent;
     this.removed = refused.removed ?? false;
@@ -115,7 +114,7 @@ export class Transport {
       this.#track(socket);
       const stranger = new FramedSocket(socket, Number.POSITIVE_INFINITY);
       const from = socket.remoteAddress ?? "?";
-      this.#bound(this.#handshaking, stranger, "that do not say who they are");
+      this.#bound(this.#handshaking, stranger, "have not completed the handshake");
       void this.#accept(stranger).catch((error: unknown) => {
         this.#noteFailed(from, error);
         stranger.close();
@@ -280,8 +279,7 @@ export class Transport {
     const socket = new FramedSocket(raw, 1);
     try {
       const { identity, roster } = this.#options;
-      const { place } = this;
-      const rest = { knownAt: roster().knownAt, place };
+      const rest = { knownAt: roster().knownAt, place: this.place };
       socket.write([encode(hello, helloOf(identity(), purpose, peer.name, rest))]);
       const reply = decode(helloReply, await socket.next(handshakeTimeoutMs), "helloReply");
       if (reply.kind === "refused") {
@@ -327,16 +325,14 @@ export class Transport {
     socket.on("close", () => this.#sockets.delete(socket));
   }
 
-  /**
-   * Adds a connection to a set, and closes the oldest one if there are more than `maxStrangers`.
-   */
+  /** Adds a connection to a set, and closes the oldest if the set exceeds `maxUntrusted`. */
   #bound(kind: Set<FramedSocket>, caller: FramedSocket, what: string): void {
     kind.add(caller);
     caller.onClose(() => kind.delete(caller));
-    if (kind.size <= maxStrangers) return;
+    if (kind.size <= maxUntrusted) return;
     const [oldest] = kind;
     oldest!.close();
-    const reason = `more than ${maxStrangers} callers at once ${what}`;
+    const reason = `more than ${maxUntrusted} connections ${what}`;
     if (this.#isFirstOccurrence(reason))
       this.#options.logger.warn({ reason }, "closed a connection");
   }
@@ -373,14 +369,14 @@ export class Transport {
     if (reply.kind === "refused") return this.#refuse(socket, caller.name, reply);
     socket.write([encode(helloReply, reply)]);
     this.#handshaking.delete(socket);
-    if (isMemberTraffic(caller.purpose)) socket.trust();
-    else this.#bound(this.#nonMembers, socket, "that are not members");
+    if (caller.purpose === "messages" || caller.purpose === "snapshot") socket.trust();
+    else this.#bound(this.#nonMembers, socket, "are from non-members");
     switch (caller.purpose) {
       case "bootstrap":
         if (caller.nodeId === undefined && reply.boundTo !== undefined) {
           this.logPeerProblem(
             caller.name,
-            `it comes without data, but its name is bound to node ${reply.boundTo}: ` +
+            `it has no data, but its name is bound to node ${reply.boundTo}: ` +
               `restore its data directory, or run "weir cluster replace ${caller.name}"`,
           );
         }
@@ -427,7 +423,6 @@ export class Transport {
       peer,
       nodeId,
       clock,
-      logger,
       connect: async () => {
         const reached = await this.#reach(nodeId, peer);
         if (reached.accepted.nodeId === nodeId) this.#noteBinding(nodeId, reached.accepted);
@@ -489,13 +484,8 @@ export class Transport {
 
   #takesMessages(id: NodeId): boolean {
     if (this.#links.get(id)?.takesMessages === true) return true;
-    const inbound = this.#inbound.get(id);
-    return inbound !== undefined && takesMessages(inbound.socket);
+    return takesMessages(this.#inbound.get(id)?.socket);
   }
-}
-
-function isMemberTraffic(purpose: Hello["purpose"]): boolean {
-  return purpose === "messages" || purpose === "snapshot";
 }
 
 function isSamePlace(a: Peer, b: Peer): boolean {

@@ -48,7 +48,6 @@ export class MasterConnection {
   /** The configured masters, followed by newer members learned from redirects. */
   readonly #known: RpcClient[];
   readonly #options: MasterConnectionOptions;
-  readonly #logger: Logger;
   readonly #clock: Clock;
   /** Indexes into `#known` of the masters to call. */
   readonly #targets: {
@@ -69,7 +68,6 @@ export class MasterConnection {
   ) {
     this.#options = options;
     this.#clock = options.clock;
-    this.#logger = options.logger;
     this.#caller = params?.caller;
     if (params === undefined) {
       this.each = options.masters.map(({ host, port }) => this.#clientOf(host, port));
@@ -135,7 +133,7 @@ export class MasterConnection {
     const tooLate = (failure: WeirError) =>
       new WeirError(
         failure.code === "NotLeader" ? "Unavailable" : failure.code,
-        `Cannot finish "${method.name}" within ${String(Math.round(options.deadlineMs))} ms: ${failure.message}`,
+        `Cannot finish "${method.name}" within ${Math.round(options.deadlineMs)} ms: ${failure.message}`,
         { cause: failure, outcome: mayBeApplied ? "unknown" : "notApplied" },
       );
     for (;;) {
@@ -225,7 +223,7 @@ export class MasterConnection {
   #clientOf(host: string, port: number): RpcClient {
     const onSilent = () => void this.#probe(client);
     const { introduce } = this.#options;
-    const client = new RpcClient({ host, port, logger: this.#logger, onSilent, introduce });
+    const client = new RpcClient({ host, port, logger: this.#options.logger, onSilent, introduce });
     return client;
   }
 
@@ -239,7 +237,7 @@ export class MasterConnection {
     const leader = this.#indexOf(address);
     if (address === undefined || leader === undefined || !suspect.isSilent) return;
     if (this.leader === suspect) this.#targets.current = leader;
-    this.#logger.info(
+    this.#options.logger.info(
       { silent: suspect.address, leader: address },
       "failing over from an unresponsive master",
     );

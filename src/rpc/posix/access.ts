@@ -37,31 +37,31 @@ export function isOwner(caller: Caller | undefined, inode: Pick<AccessAttributes
   return caller === undefined || caller.uid === inode.uid;
 }
 
-/** Checks that the caller has all `permission` bits in `wanted`, by `acl` or else by the mode. */
+/** Checks that the caller has all `permission` bits in `requested`, by `acl` or else by the mode. */
 export function mayAccess(
   caller: Caller | undefined,
   inode: AccessAttributes,
-  wanted: number,
+  requested: number,
   acl?: readonly AclEntry[],
 ): boolean {
   if (caller === undefined) {
-    const executes = (wanted & permission.execute) !== 0 && inode.kind !== "directory";
+    const executes = (requested & permission.execute) !== 0 && inode.kind !== "directory";
     return !executes || (inode.mode & anyExecute) !== 0;
   }
-  if (acl !== undefined) return grants(caller, inode, wanted, acl);
+  if (acl !== undefined) return grants(caller, inode, requested, acl);
   const shift = caller.uid === inode.uid ? 6 : isMember(caller, inode.gid) ? 3 : 0;
-  return ((inode.mode >> shift) & wanted) === wanted;
+  return ((inode.mode >> shift) & requested) === requested;
 }
 
 /** Implements acl(5): the first class of entries that matches the caller decides. */
 function grants(
   caller: Caller,
   inode: AccessAttributes,
-  wanted: number,
+  requested: number,
   acl: readonly AclEntry[],
 ): boolean {
   const entryOf = (tag: AclEntry["tag"]) => acl.find((entry) => entry.tag === tag);
-  const allows = (permissions: number) => (permissions & wanted) === wanted;
+  const allows = (permissions: number) => (permissions & requested) === requested;
   const mask = entryOf("mask")?.permissions ?? 7;
   if (caller.uid === inode.uid) return allows(entryOf("userObj")!.permissions);
   const user = acl.find(({ tag, id }) => tag === "user" && id === caller.uid);

@@ -89,24 +89,24 @@ function changedByClause(
   mode: number,
   isDirectory: boolean,
 ): number {
-  let wanted = permissions & 7;
-  if (copied !== undefined) wanted = (mode >> shiftOf[copied]) & 7;
+  let requested = permissions & 7;
+  if (copied !== undefined) requested = (mode >> shiftOf[copied]) & 7;
   // X applies only to directories and to files that already have an execute bit.
-  else if ((permissions & 8) !== 0 && (isDirectory || (mode & 0o111) !== 0)) wanted |= 1;
+  else if ((permissions & 8) !== 0 && (isDirectory || (mode & 0o111) !== 0)) requested |= 1;
   let bits = 0;
   let reached = 0;
   if ((who & 4) !== 0) {
-    bits |= wanted << 6;
+    bits |= requested << 6;
     reached |= 0o700;
     if ((permissions & 16) !== 0) bits |= 0o4000;
   }
   if ((who & 2) !== 0) {
-    bits |= wanted << 3;
+    bits |= requested << 3;
     reached |= 0o070;
     if ((permissions & 16) !== 0) bits |= 0o2000;
   }
   if ((who & 1) !== 0) {
-    bits |= wanted;
+    bits |= requested;
     reached |= 0o007;
   }
   if (who === 7 && (permissions & 32) !== 0) bits |= 0o1000;

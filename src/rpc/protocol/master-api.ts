@@ -51,8 +51,8 @@ import {
   treeOpInfo,
   workerInfo,
   writeType,
+  recoveryBound,
 } from "./namespace.ts";
-import { recoveryBound } from "./recovery-bound.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
@@ -68,14 +68,18 @@ const nothing = struct({});
 
 /** The calling user; absent for the superuser. */
 const optionalCaller = appended(caller);
+const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
+const syncCounts = {
+  added: unsigned(),
+  changed: unsigned(),
+  removed: unsigned(),
+  kept: unsigned(),
+};
 
 /** A Raft member. An `outgoing` member votes only until the current membership change ends. */
 export const clusterMember = struct({
   nodeId: text,
-  name: text,
-  host: text,
-  raftPort: unsigned(),
-  rpcPort: unsigned(),
+  ...namedAddress,
   role: word("voter", "learner", "outgoing"),
   promote: boolean,
   isLeader: boolean,
@@ -318,21 +322,13 @@ export const masterApi = {
       waitMs: unsigned(),
       caller: optionalCaller,
     }),
-    struct({
-      since: signed,
-      done: boolean,
-      names: unsigned(),
-      added: unsigned(),
-      changed: unsigned(),
-      removed: unsigned(),
-      kept: unsigned(),
-    }),
+    struct({ since: signed, done: boolean, names: unsigned(), ...syncCounts }),
   ),
   /** As `syncDirectory`, for one name in a directory. */
   syncName: method(
     "syncName",
     struct({ parent: inode, name, caller: optionalCaller }),
-    struct({ added: unsigned(), changed: unsigned(), removed: unsigned(), kept: unsigned() }),
+    struct(syncCounts),
   ),
   /** Lists only the loaded subdirectories of a directory, which may have millions of files. */
   subdirectories: method(
@@ -574,14 +570,7 @@ export const masterApi = {
    */
   addMember: method(
     "addMember",
-    struct({
-      name: text,
-      host: text,
-      raftPort: unsigned(),
-      rpcPort: unsigned(),
-      promote: boolean,
-      caller: optionalCaller,
-    }),
+    struct({ ...namedAddress, promote: boolean, caller: optionalCaller }),
     struct({ nodeId: text }),
   ),
   /** Removes a member, which may be the leader. Responds once it is out of the quorum. */
@@ -591,13 +580,7 @@ export const masterApi = {
   /** Replaces a master that lost its data with an empty one of the same name. */
   replaceMember: method(
     "replaceMember",
-    struct({
-      name: text,
-      host: text,
-      raftPort: unsigned(),
-      rpcPort: unsigned(),
-      caller: optionalCaller,
-    }),
+    struct({ ...namedAddress, caller: optionalCaller }),
     struct({ nodeId: text }),
   ),
   /** Transfers leadership to `to` or the most up-to-date member. Responds after stepping down. */

@@ -2,15 +2,7 @@
  * Wire types shared by clients, workers and masters: attributes, extents, mounts, workers and jobs.
  * Names and paths are latin1 strings, one character per byte.
  */
-import type {
-  DataPolicyId,
-  InodeId,
-  LineageId,
-  MountId,
-  TreeOpId,
-  WorkerId,
-  WriteId,
-} from "../../lib/ids.ts";
+import type { DataPolicyId, TreeOpId } from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -27,6 +19,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../posix/mode-change.ts";
+import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
 
 /** Linux's NAME_MAX. */
 export const maxNameBytes = 255;
@@ -119,12 +112,12 @@ export const treeWork = union({
     after: optional(timestamp),
     before: optional(timestamp),
     /** Inodes from this id on are new since the last complete run, and ignore the `after` limit. */
-    newInodesFrom: appended(unsigned<InodeId>()),
+    newInodesFrom: appended(inodeId),
     /** The `newInodesFrom` for the next run, if this run completes. */
-    nextMadeFrom: appended(unsigned<InodeId>()),
+    nextMadeFrom: appended(inodeId),
   },
   /** Recursively removes the entry `name` of `parent`. */
-  remove: { parent: unsigned<InodeId>(), name },
+  remove: { parent: inodeId, name },
 });
 export type TreeWork = Infer<typeof treeWork>;
 
@@ -205,7 +198,7 @@ export type DataPolicyInfo = Infer<typeof dataPolicyInfo>;
 
 /** An inode's attributes, as returned by `stat`. */
 export const fileStatus = struct({
-  inode: unsigned<InodeId>(),
+  inode: inodeId,
   kind: fileKind,
   /** Permission bits with setuid, setgid and sticky: 0 … 0o7777; the type is `kind`. */
   mode: unsigned(),
@@ -219,14 +212,14 @@ export const fileStatus = struct({
   ctime: timestamp,
   /** Increases with each content commit. Equal versions of an inode have identical bytes. */
   version: unsigned(),
-  mountId: unsigned<MountId>(),
+  mountId,
   persistence,
   /** Whether a directory's entries have been loaded from the UFS. */
   loaded: boolean,
   /** Target of a symbolic link. */
   target: optional(name),
   /** The recorded job that produces this file. */
-  lineageId: optional(unsigned<LineageId>()),
+  lineageId: optional(lineageId),
   writeType: optional(writeType),
   /** The directory is the root of a mount. */
   mountPoint: boolean,
@@ -248,7 +241,7 @@ export const fileStatus = struct({
    */
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
-  parent: appended(unsigned<InodeId>()),
+  parent: appended(inodeId),
   /** The content cannot be changed through Weir. Set only in responses to opening a file. */
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
@@ -307,7 +300,7 @@ export function wholeUsage(totals: Usage): Usage {
 
 /** The usage of a directory's subtree, or of a single file. */
 export const inodeUsage = struct({
-  inode: unsigned<InodeId>(),
+  inode: inodeId,
   usage,
   /** False if part of the subtree is not yet loaded or counted. */
   complete: boolean,
@@ -338,7 +331,7 @@ export type Quota = Infer<typeof quota>;
 export const extent = struct({
   fileOffset: unsigned(),
   length: unsigned(),
-  writeId: unsigned<WriteId>(),
+  writeId,
   blockIndex: unsigned(),
   offset: unsigned(),
 });
@@ -346,7 +339,7 @@ export type Extent = Infer<typeof extent>;
 
 /** A UFS object, at the version that was listed or written. */
 export const ufsObject = struct({
-  mountId: unsigned<MountId>(),
+  mountId,
   /** Path below the root of the mount, without a leading slash. */
   path: name,
   /** Identifies the version: an object's ETag, or a local file's size, mtime and inode. */
@@ -355,12 +348,12 @@ export const ufsObject = struct({
    * The block file that this object backs, at equal offsets. Blocks with other write ids are newer
    * and must not be read from the object.
    */
-  writeId: unsigned<WriteId>(),
+  writeId,
 });
 export type UfsObject = Infer<typeof ufsObject>;
 
 /** A hidden UFS object with the bytes of one unpersisted block file, at equal offsets. */
-export const stagedObject = struct({ mountId: unsigned<MountId>(), path: name, fingerprint: text });
+export const stagedObject = struct({ mountId, path: name, fingerprint: text });
 export type StagedObject = Infer<typeof stagedObject>;
 
 /** Whether a writer that is blocked by full workers can expect space to be freed. */
@@ -379,7 +372,7 @@ export const segment = struct({
   /** Absent: a hole, which reads as zeros. */
   block: optional(
     struct({
-      writeId: unsigned<WriteId>(),
+      writeId,
       blockIndex: unsigned(),
       /** Where the segment's first byte lies in the block. */
       offset: unsigned(),
@@ -390,7 +383,7 @@ export const segment = struct({
     }),
   ),
   /** Holders, and workers known to have a cached replica. */
-  locations: list(unsigned<WorkerId>()),
+  locations: list(workerId),
 });
 export type Segment = Infer<typeof segment>;
 
@@ -462,7 +455,7 @@ export const diskTrouble = struct({
 export type DiskTrouble = Infer<typeof diskTrouble>;
 
 export const workerInfo = struct({
-  id: unsigned<WorkerId>(),
+  id: workerId,
   /** Generated at the worker's first start and stored in its first tier. */
   uuid: text,
   /** For display only. */
@@ -496,7 +489,7 @@ export type MountLayer = Infer<typeof mountLayer>;
 
 /** A mount as clients see it: credentials never leave the masters and workers. */
 export const mountInfo = struct({
-  id: unsigned<MountId>(),
+  id: mountId,
   path: name,
   /** `file:///dir`, `s3://bucket/prefix`, `https://host/path`. */
   uri: text,
@@ -511,7 +504,7 @@ export const mountInfo = struct({
   unhealthy: appended(
     list(
       struct({
-        worker: unsigned<WorkerId>(),
+        worker: workerId,
         forMs: unsigned(),
         reason: text,
         /** Set if only this layer of a union mount is affected. */
@@ -585,12 +578,12 @@ export const job = struct({
 export type Job = Infer<typeof job>;
 
 /** An input as it was when the lineage was recorded. */
-export const lineageInput = struct({ path: name, inode: unsigned<InodeId>(), version: unsigned() });
+export const lineageInput = struct({ path: name, inode: inodeId, version: unsigned() });
 export type LineageInput = Infer<typeof lineageInput>;
 
 export const lineageOutput = struct({
   path: name,
-  inode: unsigned<InodeId>(),
+  inode: inodeId,
   /** Size in bytes and hex SHA-256 from the first committed attempt. Reruns must match. */
   size: optional(unsigned()),
   hash: optional(text),
@@ -602,8 +595,8 @@ export const lineageState = word("recorded", "running", "done", "failed");
 
 export const lineageAttempt = struct({
   /** Position of the command that started the attempt; also the write id of its outputs. */
-  epoch: unsigned<WriteId>(),
-  worker: unsigned<WorkerId>(),
+  epoch: writeId,
+  worker: workerId,
   startedMs: unsigned(),
   durationMs: optional(unsigned()),
   exitCode: optional(signed),
@@ -615,7 +608,7 @@ export const lineageAttempt = struct({
 export type LineageAttempt = Infer<typeof lineageAttempt>;
 
 export const lineageInfo = struct({
-  id: unsigned<LineageId>(),
+  id: lineageId,
   inputs: list(lineageInput),
   outputs: list(lineageOutput),
   job,
@@ -629,10 +622,10 @@ export type LineageInfo = Infer<typeof lineageInfo>;
 
 /** A job in a lineage graph or recovery plan. */
 export const lineageNode = struct({
-  id: unsigned<LineageId>(),
+  id: lineageId,
   state: lineageState,
   /** In a graph, the producers of the job's inputs; in a plan, the jobs that must run first. */
-  parents: list(unsigned<LineageId>()),
+  parents: list(lineageId),
   /** Path of the job's first output. */
   path: name,
   outputs: unsigned(),
@@ -640,3 +633,32 @@ export const lineageNode = struct({
   durationMs: optional(unsigned()),
 });
 export type LineageNode = Infer<typeof lineageNode>;
+
+/** Whether a job has all of these labels, each with its value. */
+export function hasLabels(
+  { labels = {} }: Pick<Job, "labels">,
+  required: Readonly<Record<string, string>>,
+): boolean {
+  return Object.entries(required).every(([key, value]) => labels[key] === value);
+}
+
+/** The allowed and the estimated time to recompute unpersisted job outputs. */
+export const recoveryBound = struct({
+  /** The configured limit, `master.recoveryTimeMaxMs`. */
+  maxMs: unsigned(),
+  /** Worst-case recovery time, estimated from past runs; 2^53 − 1 if unknown. */
+  longestMs: unsigned(),
+  /** The job with the longest recovery time. */
+  lineage: optional(lineageId),
+  /** Number of jobs whose recovery would exceed the limit. */
+  beyondBound: unsigned(),
+  /** Number of jobs with unpersisted outputs. */
+  unstoredJobs: unsigned(),
+  /** Number of jobs whose outputs are being persisted. */
+  inTransit: unsigned(),
+  /** Number of jobs that the live workers can run concurrently. */
+  slots: unsigned(),
+  /** False while a new leader is still scanning the recorded jobs. */
+  isComplete: boolean,
+});
+export type RecoveryBound = Infer<typeof recoveryBound>;

@@ -2,14 +2,7 @@
  * Worker tasks, their results, and heartbeats. The leader sends tasks, with its term, in heartbeat
  * responses. Tasks are idempotent because they may run twice, or on two workers.
  */
-import type {
-  InodeId,
-  LineageId,
-  MountId,
-  WritebackOpId,
-  WorkerId,
-  WriteId,
-} from "../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -36,13 +29,15 @@ import {
   mountLayer,
   timestamp,
   ufsObject,
+  lineageOutput,
 } from "./namespace.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
+import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 
 /** A mount with the credentials that a worker needs to open its UFS. Never display or log it. */
 export const mountTarget = struct({
-  id: unsigned<MountId>(),
+  id: mountId,
   uri: text,
   readOnly: boolean,
   options: textMap,
@@ -174,19 +169,12 @@ export const task = union({
   freeSpace: { taskId: unsigned(), uri: text },
   runJob: {
     taskId: unsigned(),
-    lineage: unsigned<LineageId>(),
-    epoch: unsigned<WriteId>(),
+    lineage: lineageId,
+    epoch: writeId,
     job,
     /** Input layouts may be partial; the worker fetches the remaining pages. */
     inputs: list(struct({ path: name, layout: fileLayout })),
-    outputs: list(
-      struct({
-        path: name,
-        inode: unsigned<InodeId>(),
-        size: optional(unsigned()),
-        hash: optional(text),
-      }),
-    ),
+    outputs: list(lineageOutput),
     /**
      * Asks for the result of an attempt that an earlier leader started. Inputs are omitted. Fails
      * with `NotFound` if the worker does not know the attempt.
@@ -196,7 +184,7 @@ export const task = union({
   /** Deletes unreferenced block files, or evicts clean replicas for `free`. */
   dropBlockFiles: {
     taskId: unsigned(),
-    blockFiles: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
+    blockFiles: list(blockFileId),
     /** Also delete dirty replicas, which the committed state shows to be garbage. */
     kept: boolean,
   },
@@ -207,10 +195,10 @@ export const task = union({
   compact: {
     taskId: unsigned(),
     layout: fileLayout,
-    writeId: unsigned<WriteId>(),
+    writeId,
     from: unsigned(),
     to: unsigned(),
-    chain: list(unsigned<WorkerId>()),
+    chain: list(workerId),
     /** Whether to write to a disk tier. Only the first worker of the chain enforces "required". */
     toDisk: appended(toDisk),
   },
@@ -220,10 +208,10 @@ export const task = union({
    */
   copyBlockFile: {
     taskId: unsigned(),
-    inode: unsigned<InodeId>(),
-    writeId: unsigned<WriteId>(),
+    inode: inodeId,
+    writeId,
     size: unsigned(),
-    from: list(unsigned<WorkerId>()),
+    from: list(workerId),
     ufs: optional(ufsObject),
     /** Preferred medium, used if such a tier has free space. */
     medium: optional(medium),
@@ -275,8 +263,8 @@ export const taskResult = union({
   },
   jobDone: {
     taskId: unsigned(),
-    lineage: unsigned<LineageId>(),
-    epoch: unsigned<WriteId>(),
+    lineage: lineageId,
+    epoch: writeId,
     exitCode: signed,
     durationMs: unsigned(),
     /** The tail of standard error, for display. */
@@ -292,7 +280,7 @@ export const taskResult = union({
   /** The worker now has the replica, and retains it if it is dirty. */
   copied: { taskId: unsigned() },
   /** `holders` have the complete block file and retain it. */
-  compacted: { taskId: unsigned(), holders: list(unsigned<WorkerId>()) },
+  compacted: { taskId: unsigned(), holders: list(workerId) },
   failed: {
     taskId: unsigned(),
     code: text,
@@ -305,8 +293,8 @@ export type TaskResult = Infer<typeof taskResult>;
 
 /** The state of one replica of a block file on a worker. */
 export const blockFileReport = struct({
-  inode: unsigned<InodeId>(),
-  writeId: unsigned<WriteId>(),
+  inode: inodeId,
+  writeId,
   /** Indexes of the complete blocks. */
   blocks: list(unsigned()),
   /** The replica is dirty: the worker retains it until the leader releases or drops it. */
@@ -320,8 +308,8 @@ export type BlockFileReport = Infer<typeof blockFileReport>;
 
 /** Blocks [from, to) of a block file. */
 export const blockSpan = struct({
-  inode: unsigned<InodeId>(),
-  writeId: unsigned<WriteId>(),
+  inode: inodeId,
+  writeId,
   from: unsigned(),
   to: unsigned(),
 });
@@ -329,7 +317,7 @@ export type BlockSpan = Infer<typeof blockSpan>;
 
 /** A mount whose UFS a worker cannot reach, with the duration and the last error. */
 export const unhealthyMount = struct({
-  mount: unsigned<MountId>(),
+  mount: mountId,
   forMs: unsigned(),
   reason: text,
   /** Set if only this layer of a union mount is affected. */
@@ -339,7 +327,7 @@ export type UnhealthyMount = Infer<typeof unhealthyMount>;
 
 export const heartbeat = struct({
   format: formatMark,
-  worker: unsigned<WorkerId>(),
+  worker: workerId,
   /** Random id, generated each time the worker starts. */
   incarnation: text,
   /** Report number per incarnation and master, from 0. A gap triggers a full report. */
@@ -349,7 +337,7 @@ export const heartbeat = struct({
   /** The full current state of each block file that changed since the previous report. */
   changed: list(blockFileReport),
   /** Block files that are gone. */
-  removed: list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() })),
+  removed: list(blockFileId),
   usedBytes: list(unsigned()),
   /** Number of further tasks that the worker accepts. Excludes jobs if `jobSlots` is set. */
   freeSlots: unsigned(),
@@ -403,7 +391,7 @@ export const heartbeatReply = struct({
    * Replicas reported as dirty that may now be evicted: as of `appliedIndex` they are persisted or
    * have other holders. Only the leader sets this. Workers re-report dirty replicas periodically.
    */
-  released: optional(list(struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() }))),
+  released: optional(list(blockFileId)),
   /** RPC addresses of all known masters. The worker reports to each of them. */
   masters: optional(list(text)),
   /** This master's entry in `masters`; the worker may know it by another host name. */

@@ -2,7 +2,7 @@
  * The RPC methods on a worker's control port. Block data travels over NATS or through tier files;
  * only small co-located writes use this port. Short-circuit I/O therefore works without NATS.
  */
-import type { InodeId, MountId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { MountId, WorkerId } from "../../lib/ids.ts";
 import {
   appended,
   boolean,
@@ -16,8 +16,8 @@ import {
 } from "../../lib/codec/schema.ts";
 import { method } from "../transport/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
+import { blockFileId as blockFile } from "./ids.ts";
 
-const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 /** The location of data in a tier file, valid while the block lease lasts. */
 const localFile = struct({
   /** Absolute path of the file. The requested data starts at `offset`. */

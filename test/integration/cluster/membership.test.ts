@@ -279,7 +279,7 @@ describe("A running cluster", function () {
     for (const master of cluster.masters) master.start();
     await eventually("the empty ones to say why they wait", async () =>
       (await Promise.all([0, 1].map((place) => cluster.log(place)))).every((log) =>
-        /whose data is not here/.test(log),
+        /whose data is missing here/.test(log),
       ),
     );
     const { status } = await weir(cluster.configPath, "status");

@@ -302,7 +302,10 @@ describe("schema", () => {
   });
 
   it("refuses a version that it does not know", () => {
-    assert.throws(() => decode(text, encode(text, "x", 2), "value"), /expected version 1 or older/);
+    assert.throws(
+      () => decode(text, new Packr().pack([2, "x"]), "value"),
+      /expected version 1 or older/,
+    );
   });
 
   it("tells the variants of a union apart", () => {

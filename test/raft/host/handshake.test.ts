@@ -48,20 +48,20 @@ describe("raft handshake", () => {
     const shown = answer({ purpose: "address", nodeId: "node-1", name: "master-1" });
     assert.equal(shown.kind === "accepted" && shown.nodeId, "node-1");
     assert.match(refusal({ purpose: "address", to: "master-3" }).reason, /but reached "master-1"/);
-    assert.match(refusal({ nodeId: "node-1" }).reason, /its data is a copy/);
+    assert.match(refusal({ nodeId: "node-1" }).reason, /its data directory is a copy/);
   });
 
   it("permanently rejects any request from another cluster", () => {
     for (const purpose of ["messages", "snapshot", "bootstrap", "admission"] as const) {
       const { reason, permanent } = refusal({ purpose, clusterId: "cluster-2" });
-      assert.match(reason, /its data is of cluster cluster-2, expected cluster-1/);
+      assert.match(reason, /its data belongs to cluster cluster-2, expected cluster-1/);
       assert.equal(permanent, true);
     }
     assert.equal(refusal({ clusterName: "other" }).permanent, true);
   });
 
   it("refuses a copy of its own data", () => {
-    assert.match(refusal({ nodeId: "node-1" }).reason, /a copy of that of "master-1"/);
+    assert.match(refusal({ nodeId: "node-1" }).reason, /a copy from "master-1"/);
   });
 
   it("accepts a node missing from its configuration, which may be outdated", () => {

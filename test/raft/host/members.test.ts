@@ -16,7 +16,7 @@ function known(commit: number, ...configurations: readonly Configuration[]) {
   const core = makeCore({ id: "n2", voters: ["n1"], configuration: start.configuration });
   let isRemoved = false;
   const members = new Members({
-    ...{ self: "n2", start, bindings: [], activeIndex: () => core.configurationIndex },
+    ...{ self: "n2", start, bindings: [] },
     ...{ onActive: () => undefined, onCommitted: () => undefined },
     onRemoved: () => {
       isRemoved = true;

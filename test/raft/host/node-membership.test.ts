@@ -271,7 +271,10 @@ describe("raft node: members", function () {
     const asked = { ...cluster.addressOf(place), promote: true };
     await assert.rejects(leader.addMember(asked), (error) => {
       assert.ok(hasCode(error, "InvalidArgument"));
-      assert.match(error.message, /its data is of cluster .*remove its data directory and add it/);
+      assert.match(
+        error.message,
+        /its data belongs to cluster .*remove its data directory and add it/,
+      );
       return true;
     });
     await assert.rejects(
@@ -334,7 +337,7 @@ describe("raft node: members", function () {
     await cluster.write("b");
     await cluster.start(removed);
     const fatal = await eventually("its end", () => cluster.members[removed]!.fatal);
-    assert.match(fatal.message, /was removed from cluster "test", as "master-\d" says/);
+    assert.match(fatal.message, /was removed from cluster "test", according to "master-\d"/);
     await cluster.write("c");
     assert.equal((await cluster.leading()).status.term, term, "it disturbed the others");
   });
@@ -368,7 +371,7 @@ describe("raft node: members", function () {
       const place = await removeAway(true);
       await cluster.start(place);
       const fatal = await eventually("its end", () => cluster.members[place]!.fatal);
-      assert.match(fatal.message, /was removed from cluster "test", as "master-\d" says/);
+      assert.match(fatal.message, /was removed from cluster "test", according to "master-\d"/);
     });
 
     it("logs a hint if it may be awaiting addition, and can then be added [slow]", async () => {
@@ -377,7 +380,7 @@ describe("raft node: members", function () {
       await cluster.start(place, { logger });
       await eventually("a word on what to do", () =>
         said.some((each) =>
-          /^Cannot work with master "master-\d": it does not know "master-4" .*weir cluster add master-4/.test(
+          /^Cannot work with master "master-\d": it does not recognize the node id of "master-4" .*weir cluster add master-4/.test(
             each,
           ),
         ),
@@ -611,7 +614,7 @@ describe("raft node: members", function () {
       await eventually("the refusal", () =>
         said.some((each) =>
           new RegExp(
-            `Cannot move "${moved.name}" to "127.0.0.1:${moved.port}": clients find "master-\\d" at`,
+            `Cannot move "${moved.name}" to "127.0.0.1:${moved.port}": "master-\\d" already serves clients at`,
           ).test(each),
         ),
       );
@@ -658,7 +661,7 @@ describe("raft node: members", function () {
       await eventually("the way back", () =>
         said.some((each) =>
           new RegExp(
-            `knows that name as node ${before}, whose data is not here.*cluster replace ${name}`,
+            `has that name registered to node ${before}, whose data is missing here.*cluster replace ${name}`,
           ).test(each),
         ),
       );
@@ -735,7 +738,7 @@ describe("raft node: members", function () {
       await cluster.start(1);
       await cluster.start(2);
       await eventually("the holder of data to be named", () =>
-        said.some((each) => /"master-3" knows that name as node/.test(each)),
+        said.some((each) => /"master-3" has that name registered to node/.test(each)),
       );
       assert.equal(cluster.members[0]!.node!.clusterId, undefined);
       assert.equal(cluster.members[1]!.node!.clusterId, undefined);

@@ -317,10 +317,7 @@ describe("raft node", function () {
     it("refuses to start with a state but no journal", async () => {
       cluster = await LoopbackCluster.make(1);
       cluster.members[0]!.machine = new ListMachine({ items: [], index: 7, term: 1 });
-      await assert.rejects(
-        cluster.start(0),
-        /its journal is empty, but its state stands at entry 7/,
-      );
+      await assert.rejects(cluster.start(0), /its journal is empty, but its state is at entry 7/);
     });
 
     it("refuses a master of another cluster", async () => {

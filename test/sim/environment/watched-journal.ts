@@ -7,7 +7,7 @@ import type {
   JournalBatch,
   JournalIdentity,
   JournalState,
-} from "../../../src/journal/types.ts";
+} from "../../../src/raft/journal.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { HardState, Index, Term } from "../../../src/raft/types.ts";
 import { require } from "../violation.ts";

@@ -13,7 +13,7 @@ import type {
   JournalBatch,
   JournalIdentity,
   JournalState,
-} from "../../../src/journal/types.ts";
+} from "../../../src/raft/journal.ts";
 import type { Index, Term } from "../../../src/raft/types.ts";
 
 interface Pending {

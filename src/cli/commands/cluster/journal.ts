@@ -3,7 +3,6 @@ import { resolve } from "node:path";
 import { type Command, InvalidArgumentError } from "commander";
 import { openStoppedJournal, verifyJournal } from "../../../journal/inspect.ts";
 import {
-  configurationIn,
   type JournalSummary,
   type ReadableLog,
   readLog,
@@ -15,6 +14,7 @@ import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "../../context.ts";
 import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { decodeConfiguration } from "../../../raft/configuration-codec.ts";
 
 type Entry = ReadableLog["entries"][number];
 
@@ -141,7 +141,7 @@ function contentOf(entry: Entry): string[] {
       case "noop":
         return [];
       case "configuration": {
-        const { voters, outgoing, learners } = configurationIn(entry);
+        const { voters, outgoing, learners } = decodeConfiguration(entry.payload);
         const groups = Object.entries({ voters, outgoing, learners });
         return groups.flatMap(([name, ids]) =>
           ids.length > 0 ? [`${name} ${ids.join(" ")}`] : [],

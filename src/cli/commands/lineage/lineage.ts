@@ -2,8 +2,7 @@
 import type { Command } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import type { RecoveryBound } from "../../../rpc/protocol/recovery-bound.ts";
+import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
   type CommonOptions,

@@ -1,6 +1,5 @@
 /** The sender of a block read, limited by the reader's credit. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
-import { freePassing } from "../lib/passing-bytes.ts";
 import { partOf, bufferChecksumOf } from "../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message, ReadHeader } from "./messages.ts";
@@ -52,7 +51,6 @@ export async function serveRead(
         at += taken;
         offset += taken;
       }
-      freePassing(piece);
       stream.startIoTimeout();
     }
     if (offset !== endOffset) {

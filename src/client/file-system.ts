@@ -4,7 +4,7 @@
  * WeirError, which `errnoOf` maps to an errno.
  */
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import type {
   Caller,
   FileKind,
@@ -266,11 +266,11 @@ export interface FileSystem {
    * open handles to that version. If the `follow` callback fails, the previous locks are restored.
    * @throws WeirError `Locked`; with `waits`, `Deadlock` or `Cancelled`; errors of `follow`
    */
-  lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus>;
+  lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus>;
   /** Commits pending writes and unlocks the range. A no-op if the owner has no lock on the file. */
   unlock(inode: InodeId, range: LockRange): Promise<void>;
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
-  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined>;
+  testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined>;
   /** Records a symbolic link read for atime. File and directory reads are recorded implicitly. */
   wasRead(status: FileStatus): void;
   /** Returns whether this client created all versions in (from, to]. */

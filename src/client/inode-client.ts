@@ -2,7 +2,7 @@
  * Implements `FileSystem` on a cluster for one caller, by delegating to the client's components.
  */
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./metadata/change-feed.ts";
@@ -173,7 +173,7 @@ export class InodeClient implements FileSystem {
     return this.#files.open(inode, options);
   }
 
-  lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus> {
+  lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {
     return this.#locks.lock(inode, lock, options);
   }
 
@@ -181,7 +181,7 @@ export class InodeClient implements FileSystem {
     return this.#locks.unlock(inode, range);
   }
 
-  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+  testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
     return this.#locks.test(inode, lock);
   }
 

@@ -19,7 +19,7 @@ import type {
   XattrMode,
 } from "../client/file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "../client/path-names.ts";
 
@@ -139,7 +139,7 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.open(this.inward(inode), options));
   }
 
-  async lock(inode: InodeId, lock: LockWanted, options?: LockOptions): Promise<FileStatus> {
+  async lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {
     return this.outward(await this.below.lock(this.inward(inode), lock, options));
   }
 
@@ -147,7 +147,7 @@ export abstract class DerivedFiles implements FileSystem {
     await this.below.unlock(this.inward(inode), range);
   }
 
-  async testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+  async testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
     return this.below.testLock(this.inward(inode), lock);
   }
 

@@ -23,7 +23,7 @@ import type {
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/posix/access.ts";
-import type { FileLock, LockRange, LockWanted } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
@@ -295,7 +295,7 @@ export class PosixOperations {
    * Acquires a cluster-wide fcntl(2) or flock(2) lock and returns the file's status under it.
    * Having the file open is the only permission needed.
    */
-  lock(inode: InodeId, lock: LockWanted, options: LockOptions): Promise<FileStatus> {
+  lock(inode: InodeId, lock: RequestedLock, options: LockOptions): Promise<FileStatus> {
     return this.#fileSystem.lock(inode, lock, options);
   }
 
@@ -303,7 +303,7 @@ export class PosixOperations {
     return this.#fileSystem.unlock(inode, range);
   }
 
-  testLock(inode: InodeId, lock: LockWanted): Promise<FileLock | undefined> {
+  testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
     return this.#fileSystem.testLock(inode, lock);
   }
 

@@ -51,12 +51,12 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     return writer;
   };
 
-  server.handle(workerApi.beginBlockFile, async ({ blockFile, machineRun }, context) => {
+  server.handle(workerApi.beginBlockFile, async ({ blockFile, bootId }, context) => {
     const { connection } = context;
     const directories = shared(connection.id);
     if (directories === undefined || directories.size === 0) return { begun: undefined };
     const isShared = (directory: TierDirectory) =>
-      directories.has(directory) && directory.bootId === machineRun;
+      directories.has(directory) && directory.bootId === bootId;
     const lent = await writers.lend(blockFile, isShared);
     if (lent !== undefined && context.aborted) await lent.close({ keep: false });
     if (lent === undefined || context.aborted) return { begun: undefined };

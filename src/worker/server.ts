@@ -1,12 +1,10 @@
 /** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
-import { runInNewContext } from "node:vm";
-import { setFlagsFromString } from "node:v8";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../blocks/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
-import { systemClock, type Clock, sleepOn } from "../lib/clock.ts";
+import { systemClock } from "../lib/clock.ts";
 import { readClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError, hasCode } from "../lib/errors.ts";
@@ -276,7 +274,6 @@ export async function startWorker(
     void emptyFailingDisks(disks, stopping.signal);
     void watchFreeSpace({ tiers, clock: systemClock }, stopping.signal);
     void new Balancer(disks).run(stopping.signal);
-    void collectSpentBuffers(systemClock, stopping.signal);
     void scrub({ ...disks, bytesPerSecond: own.scrubBytesPerSecond }, stopping.signal);
     // Wait briefly for the NATS subscriptions. Continue on timeout: local I/O needs no NATS.
     await connection.subscribed(natsWaitMs).catch(() => undefined);
@@ -342,27 +339,4 @@ export async function startWorker(
       await removeTrees(scratchDir);
     },
   };
-}
-
-/**
- * Forces garbage collection of sent buffers. V8 schedules collections by heap size, and a worker's
- * heap is small, so hundreds of MiB of dead buffers would otherwise accumulate.
- */
-async function collectSpentBuffers(clock: Clock, signal: AbortSignal): Promise<void> {
-  const checkIntervalMs = 250;
-  const maxBytes = 64 * 1024 * 1024;
-  /** Above this heap size, forced collections cost too much and V8 collects on its own. */
-  const smallHeapBytes = 128 * 1024 * 1024;
-  /** Maximum fraction of time spent in forced collections. */
-  const maxPart = 1 / 20;
-  setFlagsFromString("--expose-gc");
-  const collect = runInNewContext("gc") as () => void;
-  setFlagsFromString("--no-expose-gc");
-  while (!signal.aborted) {
-    const { arrayBuffers, heapUsed } = process.memoryUsage();
-    const beganMs = clock.monotonicMs();
-    if (arrayBuffers > maxBytes && heapUsed < smallHeapBytes) collect();
-    const tookMs = clock.monotonicMs() - beganMs;
-    await sleepOn(clock, Math.max(checkIntervalMs, tookMs / maxPart), signal);
-  }
 }

@@ -20,7 +20,7 @@ interface Node {
   nlink: number;
 }
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 export class PlainTree {
   #nodes = new Map<number, Node>([
@@ -80,7 +80,7 @@ export class PlainTree {
     return at === rootInodeId;
   }
 
-  #create(command: Of<"create">, result: CommandResult): Expected {
+  #create(command: CommandOf<"create">, result: CommandResult): Expected {
     const { parent: at, name, fileKind, mode, exclusive } = command;
     const parent = this.#directory(at);
     const existing = this.child(at, name);
@@ -100,7 +100,7 @@ export class PlainTree {
     return "done";
   }
 
-  #link({ inode, parent: at, name }: Of<"link">): Expected {
+  #link({ inode, parent: at, name }: CommandOf<"link">): Expected {
     const parent = this.#directory(at);
     if (typeof parent === "string") return parent;
     const node = this.#nodes.get(inode);
@@ -116,7 +116,7 @@ export class PlainTree {
   }
 
   #remove(
-    { parent: at, name, kind }: Of<"unlink" | "rmdir" | "deleteTree">,
+    { parent: at, name, kind }: CommandOf<"unlink" | "rmdir" | "deleteTree">,
     result: CommandResult,
   ): Expected {
     const parent = this.#directory(at);
@@ -144,7 +144,7 @@ export class PlainTree {
     return [...this.directories().values()].some((names) => [...names.values()].includes(id));
   }
 
-  #rename(command: Of<"rename">): Expected {
+  #rename(command: CommandOf<"rename">): Expected {
     const { sourceParent, sourceName, targetParent, targetName, noReplace } = command;
     const from = this.#directory(sourceParent);
     if (typeof from === "string") return from;
@@ -177,7 +177,7 @@ export class PlainTree {
     return at === above;
   }
 
-  #setAttributes({ inode, mode }: Of<"setAttributes">): Expected {
+  #setAttributes({ inode, mode }: CommandOf<"setAttributes">): Expected {
     const node = this.#nodes.get(inode);
     if (node === undefined) return "NotFound";
     // An unlinked file may exist for as long as it is held open.

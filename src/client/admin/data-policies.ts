@@ -35,10 +35,10 @@ export class DataPolicies {
     await this.#paths.execute({ kind: "deleteDataPolicy", name }, operation);
   }
 
-  /** Starts a run (a dry run with `isTrial`) and returns its initial state. */
+  /** Starts a run (a dry run with `isDryRun`) and returns its initial state. */
   async run(
     name: string,
-    options: { readonly isTrial: boolean; readonly bytesPerSecond?: number | undefined },
+    options: { readonly isDryRun: boolean; readonly bytesPerSecond?: number | undefined },
   ): Promise<TreeOpInfo> {
     const operation = `Cannot run the data policy "${name}"`;
     const { id } = await this.#paths.execute(

@@ -1,5 +1,5 @@
 /** User-facing mount options and their conversion to master commands. */
-import type { Of } from "../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
 
 export interface MountOptions {
   /** Reject all modifications under the mount. Default: false. */
@@ -51,7 +51,7 @@ export interface LayerChange {
   readonly unset?: readonly string[];
 }
 
-type Fields = Omit<Of<"mount">, "kind" | "parent" | "name">;
+type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
   const { readOnly = false, options = {}, shared, owner, overlap } = mountOptions;
@@ -69,7 +69,9 @@ export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOption
   };
 }
 
-export function changeFields(changes: MountChanges): Omit<Of<"updateMount">, "kind" | "mount"> {
+export function changeFields(
+  changes: MountChanges,
+): Omit<CommandOf<"updateMount">, "kind" | "mount"> {
   const { readOnly, shared, overlap, set = {}, unset = [], layers } = changes;
   const fields = { readOnly, shared, overlap, set, unset };
   if (layers === undefined) return fields;

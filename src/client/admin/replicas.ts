@@ -21,7 +21,7 @@ export interface FileLocations {
   readonly workers: readonly WorkerInfo[];
 }
 
-export type Duties = Infer<typeof masterApi.dutiesOf.response>;
+export type Unpersisted = Infer<typeof masterApi.unpersistedOn.response>;
 
 export class Replicas {
   readonly #paths: Paths;
@@ -96,8 +96,8 @@ export class Replicas {
   }
 
   /** Reports the unpersisted data that a worker holds. */
-  async dutiesOf(worker: WorkerId): Promise<Duties> {
-    return await this.#paths.read(masterApi.dutiesOf, { worker });
+  async unpersistedOn(worker: WorkerId): Promise<Unpersisted> {
+    return await this.#paths.read(masterApi.unpersistedOn, { worker });
   }
 
   /** Moves dirty replicas off a worker and stops writes to it; `end` cancels. Superuser only. */

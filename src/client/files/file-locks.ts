@@ -17,7 +17,7 @@ import {
   gapsIn,
   isWhole,
   type LockRange,
-  type LockWanted,
+  type RequestedLock,
   type OwnRange,
 } from "../../rpc/posix/locks.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -50,7 +50,7 @@ export class FileLocks {
    */
   async lock(
     inode: InodeId,
-    requested: LockWanted,
+    requested: RequestedLock,
     { waits = false, signal, follow }: LockOptions = {},
   ): Promise<FileStatus> {
     const { lockOwners } = this.#shared;
@@ -122,7 +122,7 @@ export class FileLocks {
   }
 
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
-  async test(inode: InodeId, requested: LockWanted): Promise<FileLock | undefined> {
+  async test(inode: InodeId, requested: RequestedLock): Promise<FileLock | undefined> {
     const session = await this.#options.session.ensure();
     const lock = { session, ...requested };
     const request = { inode, lock, wait: undefined };

@@ -191,7 +191,7 @@ export class BlockFileOpener {
     const { logger } = this.#parts;
     const limits = { deadlineMs: callTimeoutMs, signal };
     this.#bootId ??= currentBootId();
-    const request = { blockFile: { inode, writeId }, machineRun: await this.#bootId };
+    const request = { blockFile: { inode, writeId }, bootId: await this.#bootId };
     let begun: Begun | undefined;
     try {
       ({ begun } = await connection.call(workerApi.beginBlockFile, request, limits));

@@ -8,7 +8,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { endless, type LockRange, type LockWanted } from "../../rpc/posix/locks.ts";
+import { endless, type LockRange, type RequestedLock } from "../../rpc/posix/locks.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";
@@ -130,7 +130,7 @@ function allOf(family: LockRange["family"], owner: string): LockRange {
 }
 
 /** @throws WeirError `InvalidArgument` if the range starts beyond the maximum offset */
-function lockRequestOf({ family, owner, start, end, type, process }: LockBody): LockWanted {
+function lockRequestOf({ family, owner, start, end, type, process }: LockBody): RequestedLock {
   if (start >= endless - 1) {
     throw new WeirError(
       "InvalidArgument",

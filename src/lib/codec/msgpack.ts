@@ -1,10 +1,10 @@
 /**
  * A msgpack fast path for schemas, without intermediate values. It handles only common cases and
- * otherwise throws `unfit`. The schema then falls back to msgpackr, which gives the same bytes.
+ * otherwise throws `needsSlowPath`. The schema then falls back to msgpackr, which gives the same bytes.
  */
 
 /** Requests the fallback codec. A constant, so that throwing captures no stack trace. */
-export const unfit = new Error("This message needs the general codec");
+export const needsSlowPath = new Error("This message needs the general codec");
 
 /** Returns whether every character fits in one byte, as required for file names. */
 export function isLatin1(value: string): boolean {
@@ -64,12 +64,12 @@ export class Writer {
     this.#chunk[this.#at++] = 0xc0;
   }
 
-  /** Throws `unfit` if the runtime value is not a boolean. */
+  /** Throws `needsSlowPath` if the runtime value is not a boolean. */
   boolean(value: unknown): void {
     if (this.#at > this.#limit) this.#grow(0);
     if (value === true) this.#chunk[this.#at++] = 0xc3;
     else if (value === false) this.#chunk[this.#at++] = 0xc2;
-    else throw unfit;
+    else throw needsSlowPath;
   }
 
   /** Writes the header of a list of `length` values. */
@@ -84,7 +84,7 @@ export class Writer {
       chunk[this.#at + 2] = length;
       this.#at += 3;
     } else {
-      throw unfit;
+      throw needsSlowPath;
     }
   }
 
@@ -118,7 +118,7 @@ export class Writer {
 
   #otherNumber(value: number): void {
     // Leave negative and non-integer values to the fallback, which validates them.
-    if (!Number.isSafeInteger(value) || value < 0) throw unfit;
+    if (!Number.isSafeInteger(value) || value < 0) throw needsSlowPath;
     this.#double(value);
   }
 
@@ -126,7 +126,7 @@ export class Writer {
     if (this.#at > this.#limit) this.#grow(0);
     if (value >>> 0 === value) this.number(value);
     // Leave negative 32-bit integers to the fallback, which has their compact encodings.
-    else if (typeof value !== "number" || value >> 0 === value) throw unfit;
+    else if (typeof value !== "number" || value >> 0 === value) throw needsSlowPath;
     else this.#double(value);
   }
 
@@ -138,7 +138,7 @@ export class Writer {
 
   /** Writes an ASCII string. */
   text(value: string): void {
-    if (typeof value !== "string") throw unfit;
+    if (typeof value !== "string") throw needsSlowPath;
     const { length } = value;
     if (this.#at + length > this.#limit) this.#grow(length);
     const chunk = this.#chunk;
@@ -153,11 +153,11 @@ export class Writer {
       chunk[at++] = length >> 8;
       chunk[at++] = length;
     } else {
-      throw unfit;
+      throw needsSlowPath;
     }
     for (let i = 0; i < length; i++) {
       const char = value.charCodeAt(i);
-      if (char > 0x7f) throw unfit;
+      if (char > 0x7f) throw needsSlowPath;
       chunk[at + i] = char;
     }
     this.#at = at + length;
@@ -165,7 +165,7 @@ export class Writer {
 
   /** Writes a latin1 string as bytes. Rejects wider characters rather than truncating them. */
   name(value: string): void {
-    if (typeof value !== "string") throw unfit;
+    if (typeof value !== "string") throw needsSlowPath;
     const { length } = value;
     this.#bytesHeader(length);
     if (length < 32) {
@@ -177,16 +177,16 @@ export class Writer {
         all |= char;
         chunk[at + i] = char;
       }
-      if (all > 0xff) throw unfit;
+      if (all > 0xff) throw needsSlowPath;
     } else {
-      if (!isLatin1(value)) throw unfit;
+      if (!isLatin1(value)) throw needsSlowPath;
       this.#chunk.write(value, this.#at, length, "latin1");
     }
     this.#at += length;
   }
 
   bytes(value: Uint8Array): void {
-    if (!(value instanceof Uint8Array)) throw unfit;
+    if (!(value instanceof Uint8Array)) throw needsSlowPath;
     this.#bytesHeader(value.length);
     this.#chunk.set(value, this.#at);
     this.#at += value.length;
@@ -212,7 +212,7 @@ export class Writer {
   }
 }
 
-/** Reads one message from its start. Past its end every method throws `unfit`. */
+/** Reads one message from its start. Past its end every method throws `needsSlowPath`. */
 export class Reader {
   #bytes: Buffer = Buffer.alloc(0);
   #at = 0;
@@ -246,7 +246,7 @@ export class Reader {
     const head = this.#bytes[this.#at++];
     if (head === 0xc3) return true;
     if (head === 0xc2) return false;
-    throw unfit;
+    throw needsSlowPath;
   }
 
   /** Reads a list header and returns the length. */
@@ -254,11 +254,11 @@ export class Reader {
     const bytes = this.#bytes;
     const head = bytes[this.#at++]!;
     if (head >= 0x90 && head < 0xa0) return head & 0x0f;
-    if (head !== 0xdc) throw unfit;
+    if (head !== 0xdc) throw needsSlowPath;
     const length = (bytes[this.#at]! << 8) | bytes[this.#at + 1]!;
     this.#at += 2;
     // Each value takes at least one byte, so a hostile length is rejected before allocating.
-    if (this.#at + length > this.#end) throw unfit;
+    if (this.#at + length > this.#end) throw needsSlowPath;
     return length;
   }
 
@@ -271,7 +271,7 @@ export class Reader {
     }
     const value = this.#longNumber(head);
     if (value >= 0 && Number.isSafeInteger(value)) return value;
-    throw unfit;
+    throw needsSlowPath;
   }
 
   /** Reads an integer of up to 53 bits. */
@@ -283,7 +283,7 @@ export class Reader {
     }
     const value = this.#longNumber(head);
     if (Number.isSafeInteger(value)) return value;
-    throw unfit;
+    throw needsSlowPath;
   }
 
   /** Reads a finite number. */
@@ -295,7 +295,7 @@ export class Reader {
     }
     const value = this.#longNumber(head);
     if (Number.isFinite(value)) return value;
-    throw unfit;
+    throw needsSlowPath;
   }
 
   #longNumber(head: number): number {
@@ -316,9 +316,9 @@ export class Reader {
       this.#at = at + 8;
       value = bytes.readDoubleBE(at);
     } else {
-      throw unfit;
+      throw needsSlowPath;
     }
-    if (this.#at > this.#end) throw unfit;
+    if (this.#at > this.#end) throw needsSlowPath;
     return value;
   }
 
@@ -328,8 +328,8 @@ export class Reader {
     const at = this.#at;
     const bytes = this.#bytes;
     const end = at + length;
-    if (end > this.#end) throw unfit;
-    for (let i = at; i < end; i++) if (bytes[i]! > 0x7f) throw unfit;
+    if (end > this.#end) throw needsSlowPath;
+    for (let i = at; i < end; i++) if (bytes[i]! > 0x7f) throw needsSlowPath;
     this.#at = end;
     return bytes.toString("latin1", at, end);
   }
@@ -344,7 +344,7 @@ export class Reader {
     const head = bytes[this.#at++]!;
     if (head >= 0xa0 && head < 0xc0) return head & 0x1f;
     if (head === 0xd9) return bytes[this.#at++]!;
-    if (head !== 0xda) throw unfit;
+    if (head !== 0xda) throw needsSlowPath;
     this.#at += 2;
     return (bytes[this.#at - 2]! << 8) | bytes[this.#at - 1]!;
   }
@@ -380,10 +380,10 @@ export class Reader {
         ((bytes[this.#at + 1]! << 16) | (bytes[this.#at + 2]! << 8) | bytes[this.#at + 3]!);
       this.#at += 4;
     } else {
-      throw unfit;
+      throw needsSlowPath;
     }
     // The negation also rejects NaN, which results from reading past the end.
-    if (!(this.#at + length <= this.#end)) throw unfit;
+    if (!(this.#at + length <= this.#end)) throw needsSlowPath;
     return length;
   }
 
@@ -391,7 +391,7 @@ export class Reader {
   word(words: Words): number {
     const length = this.#textLength();
     const found = words.find(this.#bytes, this.#at, length);
-    if (found < 0) throw unfit;
+    if (found < 0) throw needsSlowPath;
     this.#at += length;
     return found;
   }

@@ -6,12 +6,12 @@
  * Invariants
  * 1. A reader treats missing trailing `optional` fields as `undefined`, and ignores extra fields.
  * 2. The fast path (`write`, `read`) either agrees with the general path (`toWire`, `fromWire`) or
- *    throws `unfit`. The general path then takes over and produces any error message.
+ *    throws `needsSlowPath`. The general path then takes over and produces any error message.
  */
 import { compileFunction } from "node:vm";
 import { Packr } from "msgpackr";
 import { WeirError } from "../errors.ts";
-import { isLatin1, Reader, type Span, unfit, Words, Writer } from "./msgpack.ts";
+import { isLatin1, Reader, type Span, needsSlowPath, Words, Writer } from "./msgpack.ts";
 import { shortened } from "../truncate-text.ts";
 
 /** Converts a value to and from msgpack. `at` is the field path for error messages. */
@@ -271,7 +271,7 @@ export function pair<A, B>(first: Schema<A>, second: Schema<B>): Schema<readonly
       second.write(writer, b);
     },
     read: (reader) => {
-      if (reader.list() !== 2) throw unfit;
+      if (reader.list() !== 2) throw needsSlowPath;
       return [first.read(reader), second.read(reader)];
     },
     weigh: ([a, b]) => objectBytes + first.weigh(a) + second.weigh(b),
@@ -382,7 +382,7 @@ function compiled(
     write(writer, value) { writer.list(${entries.length}); ${writes.join("\n")} },
     read(reader) {
       const length = reader.list();
-      if (length < ${needed} || length > ${entries.length}) throw unfit;
+      if (length < ${needed} || length > ${entries.length}) throw needsSlowPath;
       ${reads.join("\n")}
       return { ${made.join(", ")} };
     },
@@ -394,8 +394,10 @@ function compiled(
     },
   };`;
   const names = schemas.map((_, i) => `schema${i}`);
-  const make = compileFunction(code, ["unfit", ...names]) as (...field: unknown[]) => unknown;
-  return make(unfit, ...schemas);
+  const make = compileFunction(code, ["needsSlowPath", ...names]) as (
+    ...field: unknown[]
+  ) => unknown;
+  return make(needsSlowPath, ...schemas);
 }
 
 type UnionOf<V extends Readonly<Record<string, Fields>>> = {
@@ -432,7 +434,7 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
       direct(places.get(value.kind as string)!).write(writer, value);
     },
     read: (reader) => {
-      if (reader.list() !== 2) throw unfit;
+      if (reader.list() !== 2) throw needsSlowPath;
       return direct(reader.word(words)).read(reader);
     },
     weigh: (value) => direct(places.get(value.kind as string)!).weigh(value),
@@ -455,7 +457,7 @@ export function encode<T>(schema: Schema<T>, value: T): Buffer {
     schema.write(writer, value);
     return writer.take();
   } catch (thrown) {
-    if (thrown !== unfit) throw thrown;
+    if (thrown !== needsSlowPath) throw thrown;
     return packr.pack([version, schema.toWire(value)]);
   }
 }
@@ -469,7 +471,7 @@ export function encodeSpan<T>(into: Writer, schema: Schema<T>, value: T, span: S
     schema.write(into, value);
     into.takeSpan(span);
   } catch (thrown) {
-    if (thrown !== unfit) throw thrown;
+    if (thrown !== needsSlowPath) throw thrown;
     span.chunk = packr.pack([version, schema.toWire(value)]);
     span.start = 0;
     span.end = span.chunk.length;
@@ -507,7 +509,7 @@ function readDirectly<T>(
       if (reader.isAtEnd) return value;
     }
   } catch (thrown) {
-    if (thrown !== unfit) throw thrown;
+    if (thrown !== needsSlowPath) throw thrown;
   } finally {
     reader.end();
   }

@@ -14,7 +14,7 @@ import {
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import { dutiesOf } from "../reads/listings.ts";
+import { unpersistedOn } from "../reads/listings.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
@@ -144,9 +144,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return { appliedIndex: metastore.appliedIndex, workers };
   });
 
-  server.handle(masterApi.dutiesOf, async ({ worker }, { signal }) => {
+  server.handle(masterApi.unpersistedOn, async ({ worker }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
-    return await dutiesOf(metastore, worker);
+    return await unpersistedOn(metastore, worker);
   });
 }
 

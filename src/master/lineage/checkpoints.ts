@@ -157,7 +157,7 @@ export class Checkpoints {
         lineage: longest?.id,
         beyondBound,
       },
-      ...{ unstoredJobs: this.#known.all.size, inTransit: this.#known.inTransit.size },
+      ...{ unpersistedJobs: this.#known.all.size, inTransit: this.#known.inTransit.size },
     };
   }
 

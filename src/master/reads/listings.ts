@@ -279,26 +279,26 @@ const maxDuties = 100_000;
  * Returns the number and size of a worker's dirty block files that are still in use. `alone` counts
  * those that no other live worker holds.
  */
-export async function dutiesOf(
+export async function unpersistedOn(
   reader: StateReader,
   worker: WorkerId,
-): Promise<{ blockFiles: number; bytes: number; alone: number; more: boolean }> {
-  const duties = { blockFiles: 0, bytes: 0, alone: 0, more: false };
+): Promise<{ blockFiles: number; bytes: number; soleReplicas: number; more: boolean }> {
+  const unpersisted = { blockFiles: 0, bytes: 0, soleReplicas: 0, more: false };
   const rowsFor = (key: string) => {
     const { inode, writeId } = blockFileOfKey(key);
     return [blockFileKey(inode, writeId), inodeKey(inode)];
   };
   for await (const [key] of keysOf(reader, holderIndexRange(worker), rowsFor)) {
-    if (duties.blockFiles === maxDuties) return { ...duties, more: true };
+    if (unpersisted.blockFiles === maxDuties) return { ...unpersisted, more: true };
     const { inode, writeId } = blockFileOfKey(key);
     const usage = blockFileOf(reader, inode, writeId);
     if (usage === undefined || usage.references === 0 || isInodeUnused(inodeOf(reader, inode)))
       continue;
-    duties.blockFiles++;
-    duties.bytes += usage.size;
-    if (liveHoldersOf(reader, usage).every((each) => each === worker)) duties.alone++;
+    unpersisted.blockFiles++;
+    unpersisted.bytes += usage.size;
+    if (liveHoldersOf(reader, usage).every((each) => each === worker)) unpersisted.soleReplicas++;
   }
-  return duties;
+  return unpersisted;
 }
 
 /** Yields the files that have dirty block files on the worker. */

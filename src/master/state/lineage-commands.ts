@@ -9,7 +9,7 @@
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Of } from "../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { validateJob } from "../../rpc/protocol/job-validation.ts";
 import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
 import { requireHolders, retireInode, setHolders } from "./content/block-files.ts";
@@ -53,7 +53,10 @@ function requireLineage(context: Context, id: LineageId): Lineage {
 }
 
 /** Records a job and returns its `id`. Superuser only, as jobs run with the workers' privileges. */
-export function recordLineage(context: Context, command: Of<"recordLineage">): CommandResult {
+export function recordLineage(
+  context: Context,
+  command: CommandOf<"recordLineage">,
+): CommandResult {
   requireSuperuser(context);
   const { inputs, outputs, job, uid, gid } = command;
   if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
@@ -130,7 +133,7 @@ function requireReproducible(context: Context, input: LineageInput): void {
  * Starts an attempt to run the job and returns its epoch as `writeId`. Fails with `Busy` if an
  * attempt is running, or with `JobFailed` if the job has failed permanently.
  */
-export function startAttempt(context: Context, command: Of<"startAttempt">): CommandResult {
+export function startAttempt(context: Context, command: CommandOf<"startAttempt">): CommandResult {
   const lineage = requireLineage(context, command.lineage);
   if (lineage.running !== undefined) {
     refuse("Busy", `attempt ${lineage.running.epoch} is in flight`);
@@ -177,7 +180,10 @@ function ended(
  * attempt with `Corrupt` if an output differs from the first committed one. Returns
  * `LeaseConflict`, and recalls the lease, while a client is writing a not yet computed output.
  */
-export function commitAttempt(context: Context, command: Of<"commitAttempt">): CommandResult {
+export function commitAttempt(
+  context: Context,
+  command: CommandOf<"commitAttempt">,
+): CommandResult {
   const { epoch, durationMs, worker } = command;
   const lineage = requireAttempt(context, command.lineage, epoch);
   // Outputs of a nondeterministic job cannot be recomputed, so they get two replicas.
@@ -245,8 +251,8 @@ function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): vo
 function requireAllOutputs(
   context: Context,
   lineage: Lineage,
-  command: Of<"commitAttempt">,
-): Map<InodeId, Of<"commitAttempt">["outputs"][number]> {
+  command: CommandOf<"commitAttempt">,
+): Map<InodeId, CommandOf<"commitAttempt">["outputs"][number]> {
   const byInode = new Map(command.outputs.map((output) => [output.inode, output]));
   const missing = lineage.outputs.find((known) => !byInode.has(known.inode));
   if (missing !== undefined) refuse("InvalidArgument", `output "${missing.path}" is missing`);
@@ -264,7 +270,7 @@ function requireAllOutputs(
   return byInode;
 }
 
-export function failAttempt(context: Context, command: Of<"failAttempt">): CommandResult {
+export function failAttempt(context: Context, command: CommandOf<"failAttempt">): CommandResult {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
   const failed = ended(lineage, { durationMs, exitCode, error });
@@ -282,7 +288,7 @@ export function failAttempt(context: Context, command: Of<"failAttempt">): Comma
  */
 export function invalidateLineage(
   context: Context,
-  { lineage: id, inputs, outputs, placeholders = [] }: Of<"invalidateLineage">,
+  { lineage: id, inputs, outputs, placeholders = [] }: CommandOf<"invalidateLineage">,
 ): CommandResult {
   requireSuperuser(context);
   const lineage = requireLineage(context, id);
@@ -348,7 +354,7 @@ function requireEarlier(
 }
 
 /** Resets the failure count so that the job can be retried. A running attempt continues. */
-export function resetLineage(context: Context, command: Of<"resetLineage">): CommandResult {
+export function resetLineage(context: Context, command: CommandOf<"resetLineage">): CommandResult {
   const lineage = requireLineage(context, command.lineage);
   const state =
     lineage.state === "failed" ? (lineage.committed ? "done" : "recorded") : lineage.state;
@@ -361,7 +367,10 @@ export function resetLineage(context: Context, command: Of<"resetLineage">): Com
  * they would read as empty. Fails with `NotEmpty` if an output is unpersisted or another job
  * depends on recomputing it.
  */
-export function deleteLineage(context: Context, command: Of<"deleteLineage">): CommandResult {
+export function deleteLineage(
+  context: Context,
+  command: CommandOf<"deleteLineage">,
+): CommandResult {
   requireSuperuser(context);
   const lineage = requireLineage(context, command.lineage);
   requireDispensable(context, command.lineage, lineage);

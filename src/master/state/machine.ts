@@ -10,7 +10,7 @@
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command, EntryPayload, Of, Request } from "../../rpc/protocol/commands.ts";
+import type { Command, EntryPayload, CommandOf, Request } from "../../rpc/protocol/commands.ts";
 import { isLater } from "../../rpc/posix/relatime.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
 import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
@@ -329,7 +329,7 @@ const leaderHandlers = {
 };
 
 type Handlers = {
-  readonly [K in Command["kind"]]: (context: Context, command: Of<K>) => CommandResult;
+  readonly [K in Command["kind"]]: (context: Context, command: CommandOf<K>) => CommandResult;
 };
 
 const handlers: Handlers = {
@@ -382,6 +382,6 @@ const handlers: Handlers = {
   ...leaderHandlers,
 };
 
-function dispatch<K extends Command["kind"]>(context: Context, kind: K, command: Of<K>) {
+function dispatch<K extends Command["kind"]>(context: Context, kind: K, command: CommandOf<K>) {
   return handlers[kind](context, command);
 }

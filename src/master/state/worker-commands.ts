@@ -8,7 +8,7 @@
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Of } from "../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
 import { setHolders } from "./content/block-files.ts";
 import { allocateId, type Context, refuse, requireAtMost } from "./core/context.ts";
@@ -28,7 +28,10 @@ import {
 const maxUuidLength = 255;
 
 /** Registers a worker and returns its `id`. A known UUID keeps its id. */
-export function registerWorker(context: Context, command: Of<"registerWorker">): CommandResult {
+export function registerWorker(
+  context: Context,
+  command: CommandOf<"registerWorker">,
+): CommandResult {
   const { uuid, host, address, tiers } = command;
   if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
   requireAtMost(uuid.length, maxUuidLength, "UUID characters");
@@ -56,7 +59,7 @@ function requireWorker(context: Context, id: WorkerId): Worker {
   return worker;
 }
 
-export function workerLost(context: Context, command: Of<"workerLost">): CommandResult {
+export function workerLost(context: Context, command: CommandOf<"workerLost">): CommandResult {
   const workerRow = requireWorker(context, command.worker);
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost" });
   context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
@@ -64,7 +67,7 @@ export function workerLost(context: Context, command: Of<"workerLost">): Command
 }
 
 /** Starts or cancels draining. Idempotent. The last worker that accepts writes cannot drain. */
-export function drainWorker(context: Context, command: Of<"drainWorker">): CommandResult {
+export function drainWorker(context: Context, command: CommandOf<"drainWorker">): CommandResult {
   requireSuperuser(context);
   const workerRow = requireWorker(context, command.worker);
   if (!command.end && workerRow.draining !== true) {
@@ -88,7 +91,7 @@ export function drainWorker(context: Context, command: Of<"drainWorker">): Comma
 }
 
 /** Removes a worker permanently. Fails with `Busy` for a live one, which would register again. */
-export function forgetWorker(context: Context, command: Of<"forgetWorker">): CommandResult {
+export function forgetWorker(context: Context, command: CommandOf<"forgetWorker">): CommandResult {
   requireSuperuser(context);
   const workerRow = requireWorker(context, command.worker);
   if (workerRow.state === "live") refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
@@ -101,7 +104,7 @@ export function forgetWorker(context: Context, command: Of<"forgetWorker">): Com
  * Removes a worker from the holders of block files. Skips those still being written, because the
  * writer may have stored the data there again since the leader checked.
  */
-export function holderGone(context: Context, command: Of<"holderGone">): CommandResult {
+export function holderGone(context: Context, command: CommandOf<"holderGone">): CommandResult {
   const { worker: gone, blockFiles } = command;
   if (workerOf(context.state, gone) === undefined) {
     refuse("NotFound", `no worker ${gone} is registered`);
@@ -122,7 +125,7 @@ export function holderGone(context: Context, command: Of<"holderGone">): Command
  * Adds a holder that already has the data. It replaces one lost or draining holder, if any, whose
  * replica becomes evictable. The number of holders never decreases.
  */
-export function addHolder(context: Context, command: Of<"addHolder">): CommandResult {
+export function addHolder(context: Context, command: CommandOf<"addHolder">): CommandResult {
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);

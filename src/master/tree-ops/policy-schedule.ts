@@ -21,7 +21,7 @@ export function scheduleDataPolicies(context: LeaderContext): Promise<void> {
     const due = dataPoliciesOf(reader).filter(isDue);
     if (due.length === 0) return;
     const commands = due.map(({ name }) => {
-      return { kind: "runDataPolicy", name, isTrial: false } as const;
+      return { kind: "runDataPolicy", name, isDryRun: false } as const;
     });
     const results = await propose(commands, leaderTerm.signal);
     results.forEach((result, i) => {

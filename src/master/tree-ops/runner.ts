@@ -276,7 +276,7 @@ export class TreeOps {
     isSelected: (below: NameBelow) => boolean,
   ): readonly NameBelow[] {
     const { reader, clock } = this.#options;
-    const { bytesPerSecond } = work.kind === "migrate" && !work.isTrial ? work.migration : {};
+    const { bytesPerSecond } = work.kind === "migrate" && !work.isDryRun ? work.migration : {};
     if (bytesPerSecond === undefined) return names;
     const rateLimit = this.#rateLimits.get(id) ?? new RateLimiter(clock);
     this.#rateLimits.set(id, rateLimit);

@@ -21,11 +21,11 @@ export const lockRange = {
 };
 
 /** A lock request. `process` is the pid on the owner's host, as reported by F_GETLK. */
-export const lockWanted = { ...lockRange, isExclusive: boolean, process: unsigned() };
+export const requestedLock = { ...lockRange, isExclusive: boolean, process: unsigned() };
 
-export const fileLock = struct({ session: sessionId, ...lockWanted });
+export const fileLock = struct({ session: sessionId, ...requestedLock });
 export type FileLock = Infer<typeof fileLock>;
-export type LockWanted = Omit<FileLock, "session">;
+export type RequestedLock = Omit<FileLock, "session">;
 export type LockRange = Pick<FileLock, "family" | "owner" | "from" | "to">;
 
 type Owner = Pick<FileLock, "session" | "family" | "owner">;

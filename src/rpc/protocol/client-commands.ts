@@ -19,7 +19,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
-import { lockRange, lockWanted } from "../posix/locks.ts";
+import { lockRange, requestedLock } from "../posix/locks.ts";
 import {
   dataJob,
   extent,
@@ -191,7 +191,7 @@ export const clientCommands = {
    * fails with `Locked` or, with `waits`, queues the request (`Deadlock` on a cycle). Result: the
    * inode's status; if queued, `id` is the position that the change feed will report.
    */
-  lock: { inode, ...lockWanted, waits: boolean },
+  lock: { inode, ...requestedLock, waits: boolean },
   /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
   unlock: { inode, ...lockRange },
   /** Cancels a lock wait. Result: `id` is 1 if it had already ended; a granted lock stays. */
@@ -274,7 +274,7 @@ export const clientCommands = {
    * Starts a run or dry run. `bytesPerSecond` overrides the policy's rate limit. Result: `id` is
    * the tree operation.
    */
-  runDataPolicy: { name: text, isTrial: boolean, bytesPerSecond: appended(unsigned()) },
+  runDataPolicy: { name: text, isDryRun: boolean, bytesPerSecond: appended(unsigned()) },
 
   /**
    * Recomputes a directory's subtree height. Fails with `Stale` unless `below` lists all its

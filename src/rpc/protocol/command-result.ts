@@ -1,7 +1,7 @@
 /** The result of a command, in its wire and storage format. */
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
-import { unfit } from "../../lib/codec/msgpack.ts";
+import { needsSlowPath } from "../../lib/codec/msgpack.ts";
 import { type Infer, optional, type Schema, struct, unsigned } from "../../lib/codec/schema.ts";
 import { writeId } from "./ids.ts";
 import { fileStatus } from "./namespace.ts";
@@ -56,7 +56,7 @@ export const commandResult: Schema<CommandResult> = {
       const code = reader.text();
       return { ok: false, code, detail: reader.text() };
     }
-    if (length !== 3) throw unfit;
+    if (length !== 3) throw needsSlowPath;
     const status = optionalStatus.read(reader);
     const id = optionalCount.read(reader);
     return {

@@ -45,4 +45,4 @@ export const entryPayload = struct({
 export type EntryPayload = Infer<typeof entryPayload>;
 
 /** The command of kind `K`. */
-export type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+export type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;

@@ -248,14 +248,14 @@ export const masterApi = {
     struct({ appliedIndex, workers: list(workerInfo) }),
   ),
   /** Counts the dirty block files that a worker holds, up to 100,000. */
-  dutiesOf: method(
-    "dutiesOf",
+  unpersistedOn: method(
+    "unpersistedOn",
     struct({ worker: unsigned<WorkerId>() }),
     struct({
       blockFiles: unsigned(),
       bytes: unsigned(),
       /** Number of these block files that have no other live holder. */
-      alone: unsigned(),
+      soleReplicas: unsigned(),
       /** Counting stopped at the limit. */
       more: boolean,
     }),

@@ -103,11 +103,11 @@ export const treeWork = union({
   change: { change: treeChange },
   /** A data job on a directory tree or a single file. */
   data: { job: dataJob },
-  /** A run of a data policy. A dry run (`isTrial`) only collects statistics. */
+  /** A run of a data policy. A dry run (`isDryRun`) only collects statistics. */
   migrate: {
     policy: unsigned<DataPolicyId>(),
     migration,
-    isTrial: boolean,
+    isDryRun: boolean,
     /** Optional mtime window (after, before], fixed when the run starts. */
     after: optional(timestamp),
     before: optional(timestamp),
@@ -171,7 +171,7 @@ export const syncIntervalOption = "syncIntervalMs";
 /** A run of a data policy that has ended. */
 export const dataPolicyRun = struct({
   treeOp: unsigned<TreeOpId>(),
-  isTrial: boolean,
+  isDryRun: boolean,
   startedAt: timestamp,
   endedAt: timestamp,
   ...treeProgress,
@@ -653,7 +653,7 @@ export const recoveryBound = struct({
   /** Number of jobs whose recovery would exceed the limit. */
   beyondBound: unsigned(),
   /** Number of jobs with unpersisted outputs. */
-  unstoredJobs: unsigned(),
+  unpersistedJobs: unsigned(),
   /** Number of jobs whose outputs are being persisted. */
   inTransit: unsigned(),
   /** Number of jobs that the live workers can run concurrently. */

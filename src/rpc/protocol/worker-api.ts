@@ -99,7 +99,7 @@ export const workerApi = {
     struct({
       blockFile,
       /** The client's `currentBootId`. */
-      machineRun: unsigned(),
+      bootId: unsigned(),
     }),
     struct({
       begun: optional(

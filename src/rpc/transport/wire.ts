@@ -6,7 +6,7 @@
  */
 import { Packr } from "msgpackr";
 import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
-import { Reader, unfit, Writer } from "../../lib/codec/msgpack.ts";
+import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import { shortened } from "../../lib/truncate-text.ts";
 
@@ -29,7 +29,7 @@ export function encodeBody<T>(schema: Schema<T>, value: T): Body {
     schema.write(writer, value);
     return writer.take();
   } catch (thrown) {
-    if (thrown !== unfit) throw thrown;
+    if (thrown !== needsSlowPath) throw thrown;
     return packr.pack(schema.toWire(value));
   }
 }
@@ -44,7 +44,7 @@ export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
     const value = schema.read(reader);
     if (reader.isAtEnd) return value;
   } catch (thrown) {
-    if (thrown !== unfit) throw thrown;
+    if (thrown !== needsSlowPath) throw thrown;
   } finally {
     reader.end();
   }

@@ -11,7 +11,6 @@
 import { Readable } from "node:stream";
 import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { markPassing } from "../../lib/passing-bytes.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { requireExpected } from "../conditions.ts";
 import {
@@ -239,7 +238,6 @@ class S3FileSystem implements UnderFileSystem {
           received += chunk.length;
           offset += chunk.length;
           length -= chunk.length;
-          markPassing(chunk);
           yield chunk;
         }
         requireComplete(length, operation);

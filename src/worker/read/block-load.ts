@@ -8,7 +8,6 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Demand } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { freePassing } from "../../lib/passing-bytes.ts";
 import { BlockChecksums, type BlockInfo } from "../../blocks/block-checksums.ts";
 import { writeAllFully } from "../storage/data-files.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
@@ -170,8 +169,6 @@ export class Load {
     this.#unwritten = [];
     try {
       this.written += await writeAllFully(this.#file!, chunks, this.#position + this.written);
-      // The buffer of a small block is still in use by its readers.
-      if (this.#gathered === undefined) chunks.forEach(freePassing);
       this.#wake();
     } catch (error) {
       this.refusal = error as Error;

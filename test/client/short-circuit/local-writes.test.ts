@@ -162,13 +162,13 @@ describe("a short-circuit write", () => {
   it("requires proof of shared storage, and is restricted to the client that started it", async () => {
     const stranger = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const options = { deadlineMs: 5000 };
-    const request = { blockFile: id, machineRun: await currentBootId() };
+    const request = { blockFile: id, bootId: await currentBootId() };
     assert.deepEqual(await stranger.call(workerApi.beginBlockFile, request, options), {
       begun: undefined,
     });
     await sharing.prove(here);
     // Writes from a client on another kernel would not be visible here immediately.
-    const foreign = { ...request, machineRun: request.machineRun + 1 };
+    const foreign = { ...request, bootId: request.bootId + 1 };
     assert.deepEqual(await client.call(workerApi.beginBlockFile, foreign, options), {
       begun: undefined,
     });

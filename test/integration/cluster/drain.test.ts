@@ -13,7 +13,7 @@ import { weir, weirJson } from "../support/weir-command.ts";
 interface Shown {
   readonly id: number;
   readonly state: string;
-  readonly unpersisted?: { readonly blockFiles: number; readonly alone: number };
+  readonly unpersisted?: { readonly blockFiles: number; readonly soleReplicas: number };
 }
 
 describe("a decommissioned worker", function () {

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { unfit } from "../../../src/lib/codec/msgpack.ts";
+import { needsSlowPath } from "../../../src/lib/codec/msgpack.ts";
 import type { Infer, Schema } from "../../../src/lib/codec/schema.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
@@ -93,10 +93,10 @@ describe("A master that receives delayed or oversized requests", function () {
       toWire: () => wire,
       fromWire: (value) => value,
       write: () => {
-        throw unfit;
+        throw needsSlowPath;
       },
       read: () => {
-        throw unfit;
+        throw needsSlowPath;
       },
       weigh: () => 0,
     });

@@ -116,7 +116,7 @@ describe("dirty data", function () {
       await client.replicas.drain(holder);
       await eventually(
         "the drain",
-        async () => (await client.replicas.dutiesOf(holder)).blockFiles === 0,
+        async () => (await client.replicas.unpersistedOn(holder)).blockFiles === 0,
       );
       const drained = cluster.workers[(await workerIds()).indexOf(holder)]!;
       await rm(join(directory, drained.name, "SSD", "block-files"), { recursive: true });

@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import { Packr } from "msgpackr";
-import { unfit } from "../../../src/lib/codec/msgpack.ts";
+import { needsSlowPath } from "../../../src/lib/codec/msgpack.ts";
 import {
   boolean,
   bytes,
@@ -71,7 +71,7 @@ function outcomeOf(read: () => unknown): unknown {
 /** `decode` over plain values alone. */
 function decodeInGeneral<T>(schema: Schema<T>, encoded: Uint8Array): T {
   const refuse = (): never => {
-    throw unfit;
+    throw needsSlowPath;
   };
   return decode({ ...schema, write: refuse, read: refuse }, encoded, "it");
 }

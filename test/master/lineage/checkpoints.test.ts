@@ -136,10 +136,10 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/a", "/b"), ["none", "pending"]);
     fixture.machine.settle();
     await pass(2000);
-    const { longestMs, unstoredJobs, inTransit } = checkpoints.bound;
+    const { longestMs, unpersistedJobs, inTransit } = checkpoints.bound;
     assert.deepEqual(
-      { longestMs, unstoredJobs, inTransit },
-      { longestMs: 3100, unstoredJobs: 1, inTransit: 0 },
+      { longestMs, unpersistedJobs, inTransit },
+      { longestMs: 3100, unpersistedJobs: 1, inTransit: 0 },
     );
   });
 

@@ -30,7 +30,7 @@ import {
 } from "./machine-fixture.ts";
 import { isLost } from "../support/lost-files.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 const job: Job = { argv: ["sort"], environment: {}, timeoutMs: 1000, captureStdout: true };
 
@@ -48,7 +48,7 @@ function recordCommand(
   machine: Machine,
   inputs: readonly string[],
   outputs: readonly string[],
-): Of<"recordLineage"> {
+): CommandOf<"recordLineage"> {
   return {
     kind: "recordLineage",
     inputs: inputs.map((path) => {
@@ -73,7 +73,7 @@ function start(machine: Machine, lineage: LineageId, worker: WorkerId): WriteId 
 function attemptCommit(
   machine: Machine,
   of: { lineage: LineageId; epoch: WriteId; worker: WorkerId; hash?: string; size?: number },
-): Of<"commitAttempt"> {
+): CommandOf<"commitAttempt"> {
   const { lineage, epoch, worker } = of;
   const size = of.size ?? 120;
   const outputs = lineageOf(machine.state, lineage)!.outputs.map(({ inode }) => ({
@@ -86,8 +86,8 @@ function attemptCommit(
 }
 
 function failure(
-  of: { lineage: LineageId; epoch: WriteId } & Partial<Of<"failAttempt">>,
-): Of<"failAttempt"> {
+  of: { lineage: LineageId; epoch: WriteId } & Partial<CommandOf<"failAttempt">>,
+): CommandOf<"failAttempt"> {
   return {
     kind: "failAttempt",
     exitCode: 1,
@@ -435,7 +435,7 @@ describe("a lineage that is invalidated", () => {
     overwrite(machine, "/in", session, workers);
     const { version } = machine.at("/x");
     const late = start(machine, lineage, workers[1]);
-    const invalidate = (): Of<"invalidateLineage"> => ({
+    const invalidate = (): CommandOf<"invalidateLineage"> => ({
       kind: "invalidateLineage",
       lineage,
       inputs: recordCommand(machine, ["/in"], []).inputs,
@@ -470,7 +470,7 @@ describe("a lineage that is invalidated", () => {
 });
 
 describe("a job specification", () => {
-  const recorded = (machine: Machine, overrides: Partial<Job>): Of<"recordLineage"> => {
+  const recorded = (machine: Machine, overrides: Partial<Job>): CommandOf<"recordLineage"> => {
     const command = recordCommand(machine, ["/in"], ["x"]);
     return { ...command, job: { ...command.job, ...overrides } };
   };

@@ -37,7 +37,7 @@ import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";
 
 export type Done = Extract<CommandResult, { ok: true }>;
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 export const leader = 0 as SessionId;
 export const blockSizeBytes = 100;
@@ -170,14 +170,14 @@ export class Machine {
   /** Creates an inode at an absolute path whose parent exists, and returns its status. */
   create(
     path: string,
-    overrides: Partial<Of<"create">> = {},
+    overrides: Partial<CommandOf<"create">> = {},
     session: SessionId = leader,
   ): FileStatus {
     return this.done(createCommand(this.at(parentOf(path)).id, nameOf(path), overrides), session)
       .status!;
   }
 
-  mkdir(path: string, overrides: Partial<Of<"create">> = {}): FileStatus {
+  mkdir(path: string, overrides: Partial<CommandOf<"create">> = {}): FileStatus {
     return this.create(path, { fileKind: "directory", ...overrides });
   }
 
@@ -186,7 +186,7 @@ export class Machine {
     path: string,
     size: number,
     of: { holders: readonly WorkerId[]; wanted?: number; session: SessionId } & Partial<
-      Of<"create">
+      CommandOf<"create">
     >,
   ): { inode: InodeId; writeId: WriteId } {
     const { holders, wanted, session, ...rest } = of;
@@ -267,7 +267,7 @@ export class Machine {
 /** Options for a file or directory that is never written back. */
 export const cacheOnly = { writeType: "MUST_CACHE" } as const;
 
-export const bootstrapCommand: Of<"bootstrap"> = {
+export const bootstrapCommand: CommandOf<"bootstrap"> = {
   kind: "bootstrap",
   clusterId: "cluster",
   clusterName: "weir",
@@ -281,8 +281,8 @@ export const bootstrapCommand: Of<"bootstrap"> = {
 export function createCommand(
   parent: InodeId,
   name: string,
-  overrides: Partial<Of<"create">> = {},
-): Of<"create"> {
+  overrides: Partial<CommandOf<"create">> = {},
+): CommandOf<"create"> {
   return {
     kind: "create",
     parent,
@@ -300,8 +300,8 @@ export function createCommand(
 }
 
 export function commitCommand(
-  of: Pick<Of<"commit">, "inode" | "writeId"> & Partial<Of<"commit">>,
-): Of<"commit"> {
+  of: Pick<CommandOf<"commit">, "inode" | "writeId"> & Partial<CommandOf<"commit">>,
+): CommandOf<"commit"> {
   return {
     kind: "commit",
     baseVersion: 1,
@@ -345,8 +345,8 @@ export function entryOf(name: string, overrides: Partial<UfsEntry> = {}): UfsEnt
 export function pageOf(
   directory: InodeId,
   entries: readonly UfsEntry[],
-  overrides: Partial<Of<"loadPage">> = {},
-): Of<"loadPage"> {
+  overrides: Partial<CommandOf<"loadPage">> = {},
+): CommandOf<"loadPage"> {
   return {
     kind: "loadPage",
     directory,

@@ -191,7 +191,7 @@ describe("runs of data policies", () => {
     const { machine, clock } = fixture;
     serve();
     set({ bytesPerSecond: 10 });
-    const { id } = machine.done({ kind: "runDataPolicy", name: "cool", isTrial: false });
+    const { id } = machine.done({ kind: "runDataPolicy", name: "cool", isDryRun: false });
     const isQueued = (files: number) =>
       eventually("files to go", () => machine.pending().length === files);
     const of = () =>
@@ -215,7 +215,7 @@ describe("runs of data policies", () => {
     serve();
     const found = async (overrides: Partial<Migration>) => {
       set(overrides);
-      machine.done({ kind: "runDataPolicy", name: "cool", isTrial: true });
+      machine.done({ kind: "runDataPolicy", name: "cool", isDryRun: true });
       await eventually("the end of the trial", () => policy().running === undefined);
       return policy().runs.at(-1)!.samples;
     };

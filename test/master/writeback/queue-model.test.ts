@@ -175,7 +175,7 @@ class Client {
   migrate(): void {
     const { machine } = this.#world;
     const name = ["down", "up", "copy"][this.#random.below(3)]!;
-    const run = machine.run({ kind: "runDataPolicy", name, isTrial: false });
+    const run = machine.run({ kind: "runDataPolicy", name, isDryRun: false });
     if (!run.ok) return;
     const treeOp = run.id as TreeOpId;
     for (const { directory, after } of openDirectories(machine)) {

@@ -630,7 +630,7 @@ describe("WritebackQueue", () => {
     const inode = machine.at("/u").id;
     const migration = migrationOf();
     machine.done({ kind: "setDataPolicy", name: "p", inode, migration, everyMs: undefined });
-    const treeOp = machine.done({ kind: "runDataPolicy", name: "p", isTrial: false })
+    const treeOp = machine.done({ kind: "runDataPolicy", name: "p", isDryRun: false })
       .id as TreeOpId;
     machine.done({
       ...{ kind: "stepTreeOp", treeOp, directory: inode, after: undefined, names: ["new", "old"] },

@@ -20,7 +20,7 @@ import { type InodeId, rootInodeId, rootMountId, type SessionId } from "../../..
 import {
   type FileLock,
   type LockRange,
-  type LockWanted,
+  type RequestedLock,
   firstConflictingLock,
   withLock,
   withoutRange,
@@ -211,7 +211,7 @@ export class MemoryFileSystem implements FileSystem {
 
   async lock(
     inode: InodeId,
-    wanted: LockWanted,
+    wanted: RequestedLock,
     { waits = false, signal, follow }: Parameters<FileSystem["lock"]>[2] = {},
   ): Promise<FileStatus> {
     const { status } = this.#get(inode);
@@ -235,7 +235,7 @@ export class MemoryFileSystem implements FileSystem {
     this.#locks.set(inode, withoutRange({ session: 1 as SessionId, ...range }, held));
   }
 
-  async testLock(inode: InodeId, wanted: LockWanted): Promise<FileLock | undefined> {
+  async testLock(inode: InodeId, wanted: RequestedLock): Promise<FileLock | undefined> {
     return firstConflictingLock(
       { session: 1 as SessionId, ...wanted },
       this.#locks.get(inode) ?? [],

@@ -5,7 +5,6 @@ import { mkdir, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { markPassing } from "../../../src/lib/passing-bytes.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
@@ -49,10 +48,7 @@ describe("the block loader", () => {
         storeReads.push({ offset: options.offset, length: options.length });
         for await (const chunk of ufs.read(path, options)) {
           await gate;
-          // Like S3 chunks, each chunk has its own buffer, which is released after use.
-          const own = new Uint8Array(chunk);
-          markPassing(own);
-          yield own;
+          yield chunk;
         }
       },
     });

@@ -1,7 +1,7 @@
 /** `weir workers`: lists workers and removes them from the cluster without losing data. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import type { Duties } from "../../../client/admin/replicas.ts";
+import type { Unpersisted } from "../../../client/admin/replicas.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
@@ -24,7 +24,7 @@ const progressIntervalMs = 5000;
 /** A row of `workers ls`. Only draining and lost workers list their unpersisted data. */
 type WorkerRow = Omit<WorkerInfo, "state"> & {
   readonly state: ReturnType<typeof stateOf>;
-  readonly unpersisted: Duties | undefined;
+  readonly unpersisted: Unpersisted | undefined;
 };
 
 interface DrainOptions extends CommonOptions {
@@ -71,7 +71,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
         const isWaitedFor = options.wait && options.background !== true && !end;
         const unpersisted = await (isWaitedFor
           ? drained(context, client, name)
-          : client.replicas.dutiesOf(id));
+          : client.replicas.unpersistedOn(id));
         printResult(output, { id, draining: !end, unpersisted }, () =>
           end
             ? `Worker ${id} is back in service`
@@ -91,15 +91,15 @@ export function registerWorkers(program: Command, context: CliContext): void {
         if (state === "live") {
           throw new WeirError("Busy", `it is live; run weir workers drain ${id}, then stop it`);
         }
-        const { alone } = await client.replicas.dutiesOf(id);
-        if (alone > 0 && options.force !== true) {
+        const { soleReplicas } = await client.replicas.unpersistedOn(id);
+        if (soleReplicas > 0 && options.force !== true) {
           throw new WeirError(
             "NotEmpty",
-            `${soleReplicaText(alone)}; restart it, or accept the loss with --force`,
+            `${soleReplicaText(soleReplicas)}; restart it, or accept the loss with --force`,
           );
         }
         await client.replicas.forget(id);
-        printResult(output, { id, lost: alone }, () => `Worker ${id} is forgotten`);
+        printResult(output, { id, lost: soleReplicas }, () => `Worker ${id} is forgotten`);
       }),
     );
 }
@@ -136,7 +136,11 @@ export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): W
  * Waits until a worker is drained, printing progress.
  * @throws WeirError `Lost` if it is lost with the only replica of some data; `Cancelled`
  */
-async function drained(context: CliContext, client: WeirClient, name: string): Promise<Duties> {
+async function drained(
+  context: CliContext,
+  client: WeirClient,
+  name: string,
+): Promise<Unpersisted> {
   const interruption = context.interruption();
   const firstMs = performance.now();
   let reportedMs = firstMs;
@@ -144,13 +148,13 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
   for (;;) {
     const beginMs = performance.now();
     const { id, state } = findNamedWorker(name, await client.replicas.workers());
-    const unpersisted = await client.replicas.dutiesOf(id);
+    const unpersisted = await client.replicas.unpersistedOn(id);
     if (unpersisted.blockFiles === 0) return unpersisted;
     max = Math.max(max, unpersisted.bytes);
-    if (state === "lost" && unpersisted.alone > 0) {
+    if (state === "lost" && unpersisted.soleReplicas > 0) {
       throw new WeirError(
         "Lost",
-        `it is lost, and ${soleReplicaText(unpersisted.alone)}; start it again`,
+        `it is lost, and ${soleReplicaText(unpersisted.soleReplicas)}; start it again`,
       );
     }
     if (performance.now() - reportedMs >= progressIntervalMs) {
@@ -170,7 +174,7 @@ async function drained(context: CliContext, client: WeirClient, name: string): P
 
 async function rowOf(client: WeirClient, worker: WorkerInfo): Promise<WorkerRow> {
   const state = stateOf(worker);
-  const unpersisted = state === "live" ? undefined : await client.replicas.dutiesOf(worker.id);
+  const unpersisted = state === "live" ? undefined : await client.replicas.unpersistedOn(worker.id);
   return { ...worker, state, unpersisted };
 }
 
@@ -190,16 +194,16 @@ function workersText(workers: readonly WorkerRow[]): string {
   return `${all}${disksText(workers)}`;
 }
 
-function unpersistedText({ blockFiles, bytes, alone, more }: Duties): string {
+function unpersistedText({ blockFiles, bytes, soleReplicas, more }: Unpersisted): string {
   if (blockFiles === 0) return "no needed data: it is safe to stop and forget";
   const prefix = more ? "at least " : "";
-  const last = alone === 0 ? "" : `, ${countText(alone)} with no other replica`;
+  const last = soleReplicas === 0 ? "" : `, ${countText(soleReplicas)} with no other replica`;
   return `${prefix}${countOf(blockFiles, "block file")} with ${bytesText(bytes)}${last}`;
 }
 
 /** Formats the bytes moved since the wait began, and the estimated time remaining. */
 function progressText(
-  { bytes, more }: Duties,
+  { bytes, more }: Unpersisted,
   moved: { readonly bytes: number; readonly tookMs: number },
 ): string {
   if (moved.bytes === 0) return "";
@@ -207,6 +211,6 @@ function progressText(
   return `; ${bytesText(moved.bytes)} moved${left}`;
 }
 
-function soleReplicaText(alone: number): string {
-  return `${countOf(alone, "block file")} of unpersisted data ${alone === 1 ? "is" : "are"} on no other live worker`;
+function soleReplicaText(soleReplicas: number): string {
+  return `${countOf(soleReplicas, "block file")} of unpersisted data ${soleReplicas === 1 ? "is" : "are"} on no other live worker`;
 }

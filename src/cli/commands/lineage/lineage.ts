@@ -217,14 +217,14 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
 }
 
 function boundSheet(bound: RecoveryBound): string {
-  const { longestMs, lineage, maxMs, slots, beyondBound, unstoredJobs, inTransit } = bound;
+  const { longestMs, lineage, maxMs, slots, beyondBound, unpersistedJobs, inTransit } = bound;
   const longest =
     longestMs === Number.MAX_SAFE_INTEGER ? "too long to estimate" : durationText(longestMs);
   return sheet([
     ["longest recovery", lineage === undefined ? "-" : `${longest} (lineage ${lineage})`],
     ["limit", `${durationText(maxMs)} (master.recoveryTimeMaxMs)`],
     ["over the limit", countOf(beyondBound, "job")],
-    ["unpersisted", `${countOf(unstoredJobs, "job")}, ${inTransit} being persisted`],
+    ["unpersisted", `${countOf(unpersistedJobs, "job")}, ${inTransit} being persisted`],
     ["job slots", slots],
     ...(bound.isComplete ? [] : [["note", "the new leader has not scanned all jobs yet"] as const]),
   ]);

@@ -100,7 +100,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
     .action((name: string, options: RunOptions) =>
       withPaths(context, options, ["run policy", name], async (client, output) => {
         const started = await client.dataPolicies.run(name, {
-          isTrial: options.dryRun === true,
+          isDryRun: options.dryRun === true,
           bytesPerSecond: options.limit,
         });
         const isBackground = options.background === true;
@@ -183,7 +183,7 @@ function policySheet(policy: PolicyValue): string {
     ["running", policy.running],
   ]);
   const runs = policy.runs.map((run) => {
-    const kind = run.isTrial ? "dry run" : run.state;
+    const kind = run.isDryRun ? "dry run" : run.state;
     return `${run.endedAt}  ${kind}: ${progressText(run)}\n${detailsText(run, run)}`;
   });
   return runs.length === 0 ? head : `${head}\nRuns:\n${runs.join("")}`;

@@ -42,7 +42,7 @@ function shownPaths({ failures, samples }: Progress) {
 
 /** Describes an operation in a few words. */
 export function workText({ work }: TreeOpInfo): string {
-  if (work.kind === "migrate") return work.isTrial ? "policy dry run" : "policy run";
+  if (work.kind === "migrate") return work.isDryRun ? "policy dry run" : "policy run";
   if (work.kind === "data") {
     const { what, pattern, replicas } = work.job;
     const job = replicas === undefined ? what : `${what} to ${countOf(replicas, "worker")}`;
@@ -102,10 +102,10 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
 /** Formats the first matching files and the first failures, one per line. */
 export function detailsText(
   { failures, failed, samples, matched }: Progress,
-  { isTrial }: { readonly isTrial: boolean },
+  { isDryRun }: { readonly isDryRun: boolean },
 ): string {
   const lines = [
-    ...samples.map((path) => `  ${isTrial ? "would migrate" : "found"}: ${showPath(path)}`),
+    ...samples.map((path) => `  ${isDryRun ? "would migrate" : "found"}: ${showPath(path)}`),
     ...(samples.length > 0 && matched > samples.length
       ? [`  … and ${countText(matched - samples.length)} more`]
       : []),

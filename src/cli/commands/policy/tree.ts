@@ -109,10 +109,10 @@ export async function followTreeOp(
     context.stderr.write(`${progressText(current)}\n`);
   }
   if (current.failed > 0) context.setExitCode(1);
-  const isTrial = current.work.kind === "migrate" && current.work.isTrial;
+  const isDryRun = current.work.kind === "migrate" && current.work.isDryRun;
   printResult(
     output,
     treeOpValue(current),
-    () => `${progressText(current)}\n${detailsText(current, { isTrial })}`,
+    () => `${progressText(current)}\n${detailsText(current, { isDryRun })}`,
   );
 }

@@ -9,7 +9,7 @@ import {
   modeOfAcl,
 } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxXattrNameBytes, maxXattrValueBytes } from "../../../rpc/posix/xattr.ts";
 import {
   type Context,
@@ -28,7 +28,10 @@ import { xattrRefusal } from "./xattr-permissions.ts";
 import { putXattr } from "./xattrs.ts";
 
 /** Returns the inode after checking that the caller may change the attribute. */
-function requireChangeable(context: Context, command: Of<"setXattr"> | Of<"removeXattr">): Inode {
+function requireChangeable(
+  context: Context,
+  command: CommandOf<"setXattr"> | CommandOf<"removeXattr">,
+): Inode {
   const inode = requireInode(context, command.inode);
   requireWritable(context, inode);
   const { name } = command;
@@ -45,7 +48,7 @@ function requireChangeable(context: Context, command: Of<"setXattr"> | Of<"remov
 }
 
 /** Sets an extended attribute and returns the inode's status. */
-export function setXattr(context: Context, command: Of<"setXattr">): CommandResult {
+export function setXattr(context: Context, command: CommandOf<"setXattr">): CommandResult {
   const inode = requireChangeable(context, command);
   const { name, value, how } = command;
   if (value.length > maxXattrValueBytes) {
@@ -64,7 +67,7 @@ export function setXattr(context: Context, command: Of<"setXattr">): CommandResu
 }
 
 /** Removes an extended attribute and returns the inode's status. */
-export function removeXattr(context: Context, command: Of<"removeXattr">): CommandResult {
+export function removeXattr(context: Context, command: CommandOf<"removeXattr">): CommandResult {
   const inode = requireChangeable(context, command);
   const { name } = command;
   if (xattrOf(context.state, inode.id, name) === undefined) {

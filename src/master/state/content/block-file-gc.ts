@@ -11,7 +11,7 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
 import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
@@ -63,7 +63,10 @@ export function isSourceWrite(inode: Inode, writeId: WriteId): boolean {
 }
 
 /** Returns the `writeId` for the new block file. Abandons any GC already running on the file. */
-export function startBlockFileGc(context: Context, command: Of<"startBlockFileGc">): CommandResult {
+export function startBlockFileGc(
+  context: Context,
+  command: CommandOf<"startBlockFileGc">,
+): CommandResult {
   const { id, blockFileGc } = requireInode(context, command.inode);
   if (blockFileGc?.isWanted !== true)
     refuse("InvalidArgument", "the file does not need garbage collection");
@@ -76,7 +79,7 @@ export function startBlockFileGc(context: Context, command: Of<"startBlockFileGc
  * Points the copied extents at the new block file. The result's `id` is the number of extents
  * moved. If it is 0, the new block file stays unreferenced.
  */
-export function moveExtents(context: Context, command: Of<"moveExtents">): CommandResult {
+export function moveExtents(context: Context, command: CommandOf<"moveExtents">): CommandResult {
   const inode = requireInode(context, command.inode);
   const { blockFileGc } = inode;
   const { writeId, extents } = command;
@@ -120,7 +123,10 @@ function livePrefixOf({ state }: Context, inode: Inode, copied: Extent): Extent 
 }
 
 /** Ends garbage collection of a file. Succeeds if it has already ended. */
-export function endBlockFileGc(context: Context, command: Of<"endBlockFileGc">): CommandResult {
+export function endBlockFileGc(
+  context: Context,
+  command: CommandOf<"endBlockFileGc">,
+): CommandResult {
   const { id, blockFileGc, extentCount } = requireInode(context, command.inode);
   if (blockFileGc?.isWanted !== true) return { ok: true };
   const deadBytes = Math.max(0, blockFileGc.deadBytes - command.deadBytes);

@@ -1,7 +1,7 @@
 /** Commands on file content: leases, commits, truncation, holds and persistence. */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater, laterOf } from "../../../rpc/posix/relatime.ts";
 import {
@@ -44,14 +44,17 @@ import {
 } from "../writeback/queue.ts";
 
 /** Grants the write lease. Returns the status and the `writeId` that the session may commit. */
-export function lease(context: Context, command: Of<"lease">): CommandResult {
+export function lease(context: Context, command: CommandOf<"lease">): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWriteOrOwn(context, inode);
   return statusResult(context, inode.id, grantLease(context, inode.id));
 }
 
 /** Returns the file if the session holds its lease under this write id. Otherwise `LeaseLost`. */
-function requireLease(context: Context, command: Of<"commit"> | Of<"releaseLease">): Inode {
+function requireLease(
+  context: Context,
+  command: CommandOf<"commit"> | CommandOf<"releaseLease">,
+): Inode {
   const inode = requireInode(context, command.inode);
   const { session, writeId } = inode.lease ?? {};
   if (session !== context.session || writeId !== command.writeId) {
@@ -65,7 +68,7 @@ function requireLease(context: Context, command: Of<"commit"> | Of<"releaseLease
  * unchanged. A commit that replaces too many extents is partly applied and returns `Busy`;
  * resending it continues the work.
  */
-export function commit(context: Context, command: Of<"commit">): CommandResult {
+export function commit(context: Context, command: CommandOf<"commit">): CommandResult {
   const inode = requireLease(context, command);
   requireWritableMount(context, inode);
   const { writeId, size, extents } = command;
@@ -142,7 +145,7 @@ function requireModifiableFile(context: Context, id: Inode["id"]): Inode {
 }
 
 /** Sets the size and returns the status. */
-export function truncate(context: Context, command: Of<"truncate">): CommandResult {
+export function truncate(context: Context, command: CommandOf<"truncate">): CommandResult {
   const inode = requireModifiableFile(context, command.inode);
   const { size } = command;
   // Truncating to 0 also discards content that a job or a restore has yet to supply.
@@ -167,7 +170,7 @@ export function truncate(context: Context, command: Of<"truncate">): CommandResu
 }
 
 /** Punches a hole and returns the status. The version changes only if the range held data. */
-export function punch(context: Context, command: Of<"punch">): CommandResult {
+export function punch(context: Context, command: CommandOf<"punch">): CommandResult {
   const inode = requireModifiableFile(context, command.inode);
   const range = holeIn(inode, command);
   if (range.from >= range.to) return statusResult(context, inode.id);
@@ -184,7 +187,7 @@ export function punch(context: Context, command: Of<"punch">): CommandResult {
 }
 
 /** Ends the session's write lease and returns the status. */
-export function releaseLease(context: Context, command: Of<"releaseLease">): CommandResult {
+export function releaseLease(context: Context, command: CommandOf<"releaseLease">): CommandResult {
   requireLease(context, command);
   endLease(context, command.inode, command);
   return statusResult(context, command.inode);
@@ -197,7 +200,7 @@ export const maxReadings = 1000;
  * Holds a file version and its inode until `release` or the end of the session, and returns the
  * status. If the version's data was already reclaimed, the error appears on read.
  */
-export function retain(context: Context, command: Of<"retain">): CommandResult {
+export function retain(context: Context, command: CommandOf<"retain">): CommandResult {
   const { session } = context;
   const inode = requireInode(context, command.inode);
   requireFile(inode);
@@ -220,7 +223,7 @@ export function retain(context: Context, command: Of<"retain">): CommandResult {
 }
 
 /** Releases the session's hold on an inode, or only on one version if given. Idempotent. */
-export function release(context: Context, command: Of<"release">): CommandResult {
+export function release(context: Context, command: CommandOf<"release">): CommandResult {
   const { inode, version } = command;
   if (version === undefined) releaseHold(context, context.session, inode);
   else dropReadings(context, inode, (each) => each.version === version);
@@ -252,7 +255,7 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 }
 
 /** Requests write-back. The returned status is `pending` unless the UFS has the current version. */
-export function persist(context: Context, command: Of<"persist">): CommandResult {
+export function persist(context: Context, command: CommandOf<"persist">): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWritableMount(context, inode);
   // Ownership is enough, because fsync must work on an open file that was created read-only.
@@ -271,7 +274,7 @@ export function persist(context: Context, command: Of<"persist">): CommandResult
 }
 
 /** Reverts a file to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
-export function revert(context: Context, command: Of<"revert">): CommandResult {
+export function revert(context: Context, command: CommandOf<"revert">): CommandResult {
   if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
   const inode = requireInode(context, command.inode);
   requireFile(inode);

@@ -11,7 +11,7 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
 import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
@@ -80,7 +80,10 @@ export function compactionAfter(
 }
 
 /** Returns the `writeId` for the new block file. Fails with `Busy` if a compaction is running. */
-export function startCompaction(context: Context, command: Of<"startCompaction">): CommandResult {
+export function startCompaction(
+  context: Context,
+  command: CommandOf<"startCompaction">,
+): CommandResult {
   const inode = requireInode(context, command.inode);
   const { compaction } = inode;
   if (compaction?.isWanted !== true) refuse("InvalidArgument", "the file does not need compaction");
@@ -103,7 +106,10 @@ export function startCompaction(context: Context, command: Of<"startCompaction">
 }
 
 /** Replaces the range's extents with the compacted block file. The version does not change. */
-export function compactContent(context: Context, command: Of<"compactContent">): CommandResult {
+export function compactContent(
+  context: Context,
+  command: CommandOf<"compactContent">,
+): CommandResult {
   const inode = requireInode(context, command.inode);
   const { writeId } = command;
   const { compaction } = inode;
@@ -150,7 +156,10 @@ export function compactContent(context: Context, command: Of<"compactContent">):
 }
 
 /** Cancels compaction `writeId`, or clears the file's flag if no id is given. Idempotent. */
-export function endCompaction(context: Context, command: Of<"endCompaction">): CommandResult {
+export function endCompaction(
+  context: Context,
+  command: CommandOf<"endCompaction">,
+): CommandResult {
   const { compaction, id, extentCount, version } = requireInode(context, command.inode);
   if (compaction === undefined) return { ok: true };
   const { writeId } = command;

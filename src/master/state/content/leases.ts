@@ -7,7 +7,7 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { retireBlockFile, retireInode } from "./block-files.ts";
 import { type Context, requireWritable, patchInternal, refuse } from "../core/context.ts";
 import { leaseKey, recallKey } from "../core/keys.ts";
@@ -66,7 +66,7 @@ function recall(context: Context, id: InodeId): void {
  * Revokes a recalled lease that was not released in time. Does nothing if the lease has changed, or
  * if the log entry's work budget is spent; in that case the leader tries again.
  */
-export function fenceLease(context: Context, command: Of<"fenceLease">): CommandResult {
+export function fenceLease(context: Context, command: CommandOf<"fenceLease">): CommandResult {
   if (isEntryFull(context)) return { ok: true };
   const lease = inodeOf(context.state, command.inode)?.lease;
   if (lease?.writeId === command.writeId && lease.recalledAtMs !== undefined) {

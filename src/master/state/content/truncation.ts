@@ -10,7 +10,7 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { dropBlockFile } from "./block-files.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import { clearStepLimit, decodeExtent, ExtentRows, isClearedAtOnce } from "./extent-rows.ts";
@@ -59,7 +59,10 @@ export function clearingStep(step: { inode: InodeId; generation: number; from: n
 }
 
 /** Deletes one batch of extents. Returns `id` 1 if the command must be proposed again. */
-export function clearExtentsStep(context: Context, command: Of<"clearExtents">): CommandResult {
+export function clearExtentsStep(
+  context: Context,
+  command: CommandOf<"clearExtents">,
+): CommandResult {
   const { inode, generation } = command;
   const key = clearingKey(inode, generation);
   const from = context.state.read(clearing, key)?.from;

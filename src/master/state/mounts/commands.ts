@@ -13,7 +13,7 @@ import {
   type WritebackOpId,
 } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   allocateId,
   type Context,
@@ -85,7 +85,7 @@ import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
-export function bootstrap(context: Context, command: Of<"bootstrap">): CommandResult {
+export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {
   if (clusterOf(context.state) !== undefined) {
     refuse("AlreadyExists", "the cluster is already bootstrapped");
   }
@@ -124,7 +124,7 @@ function putMount(context: Context, mount: Mount): void {
  * Mounts a UFS at a free name, or over an empty directory that reappears at unmount. Superuser
  * only. The parent's UFS is not changed. Returns the new root's status and the mount `id`.
  */
-export function mount(context: Context, command: Of<"mount">): CommandResult {
+export function mount(context: Context, command: CommandOf<"mount">): CommandResult {
   requireSuperuser(context);
   const parent = requireDirectory(context, command.parent);
   requireValidName(command.name);
@@ -184,7 +184,7 @@ function requireNoOverlap(context: Context, spec: UfsSpec, itself?: MountId): vo
 }
 
 /** Changes a mount's settings and returns the status of its root. Superuser only. */
-export function updateMount(context: Context, command: Of<"updateMount">): CommandResult {
+export function updateMount(context: Context, command: CommandOf<"updateMount">): CommandResult {
   requireSuperuser(context);
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
@@ -245,7 +245,7 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
  * Rejects a command on behalf of the leader, which has checked it against the UFS. Logging the
  * rejection ensures that a retry gets the same result. The error code is not validated.
  */
-export function refuseCommand(_: Context, { code, detail }: Of<"refuseCommand">): never {
+export function refuseCommand(_: Context, { code, detail }: CommandOf<"refuseCommand">): never {
   throw new Refusal(code, detail);
 }
 
@@ -269,7 +269,7 @@ export const forcedDiscardLimit = 1000;
  * Removes a mount and leaves its UFS intact. For a forced unmount, the result's `id` is the number
  * of write-back operations that must still be discarded.
  */
-export function unmount(context: Context, command: Of<"unmount">): CommandResult {
+export function unmount(context: Context, command: CommandOf<"unmount">): CommandResult {
   requireSuperuser(context);
   const parent = requireDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };

@@ -2,7 +2,7 @@
  * Updates, validates and compares the UFS settings of mounts and union layers. Pure: both the state
  * machine and the leader's checks before a proposal use it.
  */
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
 import { validateUfsAddress, validateWriteLayer, normalizedUfsLocation } from "./ufs-address.ts";
@@ -16,7 +16,7 @@ type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 const maxLayers = 16;
 
 /** Returns the UFS settings of a `mount` command. */
-export function ufsSpecOfCommand(command: Of<"mount">): UfsSpec {
+export function ufsSpecOfCommand(command: CommandOf<"mount">): UfsSpec {
   const spec = ufsSpecOf(command);
   return spec.layers === undefined ? spec : { ...spec, uri: uriOfLayers(spec.layers) };
 }
@@ -27,7 +27,7 @@ export function ufsSpecOf({ uri, readOnly, options, layers, writeLayer }: UfsSpe
 }
 
 /** Returns the UFS settings that result from an update. */
-export function ufsSpecAfter(mount: UfsSpec, command: Of<"updateMount">): UfsSpec {
+export function ufsSpecAfter(mount: UfsSpec, command: CommandOf<"updateMount">): UfsSpec {
   const readOnly = command.readOnly ?? mount.readOnly;
   const options = optionsAfter(mount.options, command);
   const { writeLayer } = mount;
@@ -49,7 +49,7 @@ export function ufsSpecAfter(mount: UfsSpec, command: Of<"updateMount">): UfsSpe
 
 function optionsAfter(
   before: Mount["options"],
-  { set, unset }: Pick<Of<"updateMount">, "set" | "unset">,
+  { set, unset }: Pick<CommandOf<"updateMount">, "set" | "unset">,
 ): Record<string, string> {
   const gone = new Set(unset);
   return Object.fromEntries(

@@ -7,7 +7,7 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { adoptBase, baseOf, releaseName } from "../writeback/base-versions.ts";
 import {
@@ -46,7 +46,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../content/content.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
-export function loadPage(context: Context, command: Of<"loadPage">): CommandResult {
+export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
   const directory = requireDirectory(context, command.directory);
   const mount = mountOf(context.state, directory.mountId);
   if (mount === undefined || !isReachable(context.state, directory.id)) {

@@ -8,7 +8,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command, Of } from "../../../rpc/protocol/commands.ts";
+import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { laterOf } from "../../../rpc/posix/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -25,7 +25,10 @@ export function hasPendingAttributes(reader: PointReader, inode: InodeId): boole
   return inodeOf(reader, inode)?.attributesPending === true;
 }
 
-export function loadAttributes(context: Context, { inodes }: Of<"loadAttributes">): CommandResult {
+export function loadAttributes(
+  context: Context,
+  { inodes }: CommandOf<"loadAttributes">,
+): CommandResult {
   for (const { inode: id, mode, uid, gid, mtime } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;

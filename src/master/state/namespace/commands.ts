@@ -1,7 +1,7 @@
 /** Namespace and attribute commands with POSIX semantics. See also access/permissions.ts. */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { setGroupId } from "../../../rpc/posix/access.ts";
 import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
@@ -94,7 +94,7 @@ export function requireWritableDirectory(context: Context, id: InodeId): Inode {
 }
 
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
-export function create(context: Context, command: Of<"create">): CommandResult {
+export function create(context: Context, command: CommandOf<"create">): CommandResult {
   requireValidName(command.name);
   const existing = edgeOf(context.state, command.parent, command.name);
   if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
@@ -181,7 +181,7 @@ export function create(context: Context, command: Of<"create">): CommandResult {
 }
 
 function writeTypeOfNew(
-  { writeType, byDefault }: Of<"create">,
+  { writeType, byDefault }: CommandOf<"create">,
   fromPolicy: WriteType | undefined,
 ): WriteType {
   const isDefault = byDefault === true;
@@ -194,7 +194,7 @@ function isDevice(kind: FileKind): boolean {
 
 /** Applies an owner policy to a new mode. A reassigned file loses its setuid and setgid bits. */
 function policyMode(
-  { fileKind, mode }: Of<"create">,
+  { fileKind, mode }: CommandOf<"create">,
   owner: NonNullable<PathPolicy["owner"]>,
 ): number {
   if (fileKind === "symlink") return mode;
@@ -217,7 +217,7 @@ function openExisting(
 }
 
 /** Creates a hard link and returns the inode's status. */
-export function link(context: Context, command: Of<"link">): CommandResult {
+export function link(context: Context, command: CommandOf<"link">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const child = requireInode(context, command.inode);
   if (child.kind === "directory") refuse("NotPermitted", "directories cannot have hard links");
@@ -242,7 +242,7 @@ export function link(context: Context, command: Of<"link">): CommandResult {
 }
 
 /** Removes a link and returns the new status. `nlink` is 0 if it was the last link. */
-export function unlink(context: Context, command: Of<"unlink">): CommandResult {
+export function unlink(context: Context, command: CommandOf<"unlink">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const { child: id, kind } = requireEdge(context, parent, command.name);
   requireRemovable(context, parent, inodeOf(context.state, id)!);
@@ -259,7 +259,7 @@ function requireEmpty(directory: Inode, name: string): void {
   requireLoaded(directory);
 }
 
-export function rmdir(context: Context, command: Of<"rmdir">): CommandResult {
+export function rmdir(context: Context, command: CommandOf<"rmdir">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const { child: id, kind } = requireEdge(context, parent, command.name);
   const child = inodeOf(context.state, id)!;
@@ -277,7 +277,7 @@ export function dropDirectory(context: Context, child: Inode, name: Link): void 
 }
 
 /** Implements rename(2). Returns the status of the moved inode. */
-export function rename(context: Context, command: Of<"rename">): CommandResult {
+export function rename(context: Context, command: CommandOf<"rename">): CommandResult {
   const sourceParent = requireWritableDirectory(context, command.sourceParent);
   const targetParent = requireWritableDirectory(context, command.targetParent);
   const exchanges = command.exchange === true;
@@ -362,7 +362,7 @@ function requireReplaceable(source: Inode, target: Inode, name: string): void {
 /** Maximum uid or gid. chown(2) treats 2^32 - 1 as "unchanged". */
 const greatestId = 2 ** 32 - 2;
 
-function requireIds({ uid, gid }: Of<"create" | "setAttributes">): void {
+function requireIds({ uid, gid }: CommandOf<"create" | "setAttributes">): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
     refuse("InvalidArgument", `user or group ${id}, expected at most ${greatestId}`);
@@ -370,13 +370,16 @@ function requireIds({ uid, gid }: Of<"create" | "setAttributes">): void {
 }
 
 /** Detects a no-op such as chown(-1, -1), which needs no permission and updates no timestamps. */
-function changesNothing(command: Of<"setAttributes">): boolean {
+function changesNothing(command: CommandOf<"setAttributes">): boolean {
   const { mode, uid, gid, atime, mtime, touch } = command;
   return [mode, uid, gid, atime, mtime, touch].every((each) => each === undefined);
 }
 
 /** Sets the mode, owner or timestamps and returns the status. */
-export function setAttributes(context: Context, command: Of<"setAttributes">): CommandResult {
+export function setAttributes(
+  context: Context,
+  command: CommandOf<"setAttributes">,
+): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWritable(context, inode);
   const { uid, gid } = command;
@@ -423,7 +426,7 @@ export function setAttributes(context: Context, command: Of<"setAttributes">): C
 function mayDifferInUfs(
   { state }: Context,
   { mountId, persistence, attributesOp }: Inode,
-  given: Pick<Of<"setAttributes">, "mode" | "uid" | "gid">,
+  given: Pick<CommandOf<"setAttributes">, "mode" | "uid" | "gid">,
 ): boolean {
   if (persistence !== "persisted") return false;
   const queued = attributesOp && state.read(writebackOp, writebackOpKey(mountId, attributesOp));

@@ -9,7 +9,7 @@
  */
 import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type Context,
   patchInternal,
@@ -77,7 +77,7 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
 /** Recomputes a directory's subtree height. Fails unless `below` lists all its subdirectories. */
 export function lowerHeight(
   context: Context,
-  { directory, below }: Of<"lowerHeight">,
+  { directory, below }: CommandOf<"lowerHeight">,
 ): CommandResult {
   const inode = requireDirectory(context, directory);
   requireSearch(context, inode);

@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import { releaseName } from "../writeback/base-versions.ts";
 import { clearExtents } from "../content/truncation.ts";
@@ -45,7 +45,7 @@ import { dropXattrs } from "../access/xattrs.ts";
 const reapedRows = 2000;
 
 /** Reclaims garbage up to the row limit. Skips unknown keys and requeues retained inodes. */
-export function reapGarbage(context: Context, command: Of<"reapGarbage">): CommandResult {
+export function reapGarbage(context: Context, command: CommandOf<"reapGarbage">): CommandResult {
   let left = reapedRows;
   const retained = new Set(command.retained);
   for (const key of command.keys) {
@@ -131,7 +131,7 @@ export function blockFilesToReap(inode: InodeId): ScanRange {
  * Removes entries from the trash or a directory in it. Files are unlinked, empty directories are
  * deleted, and other directories move to the top of the trash.
  */
-export function reapTrash(context: Context, command: Of<"reapTrash">): CommandResult {
+export function reapTrash(context: Context, command: CommandOf<"reapTrash">): CommandResult {
   const directory = requireDirectory(context, command.directory);
   if (!isInSubtree(context.state, directory.id, trashInodeId)) {
     refuse("InvalidArgument", `directory ${directory.id} is not in the trash`);

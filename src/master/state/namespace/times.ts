@@ -3,7 +3,7 @@
  * specifies; see the table in test/master/state/namespace/times.test.ts.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
 import { isLater, needsAtimeUpdate, minus } from "../../../rpc/posix/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
@@ -21,7 +21,7 @@ export function earliestSeen(wallTime: Timestamp): Timestamp {
 /** Returns the timestamps that `setAttributes` requests. Undefined means unchanged. */
 export function timesOf(
   context: Context,
-  { atime, mtime, touch }: Of<"setAttributes">,
+  { atime, mtime, touch }: CommandOf<"setAttributes">,
 ): { readonly atime: Timestamp | undefined; readonly mtime: Timestamp | undefined } {
   if (touch === true) return { atime: context.wallTime, mtime: context.wallTime };
   return { atime: requireTime(atime), mtime: requireTime(mtime) };
@@ -42,7 +42,7 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
  * Updates access times and returns their number in `id`. Needs no permission check: the read was
  * already checked, and a false report can only advance an access time to the present.
  */
-export function touchAtimes(context: Context, { reads }: Of<"touchAtimes">): CommandResult {
+export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes">): CommandResult {
   requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;
   for (const { inode, agoMs } of reads) {

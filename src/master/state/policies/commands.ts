@@ -1,6 +1,6 @@
 /** Commands that set and clear path policies. */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   noPolicy,
   type PathPolicy,
@@ -31,7 +31,10 @@ const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", 
 export const maxReplicas = 8;
 
 /** Merges the given keys into the inode's policy and returns its status. */
-export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): CommandResult {
+export function setPathPolicy(
+  context: Context,
+  command: CommandOf<"setPathPolicy">,
+): CommandResult {
   const inode = requireOwnedInode(context, command.inode);
   const { policy: requested } = command;
   if (requested.ttl?.action === "delete") requireSuperuser(context);
@@ -49,7 +52,10 @@ export function setPathPolicy(context: Context, command: Of<"setPathPolicy">): C
 }
 
 /** Removes the given keys, or all keys if none is given. Returns the inode's status. */
-export function clearPathPolicy(context: Context, command: Of<"clearPathPolicy">): CommandResult {
+export function clearPathPolicy(
+  context: Context,
+  command: CommandOf<"clearPathPolicy">,
+): CommandResult {
   const inode = requireOwnedInode(context, command.inode);
   const before = ownPolicy(context.state, inode);
   if (before === undefined) return statusResult(context, inode.id);

@@ -8,7 +8,7 @@
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
   allocateId,
@@ -29,7 +29,10 @@ const longestName = 64;
 export const shortestEveryMs = 60_000;
 
 /** Creates or replaces a data policy and returns its `id`. */
-export function setDataPolicy(context: Context, command: Of<"setDataPolicy">): CommandResult {
+export function setDataPolicy(
+  context: Context,
+  command: CommandOf<"setDataPolicy">,
+): CommandResult {
   requireSuperuser(context);
   const { name, inode, migration, everyMs } = command;
   if (!/^[A-Za-z0-9._-]+$/.test(name) || name.length > longestName) {
@@ -92,7 +95,10 @@ function requirePolicy(context: Context, name: string) {
   return known ?? refuse("NotFound", `no data policy is named "${name.slice(0, longestName)}"`);
 }
 
-export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy">): CommandResult {
+export function deleteDataPolicy(
+  context: Context,
+  command: CommandOf<"deleteDataPolicy">,
+): CommandResult {
   requireSuperuser(context);
   const { id, policy } = requirePolicy(context, command.name);
   if (policy.running !== undefined) stopTreeOp(context, policy.running);
@@ -107,9 +113,12 @@ export function deleteDataPolicy(context: Context, command: Of<"deleteDataPolicy
 }
 
 /** Runs a data policy and returns the tree operation `id`. Dry runs leave the schedule as it is. */
-export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): CommandResult {
+export function runDataPolicy(
+  context: Context,
+  command: CommandOf<"runDataPolicy">,
+): CommandResult {
   requireSuperuser(context);
-  const { isTrial, bytesPerSecond } = command;
+  const { isDryRun, bytesPerSecond } = command;
   if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   const { id, policy } = requirePolicy(context, command.name);
   if (policy.running !== undefined)
@@ -121,7 +130,7 @@ export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): C
   const age = migration.olderThanMs;
   const before = age === undefined ? undefined : later(context.wallTime, -age);
   const work = {
-    ...({ kind: "migrate", policy: id, migration, isTrial } as const),
+    ...({ kind: "migrate", policy: id, migration, isDryRun } as const),
     ...(migration.keep
       ? { after: policy.copiedUpTo, newInodesFrom: policy.newInodesFrom }
       : { after: undefined }),
@@ -132,7 +141,7 @@ export function runDataPolicy(context: Context, command: Of<"runDataPolicy">): C
     ...policy,
     running: treeOp,
     nextRunAt:
-      policy.everyMs === undefined || isTrial
+      policy.everyMs === undefined || isDryRun
         ? policy.nextRunAt
         : later(context.wallTime, policy.everyMs),
   });

@@ -30,7 +30,7 @@ export function migrateFile(
   if (isDeferred(child, work)) progress.defer(changedAt(child));
   if (!mayMigrate(child) || !fitsMigration(child, work)) return;
   progress.match(child.id, child.size);
-  if (work.isTrial) return;
+  if (work.isDryRun) return;
   if (queueMigration(context, child, { ...work.migration, treeOp })) progress.pendingFiles++;
   else progress.fail(child.id, "NotFound", "it has been unlinked");
 }
@@ -64,7 +64,7 @@ export function mayMigrate(inode: Inode): boolean {
 
 /** Returns whether a copy run must defer a changed file because it is not yet persisted. */
 export function isDeferred(inode: Inode, work: Migrate): boolean {
-  if (!work.migration.keep || work.isTrial || inode.kind !== "file") return false;
+  if (!work.migration.keep || work.isDryRun || inode.kind !== "file") return false;
   const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;
   return isInTransit && changedSinceLastRun(inode, work);
 }

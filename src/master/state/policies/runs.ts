@@ -21,11 +21,11 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
     treeOp;
   const { movedBytes } = treeOp;
   const run = {
-    ...{ treeOp: id, isTrial: work.isTrial, startedAt, endedAt: context.wallTime, state },
+    ...{ treeOp: id, isDryRun: work.isDryRun, startedAt, endedAt: context.wallTime, state },
     ...{ done, failed, failures, scanned, matched, matchedBytes, samples, movedBytes },
   };
   // Only a fully successful run with an unchanged rule advances `copiedUpTo`.
-  const isWhole = state === "done" && failed === 0 && !work.isTrial;
+  const isWhole = state === "done" && failed === 0 && !work.isDryRun;
   // A write committed after the run started may carry a slightly earlier timestamp.
   const begunAt = work.before ?? startedAt;
   const watermark = earliestSeen(begunAt);

@@ -9,7 +9,7 @@
  * 2. Nothing is removed while the clock is not trusted.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../../rpc/protocol/leader-commands.ts";
 import {
   type Context,
@@ -30,7 +30,7 @@ import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
 import { isClockTrusted } from "./ttl.ts";
 
 /** Removes the named files and empty directories that have expired. Returns the count in `id`. */
-export function expire(context: Context, command: Of<"expire">): CommandResult {
+export function expire(context: Context, command: CommandOf<"expire">): CommandResult {
   const { names } = command;
   requireAtMost(names.length, maxExpired, "names");
   const directory = requireDirectory(context, command.directory);
@@ -78,7 +78,7 @@ function isExpendable(context: Context, inode: Inode): boolean {
  * Records the current times as trusted. The leader does this periodically, so that small drift does
  * not accumulate. `accept` forces it after a clock jump.
  */
-export function setTtlClock(context: Context, { accept }: Of<"setTtlClock">): CommandResult {
+export function setTtlClock(context: Context, { accept }: CommandOf<"setTtlClock">): CommandResult {
   if (accept) requireSuperuser(context);
   const before = context.state.read(stateClock, ttlClockKey);
   if (before !== undefined && !accept && !isClockTrusted(before, context)) {

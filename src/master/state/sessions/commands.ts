@@ -4,7 +4,7 @@
  */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { releaseHold } from "../content/commands.ts";
 import type { Context } from "../core/context.ts";
 import { abandonDraft } from "../writeback/drafts.ts";
@@ -29,7 +29,7 @@ import { isEntryFull } from "../writeback/queue.ts";
 export const closeStepLimit = 1000;
 
 /** Opens a session and returns its `id`. */
-export function openSession(context: Context, command: Of<"openSession">): CommandResult {
+export function openSession(context: Context, command: CommandOf<"openSession">): CommandResult {
   const id = context.position as number as SessionId;
   const { clientName, timeoutMs } = command;
   putSession(context, id, {
@@ -49,7 +49,10 @@ export function putSession(context: Pick<Context, "state">, id: SessionId, value
 }
 
 /** Extends the given open sessions and returns their number in `id`. */
-export function touchSessions(context: Context, command: Of<"touchSessions">): CommandResult {
+export function touchSessions(
+  context: Context,
+  command: CommandOf<"touchSessions">,
+): CommandResult {
   let touched = 0;
   for (const id of command.sessions) {
     const session = sessionOf(context.state, id);
@@ -65,7 +68,7 @@ export function touchSessions(context: Context, command: Of<"touchSessions">): C
 }
 
 /** Releases a batch of the session's resources. Returns `id` 1 if it must be proposed again. */
-export function closeSession(context: Context, command: Of<"closeSession">): CommandResult {
+export function closeSession(context: Context, command: CommandOf<"closeSession">): CommandResult {
   const id = command.session;
   const session = sessionOf(context.state, id);
   if (session === undefined) return { ok: true, id: 0 };
@@ -98,7 +101,10 @@ export function closeSession(context: Context, command: Of<"closeSession">): Com
 }
 
 /** Ends the session's leases, and its drafts except `keptDrafts`. Returns `id` 1 if more remain. */
-export function resumeSession(context: Context, command: Of<"resumeSession">): CommandResult {
+export function resumeSession(
+  context: Context,
+  command: CommandOf<"resumeSession">,
+): CommandResult {
   const { state, session } = context;
   const kept = new Set(command.keptDrafts);
   const leased = state.scan({ ...leaseRange(session), limit: closeStepLimit });

@@ -12,7 +12,7 @@
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type FileLock,
   conflictsWithLock,
@@ -50,7 +50,7 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
 }
 
 /** Acquires a lock and returns the file status. If it has to wait, the result has a wait `id`. */
-export function lock(context: Context, command: Of<"lock">): CommandResult {
+export function lock(context: Context, command: CommandOf<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
   const node = requireInode(context, inode);
@@ -185,7 +185,7 @@ function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
  * Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. Fails with
  * `TooManyLocks` if splitting a lock would exceed the limit.
  */
-export function unlock(context: Context, command: Of<"unlock">): CommandResult {
+export function unlock(context: Context, command: CommandOf<"unlock">): CommandResult {
   const { inode, family, owner, from, to } = command;
   const own = { session: context.session, family, owner, from, to };
   const { held, waiting } = locksOf(context.state, inode);
@@ -199,7 +199,7 @@ export function unlock(context: Context, command: Of<"unlock">): CommandResult {
 }
 
 /** Cancels a wait. Returns `id` 1 if the wait had already ended with the lock granted. */
-export function endLockWait(context: Context, command: Of<"endLockWait">): CommandResult {
+export function endLockWait(context: Context, command: CommandOf<"endLockWait">): CommandResult {
   const { inode, wait } = command;
   const { held, waiting } = locksOf(context.state, inode);
   const left = waiting.filter(

@@ -14,7 +14,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isOwner, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
@@ -37,7 +37,7 @@ import { stepRemoval } from "./removal.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 
 /** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
-export function startTreeOp(context: Context, command: Of<"startTreeOp">): CommandResult {
+export function startTreeOp(context: Context, command: CommandOf<"startTreeOp">): CommandResult {
   const { change } = command;
   const root = requireInode(context, command.inode);
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
@@ -55,7 +55,7 @@ export function startTreeOp(context: Context, command: Of<"startTreeOp">): Comma
 }
 
 /** Starts a data job on a file or tree and returns the operation `id`. */
-export function startDataJob(context: Context, command: Of<"startDataJob">): CommandResult {
+export function startDataJob(context: Context, command: CommandOf<"startDataJob">): CommandResult {
   const { job } = command;
   const root = requireInode(context, command.inode);
   if (root.kind !== "directory" && root.kind !== "file") {
@@ -83,7 +83,7 @@ function requireWorkersFor({ state }: Context, replicas: number): void {
   );
 }
 
-export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): CommandResult {
+export function cancelTreeOp(context: Context, command: CommandOf<"cancelTreeOp">): CommandResult {
   const id = command.treeOp;
   const treeOp = treeOpOf(context.state, id);
   if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
@@ -96,7 +96,7 @@ export function cancelTreeOp(context: Context, command: Of<"cancelTreeOp">): Com
 }
 
 /** Applies one step. Returns the number of unfinished directories in `id`. */
-export function stepTreeOp(context: Context, command: Of<"stepTreeOp">): CommandResult {
+export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): CommandResult {
   const { treeOp: id, directory, after, names, upTo, scanned, last } = command;
   requireAtMost(Math.max(names.length, scanned), maxTreeStep, "names");
   const treeOp = treeOpOf(context.state, id);
@@ -144,7 +144,7 @@ type StepOutcome = "all" | "isGone" | { readonly upTo: string };
 /** Processes the directory entries of one step. */
 function applyStep(
   context: Context,
-  { treeOp, directory, names, scanned, error, files }: Of<"stepTreeOp">,
+  { treeOp, directory, names, scanned, error, files }: CommandOf<"stepTreeOp">,
   { work, caller }: TreeOp & { readonly work: Exclude<TreeWork, { kind: "remove" }> },
   progress: TreeProgress,
 ): StepOutcome {

@@ -11,7 +11,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireWritable, Refusal, refuse } from "../core/context.ts";
 import { hasImmutablePaths } from "../policies/immutable.ts";
@@ -27,7 +27,7 @@ import { ufsMayHold } from "../writeback/queue.ts";
 type Removal = Extract<TreeWork, { kind: "remove" }>;
 
 /** Removes a tree. Returns the `id` of a tree operation if the removal continues in steps. */
-export function deleteTree(context: Context, command: Of<"deleteTree">): CommandResult {
+export function deleteTree(context: Context, command: CommandOf<"deleteTree">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
   const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
@@ -85,7 +85,7 @@ export function moveToTrash(context: Context, child: Inode, name: Link): void {
 /** Applies one step of a removal. See `stepTreeOp`. */
 export function stepRemoval(
   context: Context,
-  command: Of<"stepTreeOp">,
+  command: CommandOf<"stepTreeOp">,
   treeOp: TreeOp,
   work: Removal,
 ): CommandResult {

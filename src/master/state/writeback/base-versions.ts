@@ -11,7 +11,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type BaseVersion, baseVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -87,7 +87,7 @@ export function releaseName(context: Context, link: Link): void {
 /** Records an upload before it starts, so that any later leader recognises its object. */
 export function ufsAttempt(
   context: Context,
-  { op: id, size, mtime }: Of<"ufsAttempt">,
+  { op: id, size, mtime }: CommandOf<"ufsAttempt">,
 ): CommandResult {
   const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
@@ -103,7 +103,7 @@ export function ufsAttempt(
 export function advanceBase(
   context: Context,
   op: WritebackOp,
-  done: Pick<Of<"ufsDone">, "fingerprint" | "stored" | "skipped">,
+  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "stored" | "skipped">,
 ): void {
   const { action } = op;
   const { fingerprint, stored, skipped = false } = done;

@@ -10,7 +10,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped, putOp } from "./conflicts.ts";
@@ -49,14 +49,18 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
  * Ends a write-back operation. If `error` is set, it was abandoned. An upload without a fingerprint
  * was superseded by a newer version. Otherwise the operation was executed.
  */
-export function ufsDone(context: Context, done: Of<"ufsDone">): CommandResult {
+export function ufsDone(context: Context, done: CommandOf<"ufsDone">): CommandResult {
   const op = requireOp(context, done);
   finish(context, op, done);
   ufsChanged(context, [op]);
   return { ok: true };
 }
 
-function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "kind" | "op">): void {
+function finish(
+  context: Context,
+  op: WritebackOp,
+  done: Omit<CommandOf<"ufsDone">, "kind" | "op">,
+): void {
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   dequeueOp(context, op);
@@ -68,7 +72,10 @@ function finish(context: Context, op: WritebackOp, done: Omit<Of<"ufsDone">, "ki
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
 
-export function filesRemoved(context: Context, { files }: Of<"filesRemoved">): CommandResult {
+export function filesRemoved(
+  context: Context,
+  { files }: CommandOf<"filesRemoved">,
+): CommandResult {
   const ended: WritebackOp[] = [];
   for (const { op: id, aside, skipped } of files) {
     const op = writebackOpOf(context.state, id);
@@ -95,7 +102,7 @@ function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
 }
 
 /** Marks an operation as permanently failed. It stays queued until it is retried or discarded. */
-export function ufsFailed(context: Context, failed: Of<"ufsFailed">): CommandResult {
+export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): CommandResult {
   const op = requireOp(context, failed);
   const { error, attempts, code } = failed;
   putOp(context, { ...op, failed: { error, attempts, sinceMs: context.clusterTimeMs, code } });
@@ -113,7 +120,7 @@ function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | u
 
 function requireFailed(
   context: Context,
-  command: Of<"retryWriteback"> | Of<"discardWriteback">,
+  command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
 ): WritebackOp {
   if (context.caller !== undefined) {
     refuse("NotPermitted", "only the superuser may retry or discard write-back operations");
@@ -124,7 +131,10 @@ function requireFailed(
 }
 
 /** Retries a failed delete or rename unchanged. Requeues other kinds from the current state. */
-export function retryWriteback(context: Context, command: Of<"retryWriteback">): CommandResult {
+export function retryWriteback(
+  context: Context,
+  command: CommandOf<"retryWriteback">,
+): CommandResult {
   const op = requireFailed(context, command);
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
@@ -180,7 +190,10 @@ function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) 
  * namespace and later operations rely on it. It runs again instead, and gets a substitute target
  * name if the UFS still refuses the original.
  */
-export function discardWriteback(context: Context, command: Of<"discardWriteback">): CommandResult {
+export function discardWriteback(
+  context: Context,
+  command: CommandOf<"discardWriteback">,
+): CommandResult {
   const op = requireFailed(context, command);
   const { action, failed } = op;
   requireDiscardable(context, op);

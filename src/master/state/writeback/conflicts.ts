@@ -7,7 +7,7 @@
  */
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -63,7 +63,10 @@ export function recordConflict(
   context.state.write(conflict, conflictKey(parent, name), record);
 }
 
-export function dismissConflicts(context: Context, { ids }: Of<"dismissConflicts">): CommandResult {
+export function dismissConflicts(
+  context: Context,
+  { ids }: CommandOf<"dismissConflicts">,
+): CommandResult {
   if (context.caller !== undefined)
     refuse("NotPermitted", "only the superuser dismisses conflicts");
   for (const key of ids.map((id) => conflictPrefix + id)) {
@@ -102,7 +105,7 @@ export class NameTracker {
 }
 
 /** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
-export function ufsConflict(context: Context, command: Of<"ufsConflict">): CommandResult {
+export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): CommandResult {
   const op = writebackOpOf(context.state, command.op);
   const { reason, path } = command.obstacle;
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
@@ -114,7 +117,7 @@ export function ufsConflict(context: Context, command: Of<"ufsConflict">): Comma
 }
 
 /** Handles an upload that needs bytes of an object which was replaced or deleted from outside. */
-function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">): void {
+function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConflict">): void {
   const { action, mountId } = op;
   const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
   if (action.kind !== "persist" || file?.source === undefined) {
@@ -146,7 +149,7 @@ function salvage(context: Context, op: WritebackOp, command: Of<"ufsConflict">):
 function divertName(
   context: Context,
   op: WritebackOp,
-  scan: Pick<Of<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
+  scan: Pick<CommandOf<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
     readonly path: string;
   },
 ): void {

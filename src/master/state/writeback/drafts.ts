@@ -11,7 +11,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
@@ -21,7 +21,7 @@ import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, persistOpOf, statusOf } from "../core/queries.ts";
 import { persistByWriteType, ufsMayHold } from "./queue.ts";
 
-type EndDraft = Of<"endDraft">;
+type EndDraft = CommandOf<"endDraft">;
 
 /** Starts a draft of a file that was just created or emptied, or takes over another session's. */
 export function beginDraft(context: Context, id: InodeId): Inode {

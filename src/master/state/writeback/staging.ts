@@ -10,7 +10,7 @@
  */
 import { isStagingPath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Of } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type BlockFileName, markStaged } from "../content/block-files.ts";
 import { type Context, requireInode, requireWritableMount, refuse } from "../core/context.ts";
@@ -33,7 +33,7 @@ export function isStagingInUse(reader: PointReader, id: BlockFileName): boolean 
 }
 
 /** Records that a sealed block file, or a job's output, is about to be uploaded. Idempotent. */
-export function startStaging(context: Context, command: Of<"startStaging">): CommandResult {
+export function startStaging(context: Context, command: CommandOf<"startStaging">): CommandResult {
   const { state } = context;
   const { inode, writeId, path } = command;
   if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
@@ -51,7 +51,7 @@ export function startStaging(context: Context, command: Of<"startStaging">): Com
 /** Records a completed staging upload, after which workers may evict the block file's replicas. */
 export function finishStaging(
   context: Context,
-  command: Omit<Of<"finishStaging">, "kind">,
+  command: Omit<CommandOf<"finishStaging">, "kind">,
 ): CommandResult {
   const { inode, writeId, path, fingerprint } = command;
   const started = stagingOf(context.state, command);
@@ -63,7 +63,10 @@ export function finishStaging(
 }
 
 /** Forgets an unused staging object after it was deleted. */
-export function forgetStaging(context: Context, command: Of<"forgetStaging">): CommandResult {
+export function forgetStaging(
+  context: Context,
+  command: CommandOf<"forgetStaging">,
+): CommandResult {
   const { inode, writeId, path } = command;
   if (stagingOf(context.state, command)?.path !== path) refuse("NotFound", "no such object");
   if (isStagingInUse(context.state, command)) {

@@ -21,7 +21,7 @@ describe("weir workers", () => {
   let workers: Worker[];
   /** Dirty block file counts that successive polls return. The last value repeats. */
   let kept: number[];
-  let alone: number;
+  let soleReplicas: number;
   beforeEach(() => {
     interruption = new AbortController();
     workers = [
@@ -30,15 +30,15 @@ describe("weir workers", () => {
       { id: 3, host: "b", state: "lost" },
     ];
     kept = [0];
-    alone = 0;
+    soleReplicas = 0;
   });
 
   const replicas = {
     workers: async () =>
       workers.map((each) => ({ ...each, address: `${each.host}:${each.id}`, tiers: [] })),
-    dutiesOf: async () => {
+    unpersistedOn: async () => {
       const blockFiles = kept.length > 1 ? kept.shift()! : kept[0]!;
-      return { blockFiles, bytes: blockFiles * 1000, alone, more: false };
+      return { blockFiles, bytes: blockFiles * 1000, soleReplicas, more: false };
     },
     drain: async (id: number, { end }: { end: boolean }) => {
       workers.find((each) => each.id === id)!.draining = !end;
@@ -89,7 +89,7 @@ describe("weir workers", () => {
   });
 
   it("reports a wait that cannot finish or was interrupted", async () => {
-    [kept, alone] = [[2], 1];
+    [kept, soleReplicas] = [[2], 1];
     assert.match(
       (await run("drain", "3")).stderr,
       /^Cannot drain "3": it is lost, and 1 block file of unpersisted data is on no other/,
@@ -105,7 +105,7 @@ describe("weir workers", () => {
       (await run("forget", "1")).stderr,
       /^Cannot forget "1": it is live; run weir work/,
     );
-    [kept, alone] = [[2], 2];
+    [kept, soleReplicas] = [[2], 2];
     const { stderr } = await run("forget", "3");
     assert.match(
       stderr,

@@ -21,7 +21,7 @@ const ann: Caller = { uid: 1, gid: 10, groups: [50] };
 const bob: Caller = { uid: 2, gid: 20, groups: [50] };
 const eve: Caller = { uid: 3, gid: 30, groups: [] };
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** A machine whose commands come from users. */
 class Users {
@@ -51,7 +51,7 @@ class Users {
   }
 
   /** Creates a file or directory for the given owner, as the superuser. */
-  make(path: string, of: Caller, mode: number, fields: Partial<Of<"create">> = {}): InodeId {
+  make(path: string, of: Caller, mode: number, fields: Partial<CommandOf<"create">> = {}): InodeId {
     return this.machine.create(path, { mode, uid: of.uid, gid: of.gid, ...fields }).inode;
   }
 
@@ -64,7 +64,7 @@ class Users {
   }
 }
 
-function attributes(inode: InodeId): Of<"setAttributes"> {
+function attributes(inode: InodeId): CommandOf<"setAttributes"> {
   const none = undefined;
   return {
     kind: "setAttributes",
@@ -81,11 +81,11 @@ function at(users: Users, path: string) {
   return { parent: users.machine.at(parentOf(path)).id, name: nameOf(path) };
 }
 
-function unlinkOf(users: Users, path: string): Of<"unlink"> {
+function unlinkOf(users: Users, path: string): CommandOf<"unlink"> {
   return { kind: "unlink", ...at(users, path), held: false };
 }
 
-function renameOf(users: Users, from: string, to: string): Of<"rename"> {
+function renameOf(users: Users, from: string, to: string): CommandOf<"rename"> {
   const [source, target] = [at(users, from), at(users, to)];
   return {
     kind: "rename",
@@ -97,7 +97,12 @@ function renameOf(users: Users, from: string, to: string): Of<"rename"> {
   };
 }
 
-function newOf(users: Users, path: string, by: Caller, overrides: Partial<Of<"create">> = {}) {
+function newOf(
+  users: Users,
+  path: string,
+  by: Caller,
+  overrides: Partial<CommandOf<"create">> = {},
+) {
   const { parent, name } = at(users, path);
   return createCommand(parent, name, { uid: by.uid, gid: by.gid, ...overrides });
 }

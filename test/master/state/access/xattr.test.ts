@@ -17,7 +17,7 @@ import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { maxXattrBytes, maxXattrs } from "../../../../src/rpc/posix/xattr.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 const owner: Caller = { uid: 1000, gid: 1000, groups: [] };
 const member: Caller = { uid: 2000, gid: 1000, groups: [] };
@@ -27,12 +27,12 @@ function set(
   inode: InodeId,
   name: string,
   value: Uint8Array | string = "value",
-  how: Of<"setXattr">["how"] = "set",
-): Of<"setXattr"> {
+  how: CommandOf<"setXattr">["how"] = "set",
+): CommandOf<"setXattr"> {
   return { kind: "setXattr", inode, name, value: Buffer.from(value), how };
 }
 
-function remove(inode: InodeId, name: string): Of<"removeXattr"> {
+function remove(inode: InodeId, name: string): CommandOf<"removeXattr"> {
   return { kind: "removeXattr", inode, name };
 }
 
@@ -103,7 +103,7 @@ describe("extended attributes", () => {
     const sticky = machine.mkdir("/sticky", { mode: 0o1777 }).inode;
     const link = machine.create("/l", { fileKind: "symlink", target: "f", mode: 0o777 }).inode;
     const fifo = machine.create("/p", { fileKind: "fifo", mode: 0o666 }).inode;
-    const cases: [Of<"setXattr">, Caller | undefined, ErrorCode | "done"][] = [
+    const cases: [CommandOf<"setXattr">, Caller | undefined, ErrorCode | "done"][] = [
       [set(file, "user.a"), owner, "done"],
       [set(file, "user.a"), member, "done"],
       [set(file, "user.a"), stranger, "PermissionDenied"],
@@ -324,7 +324,7 @@ describe("ACLs", () => {
     const link = machine.create("/l", { fileKind: "symlink", target: "f" }).inode;
     const list = encodeAcl(listFor(machine, file));
     const empty = Uint8Array.of(2, 0, 0, 0);
-    const cases: [Of<"setXattr">, Caller | undefined, ErrorCode | "done"][] = [
+    const cases: [CommandOf<"setXattr">, Caller | undefined, ErrorCode | "done"][] = [
       [set(file, accessAclName, list), member, "NotPermitted"],
       [set(file, accessAclName, list), owner, "done"],
       [set(file, accessAclName, list, "create"), owner, "AlreadyExists"],

@@ -347,7 +347,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   runDataPolicy: (present) => ({
     kind: "runDataPolicy",
     name: dataPolicy(present),
-    isTrial: present.once(4),
+    isDryRun: present.once(4),
     bytesPerSecond: present.perhaps(9),
   }),
   recordLineage: (present) => {

@@ -20,11 +20,11 @@ import { inodeOf, isReachable } from "../../../../src/master/state/core/queries.
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Machine } from "../machine-fixture.ts";
 
-export type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+export type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 /** One generator per command kind. A missing kind is a compile error. */
 export type Makers<K extends Command["kind"]> = {
-  readonly [Kind in K]: (present: Present) => Of<Kind>;
+  readonly [Kind in K]: (present: Present) => CommandOf<Kind>;
 };
 
 /** An id that no inode, session or other object has. */

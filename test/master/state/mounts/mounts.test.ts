@@ -20,15 +20,15 @@ import {
   requestOf,
 } from "../machine-fixture.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 const user = { uid: 1000, gid: 1000, groups: [] };
 
 function mountCommand(
   name: string,
   uri: string,
-  overrides: Partial<Of<"mount">> = {},
-): Of<"mount"> {
+  overrides: Partial<CommandOf<"mount">> = {},
+): CommandOf<"mount"> {
   return {
     kind: "mount",
     parent: rootInodeId,
@@ -40,14 +40,17 @@ function mountCommand(
   };
 }
 
-function update(mount: MountId, overrides: Partial<Of<"updateMount">> = {}): Of<"updateMount"> {
+function update(
+  mount: MountId,
+  overrides: Partial<CommandOf<"updateMount">> = {},
+): CommandOf<"updateMount"> {
   const nothing = { readOnly: undefined, shared: undefined, overlap: undefined };
   return { kind: "updateMount", mount, set: {}, unset: [], ...nothing, ...overrides };
 }
 
 describe("the mount table", () => {
   let machine: Machine;
-  const mount = (name: string, uri: string, overrides: Partial<Of<"mount">> = {}) =>
+  const mount = (name: string, uri: string, overrides: Partial<CommandOf<"mount">> = {}) =>
     machine.done(mountCommand(name, uri, overrides)).id as MountId;
   /** Queues a write-back operation by creating a directory in a mount. */
   const queueOne = (path: string) => {
@@ -68,7 +71,7 @@ describe("the mount table", () => {
     machine.mkdir("/full");
     machine.mkdir("/full/below");
     const inside = machine.at("/file").id;
-    const tried: [Parameters<Machine["refused"]>[0], Of<"mount">, RegExp][] = [
+    const tried: [Parameters<Machine["refused"]>[0], CommandOf<"mount">, RegExp][] = [
       ["NotDirectory", mountCommand("file", "file:///a"), /"file" is a file/],
       ["NotEmpty", mountCommand("full", "file:///a"), /not empty/],
       ["NotDirectory", { ...mountCommand("m", "file:///a"), parent: inside }, /is a file/],
@@ -218,7 +221,7 @@ describe("the mount table", () => {
       ...{ name, uri, readOnly: false, options: {} },
       ...overrides,
     });
-    const unionOf = (layers: MountLayer[], overrides: Partial<Of<"mount">> = {}) =>
+    const unionOf = (layers: MountLayer[], overrides: Partial<CommandOf<"mount">> = {}) =>
       mountCommand("u", "", { layers, writeLayer: "hot", ...overrides });
     const hot = layer("hot", "file:///hot");
     const cold = layer("cold", "s3://b", { options: { secretKey: "hush", region: "r" } });
@@ -238,7 +241,7 @@ describe("the mount table", () => {
     });
 
     it("explains why a layer is invalid", () => {
-      const tried: [MountLayer[], Partial<Of<"mount">>, RegExp][] = [
+      const tried: [MountLayer[], Partial<CommandOf<"mount">>, RegExp][] = [
         [[hot], {}, /1 layers, expected 2 to 16/],
         [[hot, layer("Cold", "s3://b")], {}, /"Cold" is not a valid layer name/],
         [[hot, layer("hot", "s3://b")], {}, /two layers "hot"/],
@@ -374,7 +377,7 @@ describe("the mount table", () => {
   });
 
   describe("on unmount", () => {
-    const away: Of<"unmount"> = { kind: "unmount", parent: rootInodeId, name: "m" };
+    const away: CommandOf<"unmount"> = { kind: "unmount", parent: rootInodeId, name: "m" };
     const queued = (id: MountId) =>
       machine
         .pending()

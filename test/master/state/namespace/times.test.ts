@@ -18,9 +18,12 @@ import {
   requestOf,
 } from "../machine-fixture.ts";
 
-type Of<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
-function attributes(inode: InodeId, overrides: Partial<Of<"setAttributes">>): Of<"setAttributes"> {
+function attributes(
+  inode: InodeId,
+  overrides: Partial<CommandOf<"setAttributes">>,
+): CommandOf<"setAttributes"> {
   const none = { mode: undefined, uid: undefined, gid: undefined };
   return {
     kind: "setAttributes",
@@ -32,7 +35,11 @@ function attributes(inode: InodeId, overrides: Partial<Of<"setAttributes">>): Of
   };
 }
 
-function renameOf(from: InodeId, to: InodeId, overrides: Partial<Of<"rename">> = {}): Of<"rename"> {
+function renameOf(
+  from: InodeId,
+  to: InodeId,
+  overrides: Partial<CommandOf<"rename">> = {},
+): CommandOf<"rename"> {
   const names = { sourceName: "file", targetName: "other" };
   const places = { sourceParent: from, targetParent: to };
   return { kind: "rename", ...places, ...names, noReplace: false, ...overrides };
@@ -245,7 +252,7 @@ describe("the times of inodes", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f", { mode: 0o622 });
     const stranger: Caller = { uid: 7, gid: 7, groups: [] };
-    const codeOf = (overrides: Partial<Of<"setAttributes">>) => {
+    const codeOf = (overrides: Partial<CommandOf<"setAttributes">>) => {
       const request = requestOf([attributes(inode, overrides)], { caller: stranger });
       const result = machine.apply(request).results[0]![0]!;
       return result.ok ? undefined : result.code;
@@ -259,7 +266,10 @@ describe("the times of inodes", () => {
 });
 
 describe("access times", () => {
-  const touch = (...reads: Of<"touchAtimes">["reads"]): Command => ({ kind: "touchAtimes", reads });
+  const touch = (...reads: CommandOf<"touchAtimes">["reads"]): Command => ({
+    kind: "touchAtimes",
+    reads,
+  });
 
   it("advance to the read time if behind other times or a day old", () => {
     const machine = Machine.make();

@@ -18,8 +18,8 @@ function set(machine: Machine, overrides: Partial<Migration> = {}, everyMs?: num
   });
 }
 
-function run(machine: Machine, isTrial = false): TreeOpId {
-  return machine.done({ kind: "runDataPolicy", name: "cool", isTrial }).id as TreeOpId;
+function run(machine: Machine, isDryRun = false): TreeOpId {
+  return machine.done({ kind: "runDataPolicy", name: "cool", isDryRun }).id as TreeOpId;
 }
 
 /** Runs the operation to completion, as if every name matched. */
@@ -73,10 +73,10 @@ describe("data policies", () => {
     const id = run(machine, true);
     walk(machine, id);
     assert.deepEqual(going(machine), []);
-    const [{ isTrial, matched, samples, done } = assert.fail()] = policy(machine).runs;
+    const [{ isDryRun, matched, samples, done } = assert.fail()] = policy(machine).runs;
     assert.deepEqual(
-      { isTrial, matched, samples, done },
-      { isTrial: true, matched: 1, samples: ["/u/old"], done: 0 },
+      { isDryRun, matched, samples, done },
+      { isDryRun: true, matched: 1, samples: ["/u/old"], done: 0 },
     );
   });
 
@@ -221,7 +221,7 @@ describe("data policies", () => {
     assert.equal(sec, machine.wallSeconds + 86_400);
     const id = run(machine, true);
     assert.equal(policy(machine).nextRunAt!.sec, sec);
-    machine.refused("Busy", { kind: "runDataPolicy", name: "cool", isTrial: false });
+    machine.refused("Busy", { kind: "runDataPolicy", name: "cool", isDryRun: false });
     walk(machine, id);
     machine.wallSeconds += 100;
     run(machine);
@@ -240,7 +240,7 @@ describe("data policies", () => {
     machine.ufsDone(op!.id, { fingerprint: "cold:x" });
     for (const each of machine.pending()) machine.ufsDone(each.id, {});
     assert.equal(treeOpOf(machine.state, id)!.pendingFiles, 0);
-    machine.refused("NotFound", { kind: "runDataPolicy", name: "cool", isTrial: true });
+    machine.refused("NotFound", { kind: "runDataPolicy", name: "cool", isDryRun: true });
   });
 
   it("reject invalid names, layers and paths with a hint", () => {
@@ -281,7 +281,7 @@ describe("data policies", () => {
     set(machine);
     const caller: Caller = { uid: 1000, gid: 1000, groups: [] };
     const commands: Command[] = [
-      { kind: "runDataPolicy", name: "cool", isTrial: true },
+      { kind: "runDataPolicy", name: "cool", isDryRun: true },
       { kind: "deleteDataPolicy", name: "cool" },
     ];
     const session = machine.openSession();

@@ -356,7 +356,12 @@ describe("a data job", () => {
     machine.wallSeconds += 59;
     machine.mkdir("/other");
     const migration = migrationOf();
-    const work = { kind: "migrate", policy: 1 as DataPolicyId, migration, isTrial: false } as const;
+    const work = {
+      kind: "migrate",
+      policy: 1 as DataPolicyId,
+      migration,
+      isDryRun: false,
+    } as const;
     const { leftMs, totalBytes } = treeOpInfoOf(machine.state, treeOp, {
       ...treeOpOf(machine.state, treeOp)!,
       work: { ...work, after: undefined, before: undefined },

@@ -38,8 +38,8 @@ const step = fc.oneof(
   ),
   fc.record({ kind: fc.constant("cancel" as const), which }),
   fc.record({ kind: fc.constantFrom("set" as const, "delete" as const), policy }),
-  fc.record({ kind: fc.constant("run" as const), policy, isTrial: fc.boolean() }),
-  fc.record({ kind: fc.constant("run" as const), policy, isTrial: fc.constant(false) }),
+  fc.record({ kind: fc.constant("run" as const), policy, isDryRun: fc.boolean() }),
+  fc.record({ kind: fc.constant("run" as const), policy, isDryRun: fc.constant(false) }),
   ...[1, 2].map(() => fc.record({ kind: fc.constant("store" as const), refuses: fc.boolean() })),
 );
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
@@ -56,7 +56,7 @@ interface Work {
   /** The mode to set, for a recursive chmod. */
   readonly mode: number | undefined;
   readonly policy: Policy | undefined;
-  readonly isTrial: boolean;
+  readonly isDryRun: boolean;
   /** Whether this is a data job. The last file of each step is reported as failed. */
   readonly isJob: boolean;
   isCancelled: boolean;
@@ -147,12 +147,12 @@ class Model {
       }
       case "run": {
         const known = policies.get(of.policy);
-        const { isTrial } = of;
-        const result = driver.run({ kind: "runDataPolicy", name: of.policy, isTrial });
+        const { isDryRun } = of;
+        const result = driver.run({ kind: "runDataPolicy", name: of.policy, isDryRun });
         const code = known === undefined ? "NotFound" : known.running ? "Busy" : "done";
         assert.equal(result.ok ? "done" : result.code, code);
         if (!result.ok) return;
-        known!.running = this.#begin(result.id as TreeOpId, ["/u"], { policy: known, isTrial });
+        known!.running = this.#begin(result.id as TreeOpId, ["/u"], { policy: known, isDryRun });
         return;
       }
       case "store":
@@ -162,7 +162,7 @@ class Model {
 
   #begin(id: TreeOpId, open: readonly string[], overrides: Partial<Work>): Work {
     const work: Work = {
-      ...{ id, mode: undefined, policy: undefined, isTrial: false, isJob: false },
+      ...{ id, mode: undefined, policy: undefined, isDryRun: false, isJob: false },
       ...{ isCancelled: false, ofFiles: new Set<string>() },
       open: new Map(open.map((path) => [path, undefined])),
       ...{ onTheWay: 0, done: 0, failed: 0, matched: 0, ...overrides },
@@ -247,7 +247,7 @@ class Model {
       work.done++;
     } else if (node.below === undefined && node.layer === "hot") {
       work.matched++;
-      if (!work.isTrial) work.onTheWay++;
+      if (!work.isDryRun) work.onTheWay++;
     }
   }
 

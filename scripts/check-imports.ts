@@ -28,6 +28,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "lineage",
     "master/backup",
     "master/fsck",
+    "raft/configuration-codec.ts",
     "ufs/open.ts",
   ],
 };

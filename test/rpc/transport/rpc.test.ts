@@ -98,7 +98,9 @@ describe("RPC", () => {
       host: "127.0.0.1",
       port: server.port,
       logger: silentLogger,
-      introduce: async (call) => void (await call(double, { value: 0 })),
+      introduce: async (call) => {
+        await call(double, { value: 0 });
+      },
     });
     const limits = { deadlineMs: 20_000 };
     const oversized = client.call(echo, { body: Buffer.alloc(maxMessageBytes) }, limits);

@@ -46,7 +46,8 @@ describe("a local directory as UFS", () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);
     await put(ufs, "d/visible", "x");
-    for (let i = 0; i < 2100; i++) await writeFile(join(directory, "d", temporaryPrefix + i), "");
+    for (let i = 0; i < 2100; i++)
+      await writeFile(join(directory, "d", `${temporaryPrefix}${i}`), "");
     await ufs.delete("d", { of: "emptyDirectory" });
     assert.equal((await readdir(join(directory, "d"))).length, 2101);
     await ufs.delete("d/visible", { of: "file" });

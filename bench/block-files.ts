@@ -116,7 +116,13 @@ async function controlOf({ masters }: WeirClient): Promise<RpcClient> {
   const options = { deadlineMs: 10_000, idempotent: true };
   const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, options);
   const [host, port] = workers[0]!.address.split(":") as [string, string];
-  return new RpcClient({ host, port: Number(port), logger: silentLogger });
+  return new RpcClient({
+    host,
+    port: Number(port),
+    logger: silentLogger,
+    credentials: masters.credentials,
+    serverRole: "worker",
+  });
 }
 
 /** Polls a worker's status and measures the response times. */

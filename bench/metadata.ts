@@ -55,7 +55,12 @@ async function measureOurs(options: BenchOptions): Promise<Figure[]> {
   }
   return await withCluster({ directory, masters: 3, workers: 1 }, async (cluster) => {
     const masters = cluster.config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
-    const shared = { masters, logger: silentLogger, clock: systemClock };
+    const shared = {
+      masters,
+      credentials: cluster.credentials(),
+      logger: silentLogger,
+      clock: systemClock,
+    };
     const connection = new MasterConnection(shared);
     const readers = masters.map((_, reader) => new MasterConnection({ ...shared, reader }));
     const driver = await Driver.open(connection);

@@ -259,7 +259,13 @@ class ObjectReads {
       { deadlineMs, idempotent: true },
     );
     const { hostname: host, port } = new URL(`rpc://${workers[0]!.address}`);
-    const rpc = new RpcClient({ host, port: Number(port), logger: silentLogger });
+    const rpc = new RpcClient({
+      host,
+      port: Number(port),
+      logger: silentLogger,
+      credentials: this.#parts.client.masters.credentials,
+      serverRole: "worker",
+    });
     try {
       const { counters } = await rpc.call(workerApi.status, {}, { deadlineMs });
       return counters.find(({ name }) => name === "bytesReadFromStores")!.value;

@@ -5,6 +5,7 @@ import { silentLogger } from "../src/lib/logger.ts";
 import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { clientStart } from "./client-start.ts";
 import { type MastersWorkloadName, mastersWorkloads } from "./masters-workloads.ts";
+import { loadCredentials } from "../src/security/credentials.ts";
 
 /** Half of the clients wait out faults. The others time out, producing unknown outcomes. */
 const timeoutMs = { patient: 10_000, hasty: 500 };
@@ -12,6 +13,7 @@ const timeoutMs = { patient: 10_000, hasty: 500 };
 const start = clientStart();
 const { client, config, workload } = start;
 const masters = new MasterConnection({
+  credentials: loadCredentials(config, "admin"),
   masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
   logger: silentLogger,
   clock: systemClock,

@@ -169,6 +169,7 @@ async function makeWorld(
   });
   atTheEnd(() => cluster.kill());
   const masters = new MasterConnection({
+    credentials: cluster.credentials(),
     masters: cluster.config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger: silentLogger,
     clock: systemClock,

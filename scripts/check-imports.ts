@@ -8,20 +8,22 @@ import { basename, dirname, join } from "node:path";
 /** Folder → the folders and files below src/ that it may import. `main.ts` files are exempt. */
 const mayImport: Readonly<Record<string, readonly string[]>> = {
   lib: [],
-  raft: ["lib"],
+  security: ["lib"],
+  raft: ["lib", "security"],
   journal: ["lib", "raft"],
-  rpc: ["lib"],
-  master: ["lib", "raft", "journal", "rpc", "lineage"],
+  rpc: ["lib", "security"],
+  master: ["lib", "security", "raft", "journal", "rpc", "lineage"],
   ufs: ["lib"],
-  blocks: ["lib"],
-  worker: ["lib", "rpc", "blocks", "ufs", "lineage"],
+  blocks: ["lib", "security"],
+  worker: ["lib", "security", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc"],
-  client: ["lib", "rpc", "blocks"],
-  fuse: ["lib", "client", "rpc"],
+  client: ["lib", "security", "rpc", "blocks"],
+  fuse: ["lib", "security", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
   // `weir start` opens the root UFS to check it before any worker runs.
   cli: [
     "lib",
+    "security",
     "client",
     "rpc",
     "journal",

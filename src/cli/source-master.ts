@@ -4,6 +4,7 @@ import { WeirError } from "../lib/errors.ts";
 import { type MasterView, viewCluster } from "../client/admin/cluster-view.ts";
 import { RpcClient } from "../rpc/transport/client.ts";
 import { silentLogger } from "../lib/logger.ts";
+import { loadCredentials } from "../security/credentials.ts";
 
 /** A follower counts as up to date if it lags by at most this many entries. */
 const freshEntries = 1000;
@@ -27,7 +28,12 @@ export async function withSourceMaster<T>(
   if (found === undefined) {
     throw new WeirError("Unavailable", "No master responds; see weir status");
   }
-  const client = new RpcClient({ host: found.host, port: found.rpcPort, logger: silentLogger });
+  const client = new RpcClient({
+    host: found.host,
+    port: found.rpcPort,
+    logger: silentLogger,
+    credentials: loadCredentials(config, "admin"),
+  });
   return await use(client).finally(() => client.close());
 }
 

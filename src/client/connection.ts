@@ -13,12 +13,15 @@ import type { RecoveryWait } from "./read/layouts.ts";
 import { MetadataCache } from "./metadata/cache.ts";
 import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
+import { loadCredentials } from "../security/credentials.ts";
 
 export interface ClientOptions {
   readonly config: Config;
   readonly logger: Logger;
   /** Client name shown with the session. */
   readonly name: string;
+  /** The certificate to use if no token is configured. Default: `admin`. */
+  readonly role?: "admin" | "mount" | undefined;
   /** Identity for permission checks. Default: the user of this process. */
   readonly caller?: Caller | undefined;
   /** Called for each new session before it is used. */
@@ -46,6 +49,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock,
+    credentials: loadCredentials(config, options.role ?? "admin"),
   }).as(caller);
   const { operationTimeoutMs } = config.client;
   const cache = new MetadataCache(clock, config.client.cacheEntries);

@@ -107,6 +107,8 @@ export class Workers {
         host: worker.address.slice(0, colon),
         port: Number(worker.address.slice(colon + 1)),
         logger: this.#logger,
+        credentials: this.#masters.credentials,
+        serverRole: "worker",
       });
       this.#connections.set(worker.address, client);
     }

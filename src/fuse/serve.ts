@@ -52,6 +52,7 @@ async function main(): Promise<void> {
     config,
     logger,
     name,
+    role: "mount",
     onSession: (ticket) => onSession(ticket),
   });
   // Mount only after the cluster has responded.

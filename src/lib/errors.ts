@@ -47,6 +47,8 @@ export type ErrorCode =
   | "ProtocolError"
   | "ConfigInvalid"
   | "JobFailed"
+  /** A certificate or token is missing, expired, revoked or not trusted. */
+  | "Unauthenticated"
   | "Internal";
 
 /**
@@ -153,6 +155,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   NotEmpty: -39,
   PermissionDenied: -13,
   NotPermitted: -1,
+  Unauthenticated: -13,
   ReadOnly: -30,
   InvalidArgument: -22,
   NameTooLong: -36,
@@ -201,6 +204,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   NotEmpty: 6,
   PermissionDenied: 77,
   NotPermitted: 77,
+  Unauthenticated: 77,
   ReadOnly: 7,
   InvalidArgument: 64,
   NameTooLong: 64,
@@ -245,6 +249,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   NotEmpty: 409,
   PermissionDenied: 403,
   NotPermitted: 403,
+  Unauthenticated: 401,
   ReadOnly: 403,
   InvalidArgument: 400,
   NameTooLong: 400,

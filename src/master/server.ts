@@ -6,7 +6,7 @@ import { randomUUID } from "node:crypto";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Clock, sleep, systemClock, systemRandom, timeoutSignal } from "../lib/clock.ts";
-import { type ClusterSecret, readClusterSecret } from "../lib/config/cluster-secret.ts";
+import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config, MasterAddress } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -39,12 +39,12 @@ import { servePaths } from "./handlers/paths.ts";
 import { serveSessions } from "./handlers/sessions.ts";
 import { serveSync } from "./handlers/sync.ts";
 import { serveWorkers } from "./handlers/workers.ts";
-import { serveWorkerAuth, WorkerAuth } from "./auth/worker-auth.ts";
 import { WorkerRegistry } from "./workers/registry.ts";
 import { clockOf, clusterOf } from "./state/core/queries.ts";
 import { contentOf } from "./state/ranges.ts";
 import { openMetastore } from "./metastore/level-store.ts";
 import type { Command } from "../rpc/protocol/commands.ts";
+import { loadCredentials, loadSecret } from "../security/credentials.ts";
 
 /** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
@@ -80,8 +80,7 @@ export async function startMaster(
       `Cannot start master "${name}": the configuration names ${known}`,
     );
   }
-  const { secretFile } = config.security;
-  const secret = secretFile === undefined ? undefined : readClusterSecret(secretFile);
+  const secret = loadSecret(config);
   const opened: { close(): Promise<void> }[] = [];
   try {
     return await start({ config, own, secret, logger }, opened);
@@ -101,6 +100,7 @@ async function start(
   opened: { close(): Promise<void> }[],
 ): Promise<RunningMaster> {
   const { config, own, secret, logger } = options;
+  const credentials = loadCredentials(config, "master");
   const clock: Clock = systemClock;
   let fail: (error: Error) => void = () => undefined;
   const failure = new Promise<Error>((resolve) => {
@@ -233,13 +233,13 @@ async function start(
     logger,
   });
   const pauses = new PauseMonitor(clock);
-  const proofs = new WorkerAuth(secret);
   opened.push({ close: async () => pauses.close() });
   const server = await RpcServer.listen({
     host: own.host,
     port: own.rpcPort,
     logger,
-    identify: (request) => identities.identified(request),
+    credentials,
+    authorize: (_method, request) => identities.identified(request),
   });
   opened.push(server);
   const parts: MasterParts = {
@@ -255,7 +255,6 @@ async function start(
     locations,
     registry,
     pauses,
-    proofs,
     secret,
     clock,
     logger,
@@ -275,7 +274,6 @@ async function start(
   serveNamespace(server, parts);
   servePaths(server, parts);
   serveSync(server, parts);
-  serveWorkerAuth(server, proofs);
   serveWorkers(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);

@@ -5,7 +5,6 @@ import { createBlockClient } from "../blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../blocks/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
 import { systemClock } from "../lib/clock.ts";
-import { readClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -17,7 +16,6 @@ import { decryptedOptions } from "../rpc/protocol/credentials.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { RpcServer } from "../rpc/transport/server.ts";
-import { proveWorker } from "../rpc/protocol/worker-auth.ts";
 import { openUfs } from "../ufs/open.ts";
 import { Balancer } from "./tiers/balancer.ts";
 import { BlockLoader } from "./read/block-loader.ts";
@@ -43,6 +41,7 @@ import { TaskExecutor } from "./tasks/executor.ts";
 import { Pins } from "./tiers/pins.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
+import { loadCredentials, loadSecret } from "../security/credentials.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -91,9 +90,8 @@ export async function startWorker(
   { threads }: { readonly threads: number } = { threads: threadsByDefault },
 ): Promise<RunningWorker> {
   const { clusterName, worker: own } = config;
-  const { secretFile } = config.security;
-  const secret = secretFile === undefined ? undefined : readClusterSecret(secretFile);
-  const introduce = secret === undefined ? undefined : proveWorker(secret);
+  const secret = loadSecret(config);
+  const credentials = loadCredentials(config, "worker");
   // One slow disk or UFS must not occupy the whole thread pool.
   const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
   const tiers = await openTiers(own.tiers, await currentBootId(), {
@@ -130,7 +128,7 @@ export async function startWorker(
     const name = `weir-worker-${uuid.slice(0, 8)}`;
     connection = await connectBlocks({ ...config.nats, name, logger });
     // Do not await between here and `serveControl`, or early calls would get `NotSupported`.
-    rpc = await RpcServer.listen({ host: own.host, port: own.port, logger });
+    rpc = await RpcServer.listen({ host: own.host, port: own.port, logger, credentials });
   } catch (error) {
     await connection?.close();
     await ownRunner?.runner.close?.();
@@ -144,7 +142,7 @@ export async function startWorker(
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock: systemClock,
-    introduce,
+    credentials,
   });
   const client = createBlockClient(connection, { clusterName, logger });
   const mounts = new UfsMounts({

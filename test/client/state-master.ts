@@ -9,7 +9,6 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { Identities } from "../../src/master/auth/identities.ts";
 import type { MasterParts } from "../../src/master/handlers/context.ts";
 import { serveNamespace } from "../../src/master/handlers/namespace.ts";
-import { WorkerAuth } from "../../src/master/auth/worker-auth.ts";
 import { serveSessions } from "../../src/master/handlers/sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
 import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";
@@ -44,7 +43,7 @@ export class StateMaster {
       host: "127.0.0.1",
       port: 0,
       logger: silentLogger,
-      identify: (request) => identities.identified(request),
+      authorize: (_method, request) => identities.identified(request),
     });
     return new StateMaster(rpc, Machine.make());
   }
@@ -107,7 +106,7 @@ export class StateMaster {
       config: loadConfig({}),
       clock: new ManualClock(),
       feed: { lastPublished: 0 },
-      proofs: new WorkerAuth(undefined),
+
       leadership: {
         leaderTerm: {},
         clusterTimeMs: () => 0,

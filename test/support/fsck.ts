@@ -7,6 +7,7 @@ import type { RpcClient } from "../../src/rpc/transport/client.ts";
 import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { Credentials } from "../../src/security/credentials.ts";
 
 /** Faults can legitimately lose data and leave orphaned replicas for a while. */
 const byFaults: readonly Finding["check"][] = ["lost", "orphan"];
@@ -39,17 +40,28 @@ export interface EndingMaster {
  * Kills the masters and returns the inconsistencies in their state. Uses the first master that
  * completes an online check, or else the first readable disk. Warns on stderr if neither exists.
  */
-export async function damageAtTheEnd(masters: readonly EndingMaster[]): Promise<Finding[]> {
+export async function damageAtTheEnd(
+  masters: readonly EndingMaster[],
+  credentials: Credentials | undefined,
+): Promise<Finding[]> {
   const killAll = () => Promise.all(masters.map(({ process }) => process.kill()));
   const running = masters.filter(({ process }) => process.running);
-  const told = await damageOfRunning(running).finally(killAll);
+  const told = await damageOfRunning(running, credentials).finally(killAll);
   return told ?? (await damageOnDisk(masters)) ?? unchecked("no master has a state");
 }
 
-async function damageOfRunning(running: readonly EndingMaster[]): Promise<Finding[] | undefined> {
+async function damageOfRunning(
+  running: readonly EndingMaster[],
+  credentials: Credentials | undefined,
+): Promise<Finding[] | undefined> {
   if (running.length === 0) return undefined;
   const masters = running.map(({ host, port }) => ({ host, port }));
-  const connection = new MasterConnection({ masters, logger: silentLogger, clock: systemClock });
+  const connection = new MasterConnection({
+    masters,
+    credentials,
+    logger: silentLogger,
+    clock: systemClock,
+  });
   try {
     for (const master of connection.each) {
       const answer = await master

@@ -23,7 +23,9 @@ import {
 import { eventually } from "./eventually.ts";
 import { freePorts } from "./free-ports.ts";
 import { damageAtTheEnd } from "./fsck.ts";
-import { writeSecret } from "./secrets.ts";
+import { ensureCredentials } from "../../src/security/authority.ts";
+import { type Credentials, loadCredentials } from "../../src/security/credentials.ts";
+import type { CertificateRole } from "../../src/security/principal.ts";
 
 const repository = fileURLToPath(new URL("../..", import.meta.url));
 const loopback: Host = { address: "127.0.0.1", command: [] };
@@ -40,7 +42,9 @@ export interface LocalClusterOptions {
   readonly masters?: 1 | 3 | 5;
   readonly workers?: number;
   /** Configuration overrides for all processes, by section. */
-  readonly overrides?: { readonly [Section in "master" | "worker" | "client" | "fuse"]?: object };
+  readonly overrides?: {
+    readonly [Section in "master" | "worker" | "client" | "fuse" | "security"]?: object;
+  };
   /** Two ports per master (RPC first), then one for nats-server. Default: free ports. */
   readonly ports?: readonly number[] | undefined;
   /** Returns the host for `nats`, `master-1`, `worker-1` and so on, or undefined for loopback. */
@@ -110,10 +114,10 @@ export class LocalCluster {
     const ports = options.ports ?? (await freePorts(2 * masterCount + 1));
     const natsPort = ports[2 * masterCount]!;
     await mkdir(join(options.directory, "root"), { recursive: true });
-    const { master, worker, client, fuse } = options.overrides ?? {};
+    const { master, worker, client, fuse, security } = options.overrides ?? {};
     const hostOf = hostsOf(options);
-    const secretFile = join(options.directory, "secret");
-    await writeSecret(secretFile);
+    const certsDir = join(options.directory, "certs");
+    await ensureCredentials(certsDir, "weir");
     const text = stringify({
       masters: Array.from({ length: masterCount }, (_, i) => ({
         name: `master-${i + 1}`,
@@ -125,7 +129,7 @@ export class LocalCluster {
       master: { rootUri: `file://${join(options.directory, "root")}`, ...master },
       worker: { ...worker },
       client: { ...client },
-      security: { secretFile },
+      security: { certsDir, ...security },
       fuse: { mountPoint: join(options.directory, "mnt"), ...fuse },
     });
     const configPath = join(options.directory, "weir.yaml");
@@ -147,6 +151,10 @@ export class LocalCluster {
       throw error;
     }
     return cluster;
+  }
+
+  credentials(role: CertificateRole = "admin"): Credentials | undefined {
+    return loadCredentials(this.config, role);
   }
 
   /** Returns an unstarted process for `src/<part>/main.ts` with this cluster's configuration. */
@@ -184,7 +192,10 @@ export class LocalCluster {
     const masters = this.config.masters.map(({ name, host, rpcPort: port }, place) => ({
       ...{ host, port, dataDir: join(this.directory, name), process: this.masters[place]! },
     }));
-    assert.deepEqual(await damageAtTheEnd(masters).finally(() => this.kill()), []);
+    assert.deepEqual(
+      await damageAtTheEnd(masters, this.credentials()).finally(() => this.kill()),
+      [],
+    );
   }
 
   /** Kills all processes without running fsck. */

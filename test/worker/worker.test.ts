@@ -104,6 +104,7 @@ describe("worker", () => {
     loadConfig({
       file: { path: "test", text: "" },
       flags: {
+        "security.insecure": true,
         masters: masters.map(({ port }, place) => ({ name: `m-${place}`, rpcPort: port })),
         "nats.urls": [nats.url],
         "worker.tiers": twoTiers(join(root.path, name), [8 * MiB, 32 * MiB]),

@@ -6,7 +6,6 @@
  * 1. This process holds the state directory's lock while the cluster runs.
  * 2. After `stop`, no process or mount remains. An ephemeral cluster also leaves no files.
  */
-import { randomBytes } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { sleep } from "../../lib/clock.ts";
@@ -167,10 +166,8 @@ async function prepare(from: {
   if (saved !== undefined) changeTiers(layout, saved, config);
   recordStop(layout, undefined);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
-  if (!existsSync(layout.secret)) {
-    const secret = randomBytes(32).toString("hex");
-    writeAtomically(layout.secret, `${secret}\n`);
-  }
+  const { ensureCredentials } = await import("../../security/authority.ts");
+  await ensureCredentials(layout.certs, config.clusterName);
   writeAtomically(layout.config, text);
   const child = (
     part: "master" | "worker" | "fuse",

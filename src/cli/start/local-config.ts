@@ -82,7 +82,7 @@ export function localConfigText(
       ...settings.worker,
       tiers: firstWorkerTiers(layout, settings.worker?.tiers ?? defaultTiers(sizes)),
     },
-    security: { ...settings.security, secretFile: layout.secret },
+    security: { ...settings.security, certsDir: layout.certs },
     fuse: { ...settings.fuse, mountPoint: layout.mountPoint },
   };
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;

@@ -17,11 +17,11 @@ import type { ShutdownReport } from "./shutdown.ts";
 export function savedConfig(layout: Layout): Config | undefined {
   if (!existsSync(layout.config)) return undefined;
   const config = localConfig(layout, readFileSync(layout.config, "utf8"));
-  const { secretFile = layout.secret } = config.security;
-  if (secretFile === layout.secret) return config;
+  const { certsDir } = config.security;
+  if (certsDir === layout.certs) return config;
   throw new WeirError(
     "ConfigInvalid",
-    `Cannot use "${layout.state}": it was created as "${dirname(secretFile)}", and its metadata ` +
+    `Cannot use "${layout.state}": it was created as "${dirname(certsDir)}", and its metadata ` +
       "refers to files there. Move it back, or delete it with: weir destroy",
   );
 }

@@ -3,7 +3,6 @@
  * files, write-back runs, and the workers move the remaining dirty data to disk.
  */
 import { systemClock } from "../../lib/clock.ts";
-import { readClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
@@ -12,7 +11,6 @@ import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts
 import { flush, type FlushResult } from "../../rpc/flush.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import { proveWorker } from "../../rpc/protocol/worker-auth.ts";
 import { connectMasters } from "../../client/admin/cluster-view.ts";
 import { bytesText, countOf } from "../output.ts";
 import { showMessage, showPath } from "../paths.ts";
@@ -20,6 +18,7 @@ import type { SupervisedChild } from "./child.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, unmount } from "./mounts.ts";
+import { loadCredentials } from "../../security/credentials.ts";
 
 /** How long shutdown waits without progress. Allows for a leader election or a worker restart. */
 const stallMs = 8000;
@@ -133,7 +132,7 @@ async function persistAll(
       masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
       logger: silentLogger,
       clock: systemClock,
-      introduce: proveWorker(readClusterSecret(layout.secret)),
+      credentials: loadCredentials(config, "worker"),
     });
     return await flush(masters, {
       worker: undefined,

@@ -10,6 +10,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/transport/method.ts";
+import { type Credentials, loadCredentials } from "../../security/credentials.ts";
 
 export interface MasterView {
   readonly name: string;
@@ -51,14 +52,23 @@ export async function viewCluster(config: Config, deadlineMs = 1000): Promise<Cl
 
 /** A connection to the masters of a configuration; the caller closes it. */
 export function connectMasters(config: Config): MasterConnection {
-  return connectionTo(config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })));
+  return connectionTo(
+    loadCredentials(config, "admin"),
+    config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
+  );
 }
 
 /** Connects as the user of this process. */
-function connectionTo(masters: readonly { host: string; port: number }[]): MasterConnection {
-  return new MasterConnection({ masters, logger: silentLogger, clock: systemClock }).as(
-    processCaller(),
-  );
+function connectionTo(
+  credentials: Credentials | undefined,
+  masters: readonly { host: string; port: number }[],
+): MasterConnection {
+  return new MasterConnection({
+    masters,
+    credentials,
+    logger: silentLogger,
+    clock: systemClock,
+  }).as(processCaller());
 }
 
 /**
@@ -67,7 +77,10 @@ function connectionTo(masters: readonly { host: string; port: number }[]): Maste
  */
 export async function connectLeader(config: Config, deadlineMs = 1000): Promise<MasterConnection> {
   const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
-  const responses = await Promise.all(masters.map((master) => statusOf(master, deadlineMs)));
+  const credentials = loadCredentials(config, "admin");
+  const responses = await Promise.all(
+    masters.map((master) => statusOf({ ...master, credentials }, deadlineMs)),
+  );
   const known = new Set(masters.map(({ host, port }) => `${host}:${port}`));
   const newest = responses
     .filter((response) => response?.leaderAddress !== undefined)
@@ -76,12 +89,12 @@ export async function connectLeader(config: Config, deadlineMs = 1000): Promise<
     const colon = newest.lastIndexOf(":");
     masters.push({ host: newest.slice(0, colon), port: Number(newest.slice(colon + 1)) });
   }
-  return connectionTo(masters);
+  return connectionTo(credentials, masters);
 }
 
 /** Returns one master's status, or undefined if it does not respond. */
 export async function statusOf(
-  address: { host: string; port: number },
+  address: { host: string; port: number; credentials: Credentials | undefined },
   deadlineMs = 1000,
 ): Promise<Infer<typeof masterApi.status.response> | undefined> {
   const client = new RpcClient({ ...address, logger: silentLogger });

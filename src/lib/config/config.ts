@@ -296,14 +296,24 @@ export const configSchema = z
         readAheadBytes: bytes.default(128 * 1024 ** 2),
       })
       .prefault({}),
-    /** Access control. Use the same values on masters and clients, except for `secretFile`. */
+    /** Authentication and access control. */
     security: z
       .strictObject({
-        /**
-         * File with a secret shared only by masters and workers (mode 0600, at least 32 bytes).
-         * Without it, anyone who can reach the masters can pose as a worker and get UFS
-         * credentials.
-         */
+        /** Turns off TLS and authentication. Anyone who can reach a port then has full access. */
+        insecure: z.boolean().default(false),
+        /** Directory with `ca.crt`, this process's `ROLE.pem` and, on servers, `secret`. */
+        certsDir: z.string().startsWith("/").default("/etc/weir/certs"),
+        /** PEM file of the trusted CAs. Default: `ca.crt` in `certsDir`. */
+        caFile: z.string().startsWith("/").optional(),
+        /** PEM certificate of this process. Default: `ROLE.pem` in `certsDir`. */
+        certFile: z.string().startsWith("/").optional(),
+        /** PEM private key, if it is not in the certificate's file. */
+        keyFile: z.string().startsWith("/").optional(),
+        /** A user's token, usually given as `WEIR_TOKEN`. Clients prefer it to a certificate. */
+        token: z.string().min(1).optional(),
+        /** File that holds a user's token. It is read again for each new connection. */
+        tokenFile: z.string().startsWith("/").optional(),
+        /** File with the secret of masters and workers. Default: `secret` in `certsDir`. */
         secretFile: z.string().startsWith("/").optional(),
         /** Enforces file permissions. If false, every caller is a superuser. */
         permissionChecks: z.boolean().default(true),
@@ -505,34 +515,19 @@ export function withoutCredentials(url: string): string {
 }
 
 /** WEIR_WORKER_BLOCK_SIZE_BYTES → ["worker", "blockSizeBytes"], for every key of the schema. */
-const keyOfVariable = variablesOf(configSchema.parse({}), []);
+const keyOfVariable = new Map(variablesOf(configSchema, [])).set("WEIR_TOKEN", [
+  "security",
+  "token",
+]);
 
-function variablesOf(value: object, path: readonly string[]): Map<string, readonly string[]> {
-  const found = new Map<string, readonly string[]>();
-  for (const [key, below] of Object.entries(value) as [string, unknown][]) {
+function* variablesOf(
+  schema: z.ZodObject,
+  path: readonly string[],
+): Generator<[string, readonly string[]]> {
+  for (const [key, field] of Object.entries<unknown>(schema.shape)) {
     const here = [...path, key];
-    found.set(
-      `WEIR_${here.map((part) => part.replace(/[A-Z]/g, "_$&").toUpperCase()).join("_")}`,
-      here,
-    );
-    if (typeof below === "object" && below !== null && !Array.isArray(below)) {
-      for (const entry of variablesOf(below, here)) found.set(...entry);
-    }
+    yield [`WEIR_${here.join("_").replace(/[A-Z]/g, "_$&").toUpperCase()}`, here];
+    const section = field instanceof z.ZodPrefault ? field.unwrap() : undefined;
+    if (section instanceof z.ZodObject) yield* variablesOf(section, here);
   }
-  if (path.length === 0) {
-    found.set("WEIR_NATS_USER", ["nats", "user"]);
-    found.set("WEIR_NATS_PASSWORD", ["nats", "password"]);
-    found.set("WEIR_NATS_NKEY_FILE", ["nats", "nkeyFile"]);
-    found.set("WEIR_NATS_CA_FILE", ["nats", "caFile"]);
-    found.set("WEIR_NATS_CERT_FILE", ["nats", "certFile"]);
-    found.set("WEIR_NATS_KEY_FILE", ["nats", "keyFile"]);
-    found.set("WEIR_WORKER_JOB_USER", ["worker", "jobUser"]);
-    found.set("WEIR_WORKER_JOB_PROGRAMS", ["worker", "jobPrograms"]);
-    found.set("WEIR_WORKER_ENGINE", ["worker", "engine"]);
-    found.set("WEIR_SECURITY_SUPERGROUP", ["security", "supergroup"]);
-    found.set("WEIR_FUSE_UID", ["fuse", "uid"]);
-    found.set("WEIR_FUSE_GID", ["fuse", "gid"]);
-    found.set("WEIR_SECURITY_SECRET_FILE", ["security", "secretFile"]);
-  }
-  return found;
 }

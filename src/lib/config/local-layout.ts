@@ -13,8 +13,8 @@ export interface Layout {
   readonly ephemeral: boolean;
   readonly state: string;
   readonly config: string;
-  /** The file with the secret that masters and workers share. */
-  readonly secret: string;
+  /** The directory with the CA, all certificates and the cluster secret. */
+  readonly certs: string;
   readonly logs: string;
   readonly run: string;
   readonly lock: string;
@@ -39,7 +39,7 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
     ephemeral,
     state,
     config: join(state, "weir.yaml"),
-    secret: join(state, "secret"),
+    certs: join(state, "certs"),
     logs: join(state, "logs"),
     run,
     lock: join(run, "supervisor.pid"),

@@ -17,7 +17,6 @@ import type { Locations } from "../workers/locations.ts";
 import type { MachineHost } from "../runtime/machine-host.ts";
 import type { PauseMonitor } from "../runtime/pause-monitor.ts";
 import type { Proposer } from "../runtime/proposer.ts";
-import type { WorkerAuth } from "../auth/worker-auth.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -40,7 +39,6 @@ export interface MasterParts {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly pauses: PauseMonitor;
-  readonly proofs: WorkerAuth;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
   readonly clock: Clock;

@@ -29,72 +29,57 @@ const maxExamples = 5;
 const sessionsPerPage = 1000;
 
 export function serveFlush(server: RpcServer, parts: MasterParts): void {
-  const { metastore, proofs, proposer, registry, locations } = parts;
+  const { metastore, proposer, registry, locations } = parts;
 
-  server.handle(
-    masterApi.beginFlush,
-    proofs.only("beginFlush", async ({ worker }, { signal }) => {
-      const leader = await confirmedLeader(parts, signal);
-      await untilSessionsClosed(metastore, signal);
-      const batch: { kind: "persist"; inode: InodeId }[] = [];
-      for await (const file of dirtyFilesOf(metastore, worker, signal)) {
-        // If the last write has ended, it has already queued the file's write-back.
-        const isQueued = file.persistence === "pending" && file.lease === undefined;
-        if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
-        if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
+  server.handle(masterApi.beginFlush, async ({ worker }, { signal }) => {
+    const leader = await confirmedLeader(parts, signal);
+    await untilSessionsClosed(metastore, signal);
+    const batch: { kind: "persist"; inode: InodeId }[] = [];
+    for await (const file of dirtyFilesOf(metastore, worker, signal)) {
+      // If the last write has ended, it has already queued the file's write-back.
+      const isQueued = file.persistence === "pending" && file.lease === undefined;
+      if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
+      if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
+    }
+    // A file whose command is refused stays dirty, and is reported as such.
+    if (batch.length > 0) await proposer.propose(batch, signal);
+    // Ends the back-off of operations that failed earlier.
+    for (const { id } of mountsOf(metastore)) leader.writeback.retryNow(id);
+    return { lastOp: nextId(metastore, "WritebackOp") - 1 };
+  });
+
+  server.handle(masterApi.flushProgress, async ({ lastOp = Infinity }, { signal }) => {
+    const leader = await confirmedLeader(parts, signal);
+    leader.writebackDelay.flush();
+    return await progressOf(metastore, leader, lastOp);
+  });
+
+  server.handle(masterApi.dirtyFiles, async ({ worker }, { signal }) => {
+    await confirmedLeader(parts, signal);
+    // Answer the heartbeats now, so that workers do not save already persisted data to disk.
+    registry.releasePolls();
+    return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
+  });
+
+  server.handle(masterApi.obsoleteStaging, async (_request, { signal }) => {
+    await confirmedLeader(parts, signal);
+    return { count: await countObsoleteStaging(metastore) };
+  });
+
+  server.handle(masterApi.handOff, async ({ worker }, { signal }) => {
+    const { replicas } = await confirmedLeader(parts, signal);
+    const result = { copied: 0, failed: 0 };
+    for await (const { id } of dirtyFilesOf(metastore, worker, signal)) {
+      for (const part of await partsOf(metastore, locations, id)) {
+        if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
+        await replicas.copier.addHolder(id, part, { bytesPerSecond: undefined, signal }).then(
+          () => result.copied++,
+          () => result.failed++,
+        );
       }
-      // A file whose command is refused stays dirty, and is reported as such.
-      if (batch.length > 0) await proposer.propose(batch, signal);
-      // Ends the back-off of operations that failed earlier.
-      for (const { id } of mountsOf(metastore)) leader.writeback.retryNow(id);
-      return { lastOp: nextId(metastore, "WritebackOp") - 1 };
-    }),
-  );
-
-  server.handle(
-    masterApi.flushProgress,
-    proofs.only("flushProgress", async ({ lastOp = Infinity }, { signal }) => {
-      const leader = await confirmedLeader(parts, signal);
-      leader.writebackDelay.flush();
-      return await progressOf(metastore, leader, lastOp);
-    }),
-  );
-
-  server.handle(
-    masterApi.dirtyFiles,
-    proofs.only("dirtyFiles", async ({ worker }, { signal }) => {
-      await confirmedLeader(parts, signal);
-      // Answer the heartbeats now, so that workers do not save already persisted data to disk.
-      registry.releasePolls();
-      return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
-    }),
-  );
-
-  server.handle(
-    masterApi.obsoleteStaging,
-    proofs.only("obsoleteStaging", async (_request, { signal }) => {
-      await confirmedLeader(parts, signal);
-      return { count: await countObsoleteStaging(metastore) };
-    }),
-  );
-
-  server.handle(
-    masterApi.handOff,
-    proofs.only("handOff", async ({ worker }, { signal }) => {
-      const { replicas } = await confirmedLeader(parts, signal);
-      const result = { copied: 0, failed: 0 };
-      for await (const { id } of dirtyFilesOf(metastore, worker, signal)) {
-        for (const part of await partsOf(metastore, locations, id)) {
-          if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
-          await replicas.copier.addHolder(id, part, { bytesPerSecond: undefined, signal }).then(
-            () => result.copied++,
-            () => result.failed++,
-          );
-        }
-      }
-      return result;
-    }),
-  );
+    }
+    return result;
+  });
 }
 
 /** A session with many open files closes in steps, and each step may queue write-back. */

@@ -266,13 +266,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     return { mounts };
   });
 
-  server.handle(
-    masterApi.mountTargets,
-    parts.proofs.only("mountTargets", async (_request, { signal }) => {
-      await readBarrier(parts, "linearizable", { signal });
-      return { mounts: mountsOf(metastore).map(mountTargetOf) };
-    }),
-  );
+  server.handle(masterApi.mountTargets, async (_request, { signal }) => {
+    await readBarrier(parts, "linearizable", { signal });
+    return { mounts: mountsOf(metastore).map(mountTargetOf) };
+  });
 
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });

@@ -25,96 +25,81 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 const maxWaitMs = 5000;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
-  const { metastore, registry, leadership, proposer, raft, config, proofs } = parts;
+  const { metastore, registry, leadership, proposer, raft, config } = parts;
 
-  server.handle(
-    masterApi.registerWorker,
-    proofs.only("registerWorker", async (request, { signal }) => {
-      const { blockSizeBytes: own, ...command } = request;
-      await leadership.whenLeading(signal);
-      const { clusterId, blockSizeBytes } = clusterOf(metastore)!;
-      if (own !== undefined && own !== blockSizeBytes) {
-        throw new WeirError(
-          "ConfigInvalid",
-          `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
-        );
-      }
-      const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
-      const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
-      // The worker uses the term to ignore earlier leaders, which may not know its dirty replicas.
-      const term = leadership.leaderTerm?.term;
-      if (term === undefined) {
-        const reason = "this master is no longer the leader";
-        throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${reason}`);
-      }
-      return { worker, clusterId, blockSizeBytes, term };
-    }),
-  );
+  server.handle(masterApi.registerWorker, async (request, { signal }) => {
+    const { blockSizeBytes: own, ...command } = request;
+    await leadership.whenLeading(signal);
+    const { clusterId, blockSizeBytes } = clusterOf(metastore)!;
+    if (own !== undefined && own !== blockSizeBytes) {
+      throw new WeirError(
+        "ConfigInvalid",
+        `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
+      );
+    }
+    const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
+    const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
+    // The worker uses the term to ignore earlier leaders, which may not know its dirty replicas.
+    const term = leadership.leaderTerm?.term;
+    if (term === undefined) {
+      const reason = "this master is no longer the leader";
+      throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${reason}`);
+    }
+    return { worker, clusterId, blockSizeBytes, term };
+  });
 
-  server.handle(
-    masterApi.heartbeat,
-    proofs.only("heartbeat", async (beat, { signal, connection }) => {
-      const resync = !registry.report(beat);
-      const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
-      if (reading !== undefined) await reading;
-      // Only the active leader knows for certain which workers are registered.
-      const state = workerOf(metastore, beat.worker)?.state;
-      const register = leadership.leaderTerm !== undefined && state !== "live";
-      const { leaderTerm } = leadership;
-      const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
-      const waitMs = Math.min(beat.waitMs, maxWaitMs);
-      // Respond at once if the terms differ. The worker cancels an old leader's tasks on seeing
-      // this term, and write-back waits for that. A worker in a newer term rejects our tasks.
-      const followsOther =
-        leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
-      const hasSlot = registry.takeSlot(beat) === true;
-      const tasks =
-        hasSlot || resync || register || released.length > 0 || followsOther || waitMs === 0
-          ? []
-          : await registry.poll({ ...beat, waitMs }, connection.id, signal);
-      return {
-        term: leadership.status?.term ?? 0,
-        leader: leadership.leaderTerm !== undefined,
-        appliedIndex: metastore.appliedIndex,
-        tasks,
-        resync,
-        register,
-        released: [...released, ...newlyReleased(parts, beat.worker)],
-        // Try again: a slot for sending a full block report may have become free during the poll.
-        slot: hasSlot || registry.takeSlot(beat),
-        writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
-        cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
-        ...mastersOf(raft),
-      };
-    }),
-  );
+  server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
+    const resync = !registry.report(beat);
+    const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
+    if (reading !== undefined) await reading;
+    // Only the active leader knows for certain which workers are registered.
+    const state = workerOf(metastore, beat.worker)?.state;
+    const register = leadership.leaderTerm !== undefined && state !== "live";
+    const { leaderTerm } = leadership;
+    const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
+    const waitMs = Math.min(beat.waitMs, maxWaitMs);
+    // Respond at once if the terms differ. The worker cancels an old leader's tasks on seeing
+    // this term, and write-back waits for that. A worker in a newer term rejects our tasks.
+    const followsOther =
+      leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
+    const hasSlot = registry.takeSlot(beat) === true;
+    const tasks =
+      hasSlot || resync || register || released.length > 0 || followsOther || waitMs === 0
+        ? []
+        : await registry.poll({ ...beat, waitMs }, connection.id, signal);
+    return {
+      term: leadership.status?.term ?? 0,
+      leader: leadership.leaderTerm !== undefined,
+      appliedIndex: metastore.appliedIndex,
+      tasks,
+      resync,
+      register,
+      released: [...released, ...newlyReleased(parts, beat.worker)],
+      // Try again: a slot for sending a full block report may have become free during the poll.
+      slot: hasSlot || registry.takeSlot(beat),
+      writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
+      cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
+      ...mastersOf(raft),
+    };
+  });
 
-  server.handle(
-    masterApi.taskResults,
-    proofs.only("taskResults", async ({ worker, results }, { signal }) => {
-      const leader = await parts.leader(signal);
-      leader.dispatcher.results(worker, results);
-      return {};
-    }),
-  );
+  server.handle(masterApi.taskResults, async ({ worker, results }, { signal }) => {
+    const leader = await parts.leader(signal);
+    leader.dispatcher.results(worker, results);
+    return {};
+  });
 
-  server.handle(
-    masterApi.stagedObject,
-    proofs.only("stagedObject", async ({ inode, writeId }, { signal }) => {
-      await readBarrier(parts, "linearizable", { signal });
-      return { staged: blockFileOf(metastore, inode, writeId)?.staged };
-    }),
-  );
+  server.handle(masterApi.stagedObject, async ({ inode, writeId }, { signal }) => {
+    await readBarrier(parts, "linearizable", { signal });
+    return { staged: blockFileOf(metastore, inode, writeId)?.staged };
+  });
 
-  server.handle(
-    masterApi.stageOutput,
-    proofs.only("stageOutput", async (object, { signal }) => {
-      await leadership.whenLeading(signal);
-      const [result] = await proposer.propose([{ kind: "startStaging", ...object }], signal);
-      unwrap(result!, `Cannot spill inode ${object.inode}, which is larger than the tiers`);
-      return { mount: stagingOf(metastore, object)!.mount };
-    }),
-  );
+  server.handle(masterApi.stageOutput, async (object, { signal }) => {
+    await leadership.whenLeading(signal);
+    const [result] = await proposer.propose([{ kind: "startStaging", ...object }], signal);
+    unwrap(result!, `Cannot spill inode ${object.inode}, which is larger than the tiers`);
+    return { mount: stagingOf(metastore, object)!.mount };
+  });
 
   server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
     const { spiller, writebackDelay } = await parts.leader(signal);

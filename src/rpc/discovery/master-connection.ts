@@ -9,11 +9,12 @@ import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { type Handshake, RpcClient } from "../transport/client.ts";
+import { RpcClient } from "../transport/client.ts";
 import type { Method } from "../transport/method.ts";
 import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../transport/wire.ts";
+import type { Credentials } from "../../security/credentials.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;
@@ -38,8 +39,8 @@ export interface MasterConnectionOptions {
   readonly clock: Clock;
   /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
   readonly reader?: number | undefined;
-  /** Handshake that runs first on each new connection. */
-  readonly introduce?: Handshake | undefined;
+  /** Absent for a cluster that runs without security. */
+  readonly credentials?: Credentials | undefined;
 }
 
 export class MasterConnection {
@@ -86,6 +87,10 @@ export class MasterConnection {
   /** Returns a view that shares these connections and makes calls as `caller`. */
   as(caller: Caller | undefined): MasterConnection {
     return new MasterConnection(this.#options, { shared: this, caller });
+  }
+
+  get credentials(): Credentials | undefined {
+    return this.#options.credentials;
   }
 
   /** The connection to the master that is believed to lead. */
@@ -222,8 +227,14 @@ export class MasterConnection {
 
   #clientOf(host: string, port: number): RpcClient {
     const onSilent = () => void this.#probe(client);
-    const { introduce } = this.#options;
-    const client = new RpcClient({ host, port, logger: this.#options.logger, onSilent, introduce });
+    const { credentials } = this.#options;
+    const client = new RpcClient({
+      host,
+      port,
+      logger: this.#options.logger,
+      onSilent,
+      credentials,
+    });
     return client;
   }
 

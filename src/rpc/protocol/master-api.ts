@@ -622,13 +622,6 @@ export const masterApi = {
   ),
 
   // Workers
-  /** Returns a nonce for `workerProof`, or none if this master does not authenticate workers. */
-  workerChallenge: method("workerChallenge", nothing, struct({ nonce: optional(text) })),
-  /**
-   * Authenticates this connection as a worker with `proofOf` the latest nonce. If the cluster has a
-   * secret, worker calls fail with `PermissionDenied` until then.
-   */
-  workerProof: method("workerProof", struct({ proof: text }), nothing),
   registerWorker: method(
     "registerWorker",
     struct({

@@ -9,12 +9,11 @@
  *    missed pings, or `firstFrameProbes` before the first frame. `watched` calls detect silence
  *    sooner.
  */
-import { connect } from "node:net";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FrameConnection } from "./connection.ts";
-import type { Method, StreamMethod } from "./method.ts";
+import { authenticate, type Method, type StreamMethod } from "./method.ts";
 import {
   type Body,
   decodeBody,
@@ -23,6 +22,8 @@ import {
   maxDeadlineMs,
   streamWindow,
 } from "./wire.ts";
+import type { Credentials } from "../../security/credentials.ts";
+import { connectTo } from "../../security/tls.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
@@ -36,7 +37,7 @@ const silenceProbes = 5;
  * failover all clients wait in the new leader's accept queue, and reconnecting loses the place.
  */
 const firstFrameProbes = 60;
-const introduceTimeoutMs = firstFrameProbes * probeEveryMs;
+const authenticateTimeoutMs = firstFrameProbes * probeEveryMs;
 const watchEveryMs = 100;
 /** Consecutive checks without a frame from the peer (about 300 ms) before `onSilent` is called. */
 const silentChecks = 3;
@@ -55,10 +56,15 @@ interface Pending {
   late(): void;
 }
 
-/** The handshake for each new connection. Other calls wait for it, and fail if it fails. */
-export type Handshake = (
-  call: <Q, S>(method: Method<Q, S>, request: Q) => Promise<S>,
-) => Promise<void>;
+/** The server to connect to. */
+interface Target {
+  readonly host: string;
+  readonly port: number;
+  /** Absent for a cluster that runs without security. */
+  readonly credentials?: Credentials | undefined;
+  /** The role that the server's certificate must have. Default: `master`. */
+  readonly serverRole?: "master" | "worker";
+}
 
 type RequestStart = { method: string; deadlineMs: number; body: Body };
 
@@ -135,27 +141,17 @@ class PendingCall<S> implements Pending {
 export class RpcClient {
   /** `host:port`, as given. */
   readonly address: string;
-  readonly #host: string;
-  readonly #port: number;
+  readonly #target: Target;
   readonly #logger: Logger;
   readonly #onSilent: () => void;
-  readonly #introduce: Handshake | undefined;
   #link: Link | undefined;
   #closed = false;
 
   /** `onSilent` is called once each time the peer is silent for 300 ms during a watched call. */
-  constructor(options: {
-    host: string;
-    port: number;
-    logger: Logger;
-    onSilent?: () => void;
-    introduce?: Handshake | undefined;
-  }) {
-    this.#host = options.host;
-    this.#port = options.port;
+  constructor(options: Target & { logger: Logger; onSilent?: () => void }) {
+    this.#target = options;
     this.#logger = options.logger;
     this.#onSilent = options.onSilent ?? (() => undefined);
-    this.#introduce = options.introduce;
     this.address = `${options.host}:${String(options.port)}`;
   }
 
@@ -276,10 +272,7 @@ export class RpcClient {
         if (this.#link === link) this.#link = undefined;
         this.#logger.debug({ address: this.address, error: error.message }, "connection lost");
       };
-      const link = new Link(
-        { host: this.#host, port: this.#port, introduce: this.#introduce },
-        { onClose, onSilent: this.#onSilent },
-      );
+      const link = new Link(this.#target, { onClose, onSilent: this.#onSilent });
       this.#link = link;
     }
     return this.#link;
@@ -315,14 +308,14 @@ class Link {
   #watcher: NodeJS.Timeout | undefined;
 
   constructor(
-    to: { host: string; port: number; introduce: Handshake | undefined },
+    to: Target,
     callbacks: { onClose: (error: WeirError) => void; onSilent: () => void },
   ) {
-    const { host, port, introduce } = to;
+    const { host, port, credentials, serverRole = "master" } = to;
+    const token = credentials?.token();
     const address = `${host}:${String(port)}`;
     this.address = address;
     this.#onSilent = callbacks.onSilent;
-    const socket = connect({ host, port });
     const connecting = setTimeout(() => {
       this.close(
         new WeirError(
@@ -331,7 +324,7 @@ class Link {
         ),
       );
     }, connectTimeoutMs);
-    socket.once("connect", () => {
+    const socket = connectTo(to, credentials, serverRole, () => {
       clearTimeout(connecting);
       this.#connected = true;
     });
@@ -351,18 +344,17 @@ class Link {
         for (const each of pending) each.fail(lost);
       },
     });
-    if (introduce !== undefined) this.#begin(introduce);
+    if (token !== undefined) this.#authenticate(token);
   }
 
-  #begin(introduce: Handshake): void {
+  /** Presents the token. Other calls wait for the result, and fail if it is refused. */
+  #authenticate(token: string): void {
     this.#held = [];
-    const first = <Q, S>(method: Method<Q, S>, request: Q) =>
-      new Promise<S>((resolve, reject) => {
-        const limits = { deadlineMs: introduceTimeoutMs, isWatched: false, isFirst: true };
-        const known = method as Method<unknown, S>;
-        new PendingCall(this, known, limits, resolve, reject).start(request, undefined);
-      });
-    introduce(first).then(
+    new Promise((resolve, reject) => {
+      const limits = { deadlineMs: authenticateTimeoutMs, isWatched: false, isFirst: true };
+      const known = authenticate as Method<unknown, unknown>;
+      new PendingCall(this, known, limits, resolve, reject).start({ token }, undefined);
+    }).then(
       () => {
         const held = this.#held ?? [];
         this.#held = undefined;
@@ -382,7 +374,7 @@ class Link {
 
   /** The outcome to report for a call that fails without a response. */
   get outcome(): "notApplied" | "unknown" {
-    return this.#connected ? "unknown" : "notApplied";
+    return this.#connected && this.#held === undefined ? "unknown" : "notApplied";
   }
 
   /** Sends a request; `deadlineMs` is 0 for streams, which have none. */

@@ -1,5 +1,5 @@
 /** RPC method definitions: a name plus request and response schemas, shared by both ends. */
-import type { Schema } from "../../lib/codec/schema.ts";
+import { type Schema, struct, text } from "../../lib/codec/schema.ts";
 
 /** A method with a single response. */
 export interface Method<Request, Response> {
@@ -30,3 +30,6 @@ export function streamMethod<Request, Item>(
 ): StreamMethod<Request, Item> {
   return { name, request, item };
 }
+
+/** Presents a user's token. It is the first call on a connection that has no certificate. */
+export const authenticate = method("authenticate", struct({ token: text }), struct({}));

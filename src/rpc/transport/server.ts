@@ -10,12 +10,13 @@
  * 4. Connections without a complete first frame are limited in number, memory and time. The oldest
  *    is closed first.
  */
-import { createServer, type Server } from "node:net";
+import { once } from "node:events";
+import type { AddressInfo, Server } from "node:net";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FrameConnection } from "./connection.ts";
-import type { Method, StreamMethod } from "./method.ts";
+import { authenticate, type Method, type StreamMethod } from "./method.ts";
 import {
   type Body,
   decodeBody,
@@ -25,6 +26,9 @@ import {
   maxMessageBytes,
   streamWindow,
 } from "./wire.ts";
+import type { Credentials } from "../../security/credentials.ts";
+import type { Principal } from "../../security/principal.ts";
+import { createListener } from "../../security/tls.ts";
 
 export interface CallContext {
   /** Aborts on disconnect, cancellation or timeout. Created lazily, so use it only if needed. */
@@ -35,6 +39,8 @@ export interface CallContext {
   readonly deadlineMs: number;
   /** `host:port` of the client. */
   readonly peer: string;
+  /** The authenticated client. */
+  readonly principal: Principal;
   /** Identifies the connection, for handlers that keep per-connection state. */
   readonly connection: { readonly id: number; onClose(callback: () => void): void };
 }
@@ -48,23 +54,31 @@ const maxFirstFrameBytes = 4 * maxMessageBytes;
 const firstFrameTimeoutMs = 5000;
 const firstFrameProgressBytes = 64 * 1024;
 
-/** Maps the caller named in a request to its effective identity on this server. */
-type Identify = <Q>(request: Q) => Q;
-const asSent: Identify = (request) => request;
+export interface RpcServerOptions {
+  readonly host: string;
+  readonly port: number;
+  readonly logger: Logger;
+  /** Without credentials, the server uses no TLS and accepts everyone. */
+  readonly credentials?: Credentials | undefined;
+  /** Returns the user of a token, or throws `Unauthenticated`. Absent if no tokens are accepted. */
+  readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
+  /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
+  readonly authorize?: <Q>(method: string, request: Q, call: CallContext) => Q;
+}
 
 type Handler =
   | {
       readonly kind: "call";
-      run(body: Body, context: CallContext): unknown;
+      run(body: Body, context: ServedCall): unknown;
       encode(response: unknown): Body;
     }
   | { readonly kind: "stream"; run(body: Body, context: CallContext): AsyncIterable<Body> };
 
 export class RpcServer {
-  readonly port: number;
+  #port = 0;
   readonly #server: Server;
   readonly #logger: Logger;
-  readonly #identify: Identify;
+  readonly #authorize: NonNullable<RpcServerOptions["authorize"]>;
   readonly #handlers = new Map<string, Handler>();
   readonly #connections = new Set<ServedConnection>();
   /** Buffered bytes of each connection without a complete first frame, oldest first. */
@@ -72,43 +86,47 @@ export class RpcServer {
   #isCrowded = false;
   #nextConnection = 1;
 
-  /** Starts listening. Unknown methods get `NotSupported`. `identify` runs before each handler. */
-  static listen(options: {
-    host: string;
-    port: number;
-    logger: Logger;
-    identify?: Identify;
-  }): Promise<RpcServer> {
-    return new Promise((resolve, reject) => {
-      const server = createServer();
-      server.once("error", (cause: NodeJS.ErrnoException) => {
-        const reason =
-          cause.code === "EADDRINUSE" ? "the port is in use by another process" : cause.message;
-        reject(
-          new WeirError(
-            "Unavailable",
-            `Cannot listen on ${options.host}:${String(options.port)}: ${reason}`,
-            { cause },
-          ),
-        );
-      });
-      server.listen({ host: options.host, port: options.port, backlog: 1024 }, () => {
-        server.removeAllListeners("error");
-        resolve(new RpcServer(server, options.logger, options.identify ?? asSent));
-      });
+  /** Starts listening. Unknown methods get `NotSupported`. @throws WeirError `Unavailable` */
+  static async listen(options: RpcServerOptions): Promise<RpcServer> {
+    const { host, port, logger } = options;
+    const rpc = new RpcServer(options);
+    const server = rpc.#server.listen({ host, port, backlog: 1024 });
+    await once(server, "listening").catch((cause: NodeJS.ErrnoException) => {
+      const reason =
+        cause.code === "EADDRINUSE" ? "the port is in use by another process" : cause.message;
+      throw new WeirError("Unavailable", `Cannot listen on ${host}:${port}: ${reason}`, { cause });
     });
+    server.on("error", (error) => logger.error({ error: error.message }, "RPC server"));
+    rpc.#port = (server.address() as AddressInfo).port;
+    return rpc;
   }
 
-  private constructor(server: Server, logger: Logger, identify: Identify) {
-    this.#server = server;
+  get port(): number {
+    return this.#port;
+  }
+
+  private constructor({ logger, credentials, verifyToken, authorize }: RpcServerOptions) {
     this.#logger = logger;
-    this.#identify = identify;
-    const address = server.address();
-    this.port = typeof address === "object" && address !== null ? address.port : 0;
-    server.on("error", (error) => logger.error({ error: error.message }, "RPC server"));
-    server.on("connection", (socket) => {
+    this.#authorize = authorize ?? ((_method, request) => request);
+    this.#handlers.set(authenticate.name, {
+      kind: "call",
+      run: async (body, { connection, signal }) => {
+        if (verifyToken === undefined || !(connection.identity instanceof WeirError)) {
+          throw new WeirError("Unauthenticated", "Cannot accept a token on this connection");
+        }
+        const { token } = decodeBody(authenticate.request, body, authenticate.name);
+        connection.identity = await verifyToken(token, signal);
+      },
+      encode: () => encodeBody(authenticate.response, {}),
+    });
+    this.#server = createListener(credentials, (socket, identity) => {
       const peer = `${socket.remoteAddress ?? "?"}:${String(socket.remotePort ?? 0)}`;
-      const served = new ServedConnection(this.#nextConnection++, this.#handlers, this.#logger);
+      const served = new ServedConnection(
+        this.#nextConnection++,
+        identity,
+        this.#handlers,
+        this.#logger,
+      );
       this.#connections.add(served);
       this.#newConnections.set(served, 0);
       served.start(socket, peer, {
@@ -162,7 +180,10 @@ export class RpcServer {
     this.#handlers.set(method.name, {
       kind: "call",
       run: (body, context) =>
-        handler(this.#identify(decodeBody(method.request, body, method.name)), context),
+        handler(
+          this.#authorize(method.name, decodeBody(method.request, body, method.name), context),
+          context,
+        ),
       encode: (response) => encodeBody(method.response, response as S),
     });
   }
@@ -171,11 +192,15 @@ export class RpcServer {
     method: StreamMethod<Q, I>,
     handler: (request: Q, context: CallContext) => AsyncIterable<I>,
   ): void {
-    const identify = this.#identify;
+    const authorize = this.#authorize;
     this.#handlers.set(method.name, {
       kind: "stream",
       run: async function* (body, context) {
-        const request = identify(decodeBody(method.request, body, method.name));
+        const request = authorize(
+          method.name,
+          decodeBody(method.request, body, method.name),
+          context,
+        );
         for await (const item of handler(request, context)) yield encodeBody(method.item, item);
       },
     });
@@ -219,6 +244,12 @@ class ServedCall implements CallContext {
     return this.connection.peer;
   }
 
+  get principal(): Principal {
+    const { identity } = this.connection;
+    if (identity instanceof WeirError) throw identity;
+    return identity;
+  }
+
   get aborted(): boolean {
     return this.#reason !== undefined;
   }
@@ -239,6 +270,8 @@ class ServedCall implements CallContext {
 
 class ServedConnection {
   readonly id: number;
+  /** The client, or the reason why it is not authenticated. */
+  identity: Principal | WeirError;
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -252,8 +285,14 @@ class ServedConnection {
   #closed = false;
   #connection!: FrameConnection;
 
-  constructor(id: number, handlers: ReadonlyMap<string, Handler>, logger: Logger) {
+  constructor(
+    id: number,
+    identity: Principal | WeirError,
+    handlers: ReadonlyMap<string, Handler>,
+    logger: Logger,
+  ) {
     this.id = id;
+    this.identity = identity;
     this.#handlers = handlers;
     this.#logger = logger;
   }
@@ -357,6 +396,10 @@ class ServedConnection {
 
   #accept(frame: Extract<Frame, { kind: "request" }>): void {
     const { id, method } = frame;
+    if (this.identity instanceof WeirError && method !== authenticate.name) {
+      this.#refuse(id, this.identity);
+      return;
+    }
     const handler = this.#handlers.get(method);
     if (handler === undefined) {
       const reason = `Cannot call "${method}": there is no such method`;

@@ -12,7 +12,9 @@ describe("symbolic links in the paths of a client", () => {
 
   before(async () => {
     master = await StateMaster.start();
-    const { masters, ...config } = loadConfig({ flags: { "client.writeType": "MUST_CACHE" } });
+    const { masters, ...config } = loadConfig({
+      flags: { "security.insecure": true, "client.writeType": "MUST_CACHE" },
+    });
     const here = { ...masters[0]!, host: "127.0.0.1", rpcPort: master.port };
     client = await WeirClient.connect({
       ...{ config: { ...config, masters: [here] }, logger: silentLogger, name: "test" },

@@ -51,7 +51,12 @@ describe("A master whose journal fails", function () {
     const connection = cluster.connect();
     const worker = await ListingWorker.start(cluster);
     const { host, rpcPort: port } = cluster.configs[0]!;
-    const client = new RpcClient({ host, port, logger: silentLogger });
+    const client = new RpcClient({
+      credentials: cluster.credentials(),
+      host,
+      port,
+      logger: silentLogger,
+    });
     try {
       const session = await TestSession.open(connection);
       const gone = cluster.masters[0]!.gone();

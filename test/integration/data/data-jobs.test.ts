@@ -63,7 +63,13 @@ describe("Data jobs on a directory tree", function () {
     let sum = 0;
     for (const { address } of await client.replicas.workers()) {
       const { hostname: host, port } = new URL(`rpc://${address}`);
-      const rpc = new RpcClient({ host, port: Number(port), logger: silentLogger });
+      const rpc = new RpcClient({
+        host,
+        port: Number(port),
+        logger: silentLogger,
+        credentials: cluster.credentials(),
+        serverRole: "worker",
+      });
       const { counters } = await rpc.call(workerApi.status, {}, { deadlineMs: 10_000 });
       sum += counters.find(({ name }) => name === "bytesReadFromStores")!.value;
       rpc.close();

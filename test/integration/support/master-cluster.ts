@@ -25,6 +25,10 @@ import { eventually } from "../../support/eventually.ts";
 import { damageAtTheEnd, damageIn } from "../../support/fsck.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { ControlledProcess, programOf } from "../../support/local-cluster.ts";
+import { ensureCredentials } from "../../../src/security/authority.ts";
+import { type Credentials, loadCredentials } from "../../../src/security/credentials.ts";
+import type { CertificateRole } from "../../../src/security/principal.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
 
 export type MasterStatus = Infer<typeof masterApi.status.response>;
 
@@ -79,6 +83,7 @@ export class MasterCluster {
     const { count = 3, master = {} } = options;
     const ports = await freePorts(2 * count);
     await mkdir(join(directory, "root"), { recursive: true });
+    await ensureCredentials(join(directory, "certs"), "weir");
     const configs = Array.from({ length: count }, (_, i) => ({
       ...{ name: `master-${String(i + 1)}`, host: "127.0.0.1" },
       ...{ rpcPort: ports[i]!, raftPort: ports[count + i]! },
@@ -108,7 +113,10 @@ export class MasterCluster {
   /** Writes the configuration with all defined masters, or only those in `names`. */
   async writeConfig(names?: readonly string[]): Promise<void> {
     const masters = this.configs.filter(({ name }) => names?.includes(name) ?? true);
-    await writeFile(this.configPath, stringify({ masters, master: this.#master }));
+    await writeFile(
+      this.configPath,
+      stringify({ masters, master: this.#master, security: this.security }),
+    );
   }
 
   /** Returns the data directory of the master at index `place`. */
@@ -161,8 +169,17 @@ export class MasterCluster {
     );
   }
 
-  connect(): MasterConnection {
+  get security(): { certsDir: string } {
+    return { certsDir: join(this.directory, "certs") };
+  }
+
+  credentials(role: CertificateRole = "admin"): Credentials | undefined {
+    return loadCredentials(loadConfig({ flags: { security: this.security } }), role);
+  }
+
+  connect(role?: CertificateRole): MasterConnection {
     return new MasterConnection({
+      credentials: this.credentials(role),
       masters: this.addresses,
       logger: silentLogger,
       clock: systemClock,
@@ -207,7 +224,7 @@ export class MasterCluster {
     const masters = this.addresses.map((address, place) => ({
       ...{ ...address, dataDir: this.dataDir(place), process: this.masters[place]! },
     }));
-    assert.deepEqual(await damageAtTheEnd(masters), []);
+    assert.deepEqual(await damageAtTheEnd(masters, this.credentials()), []);
   }
 
   /** Like `end`, but also removes all files. */
@@ -234,7 +251,7 @@ export class ListingWorker {
   }
 
   static async start(cluster: MasterCluster, uuid = "worker-1"): Promise<ListingWorker> {
-    const worker = new ListingWorker(cluster.connect());
+    const worker = new ListingWorker(cluster.connect("worker"));
     const tiers = [{ medium: "MEM" as const, quotaBytes: 1024 }];
     const { worker: id } = await worker.#connection.call(
       masterApi.registerWorker,

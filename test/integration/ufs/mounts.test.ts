@@ -224,7 +224,12 @@ describe("A cluster with several UFS mounts [needs: s3]", function () {
     assert.match(forced.stdout, /^Unmounted \/three, and discarded \d+ unpersisted changes?/);
     assert(!(await list("/")).includes("three"));
     const { host, rpcPort } = cluster.config.masters[0]!;
-    const master = new RpcClient({ host, port: rpcPort, logger: silentLogger });
+    const master = new RpcClient({
+      credentials: cluster.credentials(),
+      host,
+      port: rpcPort,
+      logger: silentLogger,
+    });
     assert.deepEqual(await damageIn(master), []);
     master.close();
   });

@@ -9,7 +9,6 @@ import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
-import { WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
 import { permission } from "../../../src/rpc/posix/access.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/posix/acl.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -39,7 +38,7 @@ class Served {
       config: { master: {} },
       clock: systemClock,
       feed: { lastPublished: 0 },
-      proofs: new WorkerAuth(undefined),
+
       leadership: {
         leaderTerm: {},
         status: { role: "leader" },

@@ -5,7 +5,6 @@ import { Locations } from "../../../src/master/workers/locations.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { Releases } from "../../../src/master/workers/releases.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
-import { WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import type { RpcServer } from "../../../src/rpc/transport/server.ts";
 import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
@@ -27,7 +26,6 @@ function answering(machine: ObservedMachine, locations: Locations) {
     server as unknown as RpcServer,
     {
       ...{ metastore: machine.state, locations, registry, config: loadConfig({}) },
-      proofs: new WorkerAuth(undefined),
       leadership: { leaderTerm: { term: 2 }, status: { term: 2 } },
       raft: { members: () => [], status: {} },
       leading: () => ({

@@ -93,22 +93,6 @@ describe("RPC", () => {
     );
   });
 
-  it("rejects only the oversized call among those queued behind a handshake", async () => {
-    client = new RpcClient({
-      host: "127.0.0.1",
-      port: server.port,
-      logger: silentLogger,
-      introduce: async (call) => {
-        await call(double, { value: 0 });
-      },
-    });
-    const limits = { deadlineMs: 20_000 };
-    const oversized = client.call(echo, { body: Buffer.alloc(maxMessageBytes) }, limits);
-    const next = client.call(double, { value: 2 }, limits);
-    await assert.rejects(oversized, { code: "InvalidArgument", outcome: "notApplied" });
-    assert.equal((await next).value, 4);
-  });
-
   it("serves 64 parallel clients", async () => {
     const clients = Array.from(
       { length: 64 },

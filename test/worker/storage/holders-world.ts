@@ -19,7 +19,6 @@ import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import type { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
-import { WorkerAuth } from "../../../src/master/auth/worker-auth.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import { blockFileOfKey } from "../../../src/master/state/core/keys.ts";
 import { applyEntry, rangesOf } from "../../../src/master/state/machine.ts";
@@ -94,7 +93,7 @@ class Master {
       server as unknown as RpcServer,
       {
         ...{ ufs: state, registry, locations, proposer, config },
-        proofs: new WorkerAuth(undefined),
+
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {} },
         leading: () => this.services,

@@ -211,7 +211,11 @@ async function membersOf(connection: MasterConnection) {
   const members = await Promise.all(
     found.members.map(async (member): Promise<MemberView> => {
       const { matchIndex } = member;
-      const status = await statusOf({ host: member.host, port: member.rpcPort });
+      const status = await statusOf({
+        host: member.host,
+        port: member.rpcPort,
+        credentials: connection.credentials,
+      });
       const lag = matchIndex === undefined ? undefined : Math.max(0, lastIndex - matchIndex);
       return { ...member, lag, version: status?.version };
     }),

@@ -65,6 +65,7 @@ export const suites: readonly Suite[] = [
 ];
 
 const smokeFiles = [
+  "test/integration/security/intruder.test.ts",
   "test/integration/namespace/metadata.test.ts",
   "test/integration/fuse/quota-mount.test.ts",
   "test/integration/lineage/lost-output.test.ts",

@@ -64,6 +64,19 @@ export interface RpcServerOptions {
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
   /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
   readonly authorize?: <Q>(method: string, request: Q, call: CallContext) => Q;
+  /** Runs when a handler ends, even if its client is gone, and for unauthenticated calls. */
+  readonly onOutcome?: (outcome: CallOutcome) => void;
+}
+
+export interface CallOutcome {
+  readonly method: string;
+  readonly peer: string;
+  /** Undefined if the client is not authenticated. */
+  readonly principal: Principal | undefined;
+  /** The request as it arrived, if it was decoded. */
+  readonly request: unknown;
+  /** The response or a `WeirError`. Undefined at the end of a stream. */
+  readonly result: unknown;
 }
 
 type Handler =
@@ -72,7 +85,7 @@ type Handler =
       run(body: Body, context: ServedCall): unknown;
       encode(response: unknown): Body;
     }
-  | { readonly kind: "stream"; run(body: Body, context: CallContext): AsyncIterable<Body> };
+  | { readonly kind: "stream"; run(body: Body, context: ServedCall): AsyncIterable<Body> };
 
 export class RpcServer {
   #port = 0;
@@ -105,7 +118,7 @@ export class RpcServer {
     return this.#port;
   }
 
-  private constructor({ logger, credentials, verifyToken, authorize }: RpcServerOptions) {
+  private constructor({ logger, credentials, verifyToken, authorize, onOutcome }: RpcServerOptions) {
     this.#logger = logger;
     this.#authorize = authorize ?? ((_method, request) => request);
     this.#handlers.set(authenticate.name, {
@@ -127,6 +140,7 @@ export class RpcServer {
         this.#handlers,
         this.#logger,
       );
+      served.onOutcome = onOutcome;
       this.#connections.add(served);
       this.#newConnections.set(served, 0);
       served.start(socket, peer, {
@@ -181,7 +195,7 @@ export class RpcServer {
       kind: "call",
       run: (body, context) =>
         handler(
-          this.#authorize(method.name, decodeBody(method.request, body, method.name), context),
+          this.#authorize(method.name, context.decode(method, body), context),
           context,
         ),
       encode: (response) => encodeBody(method.response, response as S),
@@ -198,7 +212,7 @@ export class RpcServer {
       run: async function* (body, context) {
         const request = authorize(
           method.name,
-          decodeBody(method.request, body, method.name),
+          context.decode(method, body),
           context,
         );
         for await (const item of handler(request, context)) yield encodeBody(method.item, item);
@@ -224,6 +238,7 @@ class ServedCall implements CallContext {
   readonly endMs: number;
   /** Stream flow control: the number of items that may still be sent. */
   credit = streamWindow;
+  request: unknown;
   wake: (() => void) | undefined;
   #controller: AbortController | undefined;
   #reason: WeirError | undefined;
@@ -262,6 +277,10 @@ class ServedCall implements CallContext {
     return this.#controller.signal;
   }
 
+  decode<Q>(method: Pick<Method<Q, object>, "name" | "request">, body: Body): Q {
+    return (this.request = decodeBody(method.request, body, method.name));
+  }
+
   abort(reason: WeirError): void {
     this.#reason = reason;
     this.#controller?.abort(reason);
@@ -272,6 +291,7 @@ class ServedConnection {
   readonly id: number;
   /** The client, or the reason why it is not authenticated. */
   identity: Principal | WeirError;
+  onOutcome: RpcServerOptions["onOutcome"];
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -397,6 +417,7 @@ class ServedConnection {
   #accept(frame: Extract<Frame, { kind: "request" }>): void {
     const { id, method } = frame;
     if (this.identity instanceof WeirError && method !== authenticate.name) {
+      this.#report({ method }, this.identity);
       this.#refuse(id, this.identity);
       return;
     }
@@ -447,6 +468,7 @@ class ServedConnection {
   }
 
   #respond(call: ServedCall, handler: Extract<Handler, { kind: "call" }>, value: unknown): void {
+    this.#report(call, value);
     if (call.aborted) {
       this.#running--;
       return;
@@ -479,6 +501,7 @@ class ServedConnection {
         }
         if (call.aborted) break;
       }
+      this.#report(call, undefined);
       if (!call.aborted) this.#connection.send({ kind: "end", id });
       this.#running--;
       this.#finish(call, undefined);
@@ -491,6 +514,7 @@ class ServedConnection {
   #fail(call: ServedCall, thrown: unknown): void {
     this.#running--;
     const error = toWeirError(thrown, `Cannot answer "${call.method}"`);
+    this.#report(call, error);
     if (error.code === "Internal") {
       this.#logger.error(
         {
@@ -502,6 +526,11 @@ class ServedConnection {
       );
     }
     if (this.#finish(call, undefined)) this.#refuse(call.id, error);
+  }
+
+  #report({ method, request }: { method: string; request?: unknown }, result: unknown): void {
+    const principal = this.identity instanceof WeirError ? undefined : this.identity;
+    this.onOutcome?.({ method, peer: this.peer, principal, request, result });
   }
 
   #late(call: ServedCall): void {

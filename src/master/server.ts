@@ -209,6 +209,7 @@ async function start(
       rpcPort: each.rpcPort,
     })),
     listen: { host: own.host, port: own.raftPort },
+    credentials,
     journal,
     machine,
     clock,

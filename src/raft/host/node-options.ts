@@ -1,6 +1,7 @@
 /** The options, status and state machine interface of a Raft node. */
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
+import type { Credentials } from "../../security/credentials.ts";
 import type { Stage } from "./handshake.ts";
 import type { Peer } from "./link.ts";
 import type { Journal } from "../journal.ts";
@@ -70,6 +71,8 @@ export interface RaftNodeOptions {
   /** All configured masters, including this one. Used until the log records a configuration. */
   readonly peers: readonly Peer[];
   readonly listen: { readonly host: string; readonly port: number };
+  /** The master's certificate for mutual TLS. Undefined with `security.insecure`. */
+  readonly credentials?: Credentials | undefined;
   /** An open journal. The caller closes it after `stop`. */
   readonly journal: Journal;
   readonly machine: StateMachineHost;

@@ -72,10 +72,11 @@ export class RaftNode {
   static async start(options: RaftNodeOptions): Promise<RaftNode> {
     const node = new RaftNode(options);
     checkState(options);
-    const { listen, peers, clock, logger } = options;
+    const { listen, peers, credentials, clock, logger } = options;
     node.#transport = await Transport.listen({
       listen,
       peers,
+      credentials,
       clock,
       logger,
       identity: () => node.#bootstrapper.identity,

@@ -1,5 +1,5 @@
 /**
- * TCP transport between masters: one connection per peer and direction, plus one per snapshot.
+ * TLS transport between masters: one connection per peer and direction, plus one per snapshot.
  *
  * Invariants
  * 1. A valid handshake precedes all messages. Until then, connections are limited in frame size,
@@ -9,14 +9,18 @@
  * 4. Without an outgoing link to a caller, such as an unknown leader, replies use its connection.
  * 5. A member is tried at its logged address and then at its configured address, because all
  *    members may have moved at once. The handshake confirms its identity.
+ * 6. Both ends present a master's certificate. Nothing from any other peer is decoded.
  */
 import { once } from "node:events";
-import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
+import type { AddressInfo, Server, Socket } from "node:net";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { shortened } from "../../lib/truncate-text.ts";
+import type { Credentials } from "../../security/credentials.ts";
+import { hasRole, type Principal } from "../../security/principal.ts";
+import { connectTo, createListener } from "../../security/tls.ts";
 import { FramedSocket } from "./framed-socket.ts";
 import {
   type Accepted,
@@ -44,11 +48,14 @@ const maxUntrusted = 64;
 const maxComplaints = 1000;
 /** Maximum length of a logged reason, in characters. */
 const longestReason = 1000;
+const certificateHint = "Hint: compare the output of weir cert ls on both hosts";
 
 export interface TransportOptions {
   readonly listen: { readonly host: string; readonly port: number };
   /** All masters of the configuration file, this one included. */
   readonly peers: readonly Peer[];
+  /** Undefined with `security.insecure`. */
+  readonly credentials?: Credentials | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly identity: () => Identity;
@@ -110,16 +117,18 @@ export class Transport {
 
   private constructor(options: TransportOptions) {
     this.#options = options;
-    this.#server = createServer((socket) => {
+    this.#server = createListener(options.credentials, (socket, peer) => {
       this.#track(socket);
       const stranger = new FramedSocket(socket, Number.POSITIVE_INFINITY);
       const from = socket.remoteAddress ?? "?";
       this.#bound(this.#handshaking, stranger, "have not completed the handshake");
-      void this.#accept(stranger).catch((error: unknown) => {
+      void this.#accept(stranger, peer, from).catch((error: unknown) => {
         this.#noteFailed(from, error);
         stranger.close();
       });
     });
+    // `close` must not wait for unfinished TLS handshakes.
+    this.#server.on("connection", (socket) => this.#track(socket));
   }
 
   /** @throws WeirError `Unavailable` when the address cannot be listened on */
@@ -257,17 +266,21 @@ export class Transport {
   ): Promise<{ socket: FramedSocket; accepted: Accepted }> {
     if (this.#isClosed)
       throw new WeirError("Unavailable", "Cannot connect: this master is stopping");
-    const raw = connect({ host: peer.host, port: peer.port });
+    const { credentials } = this.#options;
+    const raw = connectTo(peer, credentials, "master", () => undefined);
     this.#track(raw);
     const timer = setTimeout(() => raw.destroy(), handshakeTimeoutMs);
     try {
       await new Promise<void>((resolve, reject) => {
-        raw.once("connect", resolve);
+        raw.once(credentials === undefined ? "connect" : "secureConnect", resolve);
         raw.once("error", reject);
         raw.once("close", () => reject(new Error("no answer")));
       });
     } catch (cause) {
       raw.destroy();
+      if ("authorizationError" in raw && raw.authorizationError !== null) {
+        this.logPeerProblem(peer.name, `${(cause as Error).message}. ${certificateHint}`);
+      }
       throw new WeirError(
         "Unavailable",
         `Cannot connect to "${peer.name}" at "${peer.host}:${peer.port}": ${(cause as Error).message}`,
@@ -357,10 +370,21 @@ export class Transport {
     socket.close();
   }
 
-  async #accept(socket: FramedSocket): Promise<void> {
+  async #accept(
+    socket: FramedSocket,
+    principal: Principal | WeirError,
+    from: string,
+  ): Promise<void> {
     const { identity, roster, peers } = this.#options;
     const { onSnapshot, onBootstrap, onAdmission } = this.#options;
     const encoded = await socket.next(handshakeTimeoutMs);
+    if (principal instanceof WeirError || !hasRole(principal, "master")) {
+      const reason = `it has no valid master certificate. ${certificateHint}`;
+      this.logPeerProblem(from, reason);
+      // Not permanent: the caller must keep running until its certificate is replaced.
+      const details = { permanent: false, removed: undefined, nodeId: undefined };
+      return this.#refuse(socket, from, { kind: "refused", reason, ...details });
+    }
     const refusal = versionRefusal(encoded);
     if (refusal !== undefined) return this.#refuse(socket, "unknown", refusal);
     const caller = decode(hello, encoded, "hello");

@@ -2,6 +2,8 @@
 import type { SecurityConfig } from "../lib/config/config.ts";
 import { isMember } from "../rpc/posix/access.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
+import { WeirError } from "../lib/errors.ts";
+import type { Credentials, TokenUser } from "../security/credentials.ts";
 
 /** The user of this process, by its effective ids. */
 export function processCaller(): Caller {
@@ -11,6 +13,34 @@ export function processCaller(): Caller {
   return { uid, gid, groups };
 }
 
+/** Returns the caller of a client that names none. An admin has none, and so is a superuser. */
+export function defaultCaller(credentials: Credentials | undefined): Caller | undefined {
+  const user = credentials?.user;
+  if ((user ?? credentials)?.role === "admin") return undefined;
+  return user === undefined ? processCaller() : callerOfUser(user);
+}
+
+export function callerOfUser({ uid, gid, groups }: TokenUser): Caller {
+  return { uid, gid, groups };
+}
+
+/**
+ * Returns the caller of a client that asks to act as `wanted`.
+ * @throws WeirError `NotPermitted` if the masters would ignore the request and use the token's user
+ */
+export function permittedCaller(
+  credentials: Credentials | undefined,
+  wanted: Caller | undefined,
+): Caller | undefined {
+  const user = credentials?.user;
+  if (user === undefined || user.role === "admin") return wanted;
+  if (wanted?.uid === user.uid) return callerOfUser(user);
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot act as another user: the token belongs to "${user.name}" (uid ${user.uid}), who is not an admin`,
+  );
+}
+
 /**
  * Returns the identity that the masters will use: undefined for the superuser, "unknown" if it
  * depends on server-side mapping. Use it only to allow access; only the masters may deny it.
@@ -18,8 +48,10 @@ export function processCaller(): Caller {
 export function callerToMasters(
   caller: Caller | undefined,
   security: SecurityConfig,
+  user?: TokenUser,
 ): Caller | undefined | "unknown" {
-  if (caller === undefined || !security.permissionChecks) return undefined;
+  if (user !== undefined && user.role !== "admin") return callerOfUser(user);
+  if (caller === undefined) return undefined;
   const { groupMapping, squash, superusers, supergroup } = security;
   if (squash !== "none" || groupMapping !== "client") return "unknown";
   const isSuperuser =

@@ -13,6 +13,7 @@ import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
 import { type ClientOptions, type Connection, connectionAs, openConnection } from "./connection.ts";
 import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
+import { Users } from "./admin/users.ts";
 import { Writeback } from "./admin/writeback.ts";
 import { bytesOf, writeAndClose } from "./files/file-streams.ts";
 import type {
@@ -58,6 +59,7 @@ export class WeirClient {
   readonly treeOps: TreeOps;
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
+  readonly users: Users;
   readonly #connection: Connection;
   readonly #paths: Paths;
 
@@ -74,6 +76,7 @@ export class WeirClient {
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths);
+    this.users = new Users(paths);
   }
 
   /** Creates a client. It connects lazily, so an unreachable cluster fails the first call. */
@@ -84,6 +87,7 @@ export class WeirClient {
   /**
    * Returns a client that acts as `caller`, or as the superuser if that is undefined. Both clients
    * share one connection, so closing either closes both.
+   * @throws WeirError `NotPermitted` if the client's token belongs to another user who is no admin
    */
   as(caller: Caller | undefined): WeirClient {
     return new WeirClient(connectionAs(caller, this.#connection));

@@ -6,7 +6,7 @@ import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
-import { processCaller } from "./caller.ts";
+import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
@@ -22,7 +22,7 @@ export interface ClientOptions {
   readonly name: string;
   /** The certificate to use if no token is configured. Default: `admin`. */
   readonly role?: "admin" | "mount" | undefined;
-  /** Identity for permission checks. Default: the user of this process. */
+  /** Identity for permission checks. Default: see `defaultCaller`. */
   readonly caller?: Caller | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
@@ -43,13 +43,15 @@ export interface Connection {
 
 /** Sets up a connection. It connects lazily, so an unreachable cluster fails the first request. */
 export async function openConnection(options: ClientOptions): Promise<Connection> {
-  const { config, logger, name, caller = processCaller() } = options;
+  const { config, logger, name } = options;
+  const credentials = loadCredentials(config, options.role ?? "admin");
+  const caller = permittedCaller(credentials, options.caller ?? defaultCaller(credentials));
   const clock = systemClock;
   const masters = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock,
-    credentials: loadCredentials(config, options.role ?? "admin"),
+    credentials,
   }).as(caller);
   const { operationTimeoutMs } = config.client;
   const cache = new MetadataCache(clock, config.client.cacheEntries);
@@ -91,8 +93,9 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   return { config, masters, session, inodes, caller, close };
 }
 
-/** Returns a view of the connection that acts as `caller`. Closing it also closes the original. */
-export function connectionAs(caller: Caller | undefined, connection: Connection): Connection {
+/** Returns a view of the connection that acts as `wanted`. Closing it also closes the original. */
+export function connectionAs(wanted: Caller | undefined, connection: Connection): Connection {
+  const caller = permittedCaller(connection.masters.credentials, wanted);
   const masters = connection.masters.as(caller);
   const session = connection.session.through(masters);
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };

@@ -27,7 +27,7 @@ export class Paths {
   readonly inodes: InodeClient;
   /** Executes a command. `operation` is the prefix of error messages. */
   readonly execute: Session["execute"];
-  /** Owner of new inodes: the caller or, without one, the user of this process. */
+  /** Owner of new inodes: the caller, else the token's user, else the user of this process. */
   readonly owner: { readonly uid: number; readonly gid: number };
 
   constructor({ config, masters, inodes, session, caller }: Connection) {
@@ -35,7 +35,7 @@ export class Paths {
     this.masters = masters;
     this.inodes = inodes;
     this.execute = (command, operation, options) => session.execute(command, operation, options);
-    const { uid, gid } = caller ?? processCaller();
+    const { uid, gid } = caller ?? masters.credentials?.user ?? processCaller();
     this.owner = { uid, gid };
   }
 

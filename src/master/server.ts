@@ -18,6 +18,9 @@ import { withSealedCredentials } from "../rpc/protocol/credentials.ts";
 import { RpcServer } from "../rpc/transport/server.ts";
 import { checkRestored } from "./backup/restore.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
+import { authorize } from "./auth/gate.ts";
+import { isRevoked, TokenKeys, verifyToken } from "./auth/tokens.ts";
+import { serveUsers } from "./handlers/users.ts";
 import { Identities } from "./auth/identities.ts";
 import { LeaderServices } from "./runtime/leader-services.ts";
 import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
@@ -240,7 +243,9 @@ async function start(
     port: own.rpcPort,
     logger,
     credentials,
-    authorize: (_method, request) => identities.identified(request),
+    authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    verifyToken: (token, signal) => verifyToken(parts, token, signal),
+    isRevoked: (principal) => isRevoked(metastore, principal),
   });
   opened.push(server);
   const parts: MasterParts = {
@@ -257,6 +262,7 @@ async function start(
     registry,
     pauses,
     secret,
+    tokenKeys: secret && new TokenKeys(secret, config.clusterName),
     clock,
     logger,
     leader: async (signal) => {
@@ -272,6 +278,7 @@ async function start(
   serveFlush(server, parts);
   serveProblems(server, parts);
   serveSessions(server, parts);
+  serveUsers(server, parts);
   serveNamespace(server, parts);
   servePaths(server, parts);
   serveSync(server, parts);

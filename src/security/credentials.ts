@@ -5,9 +5,10 @@
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
+import { decodeJwt } from "jose/jwt/decode";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
-import type { CertificateRole } from "./principal.ts";
+import type { CertificateRole, TokenPrincipal } from "./principal.ts";
 import { type ClusterSecret, readClusterSecret } from "../lib/config/cluster-secret.ts";
 
 /** Returns the paths of the files in a certificate directory (`security.certsDir`). */
@@ -54,6 +55,8 @@ export class Credentials {
   readonly clusterName: string;
   /** The role of the certificate, or undefined if this process uses a token. */
   readonly role: CertificateRole | undefined;
+  /** The user that the token claims to belong to. Only servers verify the claim. */
+  readonly user: TokenUser | undefined;
   readonly #security: Config["security"];
   #tls: TlsSettings;
 
@@ -63,6 +66,7 @@ export class Credentials {
     this.role = hasToken && (role === "admin" || role === "mount") ? undefined : role;
     this.#security = security;
     this.#tls = this.#load(undefined);
+    this.user = claimedUser(this.token());
   }
 
   /** Returns the user's token, or undefined if this process uses a certificate. */
@@ -90,6 +94,21 @@ export class Credentials {
     if (known?.options.ca === ca && known.options.cert === cert) return known;
     const options: SecureContextOptions = { ca, cert, key, minVersion: "TLSv1.3" };
     return { options, context: createSecureContext(options) };
+  }
+}
+
+export type TokenUser = Pick<TokenPrincipal, "name" | "role" | "uid" | "gid" | "groups">;
+
+function claimedUser(token: string | undefined): TokenUser | undefined {
+  if (token === undefined) return undefined;
+  try {
+    const { sub = "", role, uid, gid, groups } = decodeJwt<TokenUser>(token);
+    return [uid, gid, ...groups].every(Number.isInteger)
+      ? { name: sub, role, uid, gid, groups }
+      : undefined;
+  } catch {
+    // The first call fails with the master's explanation.
+    return undefined;
   }
 }
 

@@ -1,4 +1,5 @@
 /** The authenticated party at the other end of a connection. */
+import { WeirError } from "../lib/errors.ts";
 
 /** Roles that a certificate can carry. */
 export const certificateRoles = ["master", "worker", "mount", "gateway", "admin", "nats"] as const;
@@ -29,6 +30,17 @@ export type Principal =
     }
   /** Any peer of a server that runs with `security.insecure`. It may do everything. */
   | { readonly kind: "insecure"; readonly role: "admin"; readonly name: "anonymous" };
+
+export type TokenPrincipal = Extract<Principal, { kind: "token" }>;
+
+/** Returns the error for an unusable token. `reason` completes "the token …". */
+export function refusedToken(reason: string): WeirError {
+  return new WeirError(
+    "Unauthenticated",
+    `Cannot authenticate: the token ${reason}. Hint: an admin can issue a new one with ` +
+      "weir token create; put it in WEIR_TOKEN or security.tokenFile",
+  );
+}
 
 export const insecurePrincipal: Principal = { kind: "insecure", role: "admin", name: "anonymous" };
 

@@ -1,5 +1,5 @@
 /** Collects cluster status: each master's own state, and the leader's list of workers. */
-import { processCaller } from "../caller.ts";
+import { defaultCaller } from "../caller.ts";
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { type ErrorCode, toWeirError } from "../../lib/errors.ts";
@@ -58,7 +58,6 @@ export function connectMasters(config: Config): MasterConnection {
   );
 }
 
-/** Connects as the user of this process. */
 function connectionTo(
   credentials: Credentials | undefined,
   masters: readonly { host: string; port: number }[],
@@ -68,7 +67,7 @@ function connectionTo(
     credentials,
     logger: silentLogger,
     clock: systemClock,
-  }).as(processCaller());
+  }).as(defaultCaller(credentials));
 }
 
 /**

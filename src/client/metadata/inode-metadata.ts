@@ -33,7 +33,7 @@ export class InodeMetadata {
     { masters, cache, config, caller }: InodeClientOptions,
     files: ReadonlyMap<InodeId, SharedFile>,
   ) {
-    this.caller = callerToMasters(caller, config.security);
+    this.caller = callerToMasters(caller, config.security, masters.credentials?.user);
     this.#masters = masters;
     this.#cache = cache;
     this.#config = config;

@@ -1,9 +1,10 @@
 /** Checks each session with its cached responses, leases, holds and locks. Pure. */
 import type { SessionId } from "../../lib/ids.ts";
-import { firstIdOf, inodeAtEnd } from "../state/core/keys.ts";
+import { firstIdOf, inodeAtEnd, sessionCountKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
+import { userOwnerPrefix } from "../state/sessions/commands.ts";
 
 /** Per-session tables, in the order their rows are delivered. */
 export const sessionTables = [
@@ -24,6 +25,8 @@ export class SessionRows {
   #exists = false;
   /** Number of rows per table whose session is missing. */
   readonly #orphanCounts = new Map<number, number>();
+  /** Per `sessionCountKey`, the stored count minus the sessions found. */
+  readonly #excess = new Map<string, number>();
 
   constructor(context: CheckContext) {
     this.#context = context;
@@ -39,8 +42,12 @@ export class SessionRows {
     }
     const { relation } = this.#context;
     if (table === 0) {
-      const { waits = [] } = recordOf(this.#context, model.session, key, value) ?? {};
+      const { waits = [], owner } = recordOf(this.#context, model.session, key, value) ?? {};
       for (const { inode } of waits) relation.add(facts.lockWait(id, inode), 1);
+      if (owner?.startsWith(userOwnerPrefix) === true) {
+        const countKey = sessionCountKey(owner);
+        this.#excess.set(countKey, (this.#excess.get(countKey) ?? 0) - 1);
+      }
       this.#exists = true;
       return;
     }
@@ -51,6 +58,24 @@ export class SessionRows {
     else if (table === 4) relation.add(facts.hold(inodeAtEnd(key)), 1);
     else if (table === 5) relation.add(facts.locker(id, inodeAtEnd(key)), 1);
     else relation.add(facts.draft(id, inodeAtEnd(key)), 1);
+  }
+
+  /** Notes a user's stored session count. Call it before `row`. */
+  countRow(key: string, value: Uint8Array): void {
+    this.#excess.set(key, recordOf(this.#context, model.count, key, value) ?? 0);
+  }
+
+  checkCounts(): void {
+    for (const [key, excess] of this.#excess) {
+      if (excess === 0) continue;
+      this.#context.report({
+        check: "row",
+        inode: undefined,
+        subject: `row ${key}`,
+        is: `is off by ${excess}`,
+        wanted: "the number of the user's sessions",
+      });
+    }
   }
 
   /** Finishes the current session after its last row. */

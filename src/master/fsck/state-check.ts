@@ -67,6 +67,7 @@ const keyPrefixes = [
   "result/",
   "retained/",
   "session/",
+  "sessions/",
   "short/",
   "sparse/",
   "staging/",
@@ -75,6 +76,7 @@ const keyPrefixes = [
   "treeop/",
   "ufsmove/",
   "ufsop/",
+  "user/",
   "uuid/",
   "worker/",
   "xattr/",
@@ -143,8 +145,11 @@ export class StateCheck {
     yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);
     });
+    yield passOver(["user/"], (_, key, value) => tables.user(key, value));
+    yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));
     yield* this.#inodePasses();
     yield* this.#others();
+    this.#sessions.checkCounts();
     yield passOver(treeOpTables, (table, key, value) => this.#treeOps.row(table, key, value));
     this.#treeOps.endAll();
     yield* this.#globalChecks();

@@ -23,6 +23,7 @@ import {
   ttlClockKey,
   treeOpIdsKey,
   ufsMoveKey,
+  userKey,
   writebackOpKey,
   workerKey,
   workerUuidKey,
@@ -82,6 +83,11 @@ export class TableRows {
       const id = recordOf(this.#context, model.storedId, key, value);
       if (id !== undefined) this.#addUuid(key, id);
     }
+  }
+
+  user(key: string, value: Uint8Array): void {
+    const name = recordOf(this.#context, model.account, key, value)?.user.name;
+    if (name !== undefined) this.#checkKey(key, userKey(name), `user "${name}"`);
   }
 
   #metaRow(key: string, value: Uint8Array): void {

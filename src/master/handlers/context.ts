@@ -21,6 +21,7 @@ import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
+import type { TokenKeys } from "../auth/tokens.ts";
 
 type Consistency = "linearizable" | "stale";
 
@@ -41,6 +42,8 @@ export interface MasterParts {
   readonly pauses: PauseMonitor;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
+  /** Absent if there is no secret. */
+  readonly tokenKeys: TokenKeys | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   /**

@@ -66,6 +66,7 @@ import {
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
+import { isKnownOwner } from "../auth/session-owners.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -159,7 +160,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.sessionLocks, ({ inode, session }, call) =>
     withReadBarrier(parts, "linearizable", call, () => {
-      const { held, waiting } = locksOf(metastore, inode);
+      const { held, waiting } = isKnownOwner(parts, call.principal, session)
+        ? locksOf(metastore, inode)
+        : { held: [], waiting: [] };
       return {
         appliedIndex: appliedIndex(),
         held: held.filter((lock) => lock.session === session),

@@ -11,7 +11,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { withSealedCredentials } from "../../rpc/protocol/credentials.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
 import { primaryLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";
@@ -21,9 +21,13 @@ import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, readBarrier } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
+import { hasRole } from "../../security/principal.ts";
+import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 
 /** Maximum rounds of loading a request's directories from the UFS before it is proposed anyway. */
 const loadRounds = 8;
+/** Leaves space for the path of a mount point. */
+const maxClientNameLength = 4200;
 const uploadPollMs = 20;
 /** Upper bound that keeps every sequence number and its window within the safe integers. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
@@ -31,25 +35,32 @@ const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 export function serveSessions(server: RpcServer, parts: MasterParts): void {
   const { proposer, config, metastore } = parts;
 
-  server.handle(masterApi.openSession, async ({ clientName }, { signal }) => {
+  server.handle(masterApi.openSession, async ({ clientName }, { signal, principal }) => {
+    if (clientName.length > maxClientNameLength) {
+      const expected = `expected a client name of at most ${maxClientNameLength} characters`;
+      throw new WeirError("InvalidArgument", `Cannot open a session: ${expected}`);
+    }
     const timeoutMs = config.master.sessionTimeoutMs;
     const [result] = await proposer.propose(
-      [{ kind: "openSession", clientName, timeoutMs }],
+      [{ kind: "openSession", clientName, timeoutMs, owner: sessionOwnerOf(principal) }],
       signal,
     );
     return { session: unwrap(result!, "Cannot open a session").id as SessionId, timeoutMs };
   });
 
-  server.handle(masterApi.keepSession, async ({ session }, { signal }) => {
+  server.handle(masterApi.keepSession, async ({ session }, call) => {
+    if (!(await ownsSession(parts, call, session))) throw expired(session);
     const [result] = await proposer.propose(
       [{ kind: "touchSessions", sessions: [session] }],
-      signal,
+      call.signal,
     );
     if (unwrap(result!, "Cannot renew a session").id === 0) throw expired(session);
     return {};
   });
 
-  server.handle(masterApi.closeSession, async ({ session, clientName }, { signal }) => {
+  server.handle(masterApi.closeSession, async ({ session, clientName }, call) => {
+    const { signal, principal } = call;
+    if (!hasRole(principal, "admin") && !(await ownsSession(parts, call, session))) return {};
     if (clientName !== undefined) {
       await readBarrier(parts, "linearizable", { signal });
       if (sessionOf(metastore, session)?.clientName !== clientName) return {};
@@ -73,6 +84,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       );
     }
     const isReady =
+      isKnownOwner(parts, call.principal, request.session) &&
       parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
       !endsWriteback(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
@@ -80,7 +92,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       !queriesUfs(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
-      : mutateWhenReady(parts, request, call.signal);
+      : mutateWhenReady(parts, request, call);
     return outcome.then(({ position, results }) => {
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
       // Omit statuses that are due for a sync: clients would cache them and skip the sync.
@@ -140,10 +152,12 @@ async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Pr
 async function mutateWhenReady(
   parts: MasterParts,
   received: Request,
-  signal: AbortSignal,
+  call: CallContext,
 ): Promise<Outcome> {
+  const { signal } = call;
   const { leadership, proposer, metastore } = parts;
   const leaderTerm = await leadership.whenLeading(signal);
+  if (!(await ownsSession(parts, call, received.session))) throw expired(received.session);
   if (isDecided(metastore, received)) return await proposer.submit(received, signal);
   const { revalidation } = await parts.leader(signal);
   const names = revalidation.namesFor(received.commands);

@@ -84,6 +84,7 @@ import {
   workerLost,
 } from "./worker-commands.ts";
 import { expireUfsMetadata } from "./mounts/sync-interval.ts";
+import { addToken, addUser, removeUser, revokeToken } from "./access/users.ts";
 import { removeXattr, setXattr } from "./access/xattr-commands.ts";
 
 export type { StateEvent, TransactionalState } from "./core/context.ts";
@@ -325,6 +326,7 @@ const leaderHandlers = {
   reapTrash,
   stepTreeOp,
   expire,
+  addToken,
   bootstrap,
 };
 
@@ -378,6 +380,9 @@ const handlers: Handlers = {
   deleteLineage,
   invalidateLineage,
   resumeSession,
+  addUser,
+  removeUser,
+  revokeToken,
   refuseCommand,
   ...leaderHandlers,
 };

@@ -33,6 +33,7 @@ import {
   writeType,
 } from "./namespace.ts";
 import { pathPolicy, policyKey } from "./path-policy.ts";
+import { user } from "./users.ts";
 
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
@@ -310,6 +311,12 @@ export const clientCommands = {
   resumeSession: { keptDrafts: list(inode) },
   /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */
   revert: { inode },
+
+  // Users
+  addUser: { user },
+  /** Removes a user together with the user's tokens. */
+  removeUser: { name: text },
+  revokeToken: { id: text },
 } as const;
 
 /** Maximum number of subdirectories in `lowerHeight`; each costs one row read. */

@@ -16,6 +16,7 @@ import {
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
+import { storedToken } from "./users.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -79,7 +80,7 @@ export type FilesDone = Infer<typeof filesDone>;
 export const leaderCommands = {
   // Sessions
   /** The result's `id` is the session. */
-  openSession: { clientName: text, timeoutMs: unsigned() },
+  openSession: { clientName: text, timeoutMs: unsigned(), owner: appended(text) },
   /** Extends the named sessions to now + their timeout (cluster time). Batched. */
   touchSessions: { sessions: list(unsigned<SessionId>()) },
   /** Cleans up a closed or expired session in steps. The leader repeats it until `id` is 0. */
@@ -289,6 +290,13 @@ export const leaderCommands = {
    * `id` is the number removed.
    */
   expire: { directory: inode, names: list(name) },
+
+  // Users
+  /**
+   * Adds a user's token and deletes those that expired before `nowMs`. The state's own wall time is
+   * unsuitable, because it never recovers from a clock that jumped ahead.
+   */
+  addToken: { name: text, token: storedToken, nowMs: unsigned() },
 
   // Cluster
   /** The first command of a cluster. Sets its identity, permanent block size and root mount. */

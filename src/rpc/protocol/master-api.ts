@@ -57,6 +57,7 @@ import { effectivePolicy, pathPolicy } from "./path-policy.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "./durability.ts";
+import { userFields, userInfo } from "./users.ts";
 
 /** `linearizable` reads see all acknowledged writes; `stale` reads use the master's own state. */
 export const consistency = word("linearizable", "stale");
@@ -513,6 +514,38 @@ export const masterApi = {
     "recover",
     struct({ inode, caller: optionalCaller }),
     struct({ jobs: unsigned() }),
+  ),
+
+  // Users
+  /** Describes the credential of this connection. Only a token has `user` and `tokenId`. */
+  whoami: method(
+    "whoami",
+    nothing,
+    struct({
+      kind: word("certificate", "token", "insecure"),
+      name: text,
+      role: text,
+      expiresAtMs: appended(unsigned()),
+      tokenId: appended(text),
+      user: appended(caller),
+    }),
+  ),
+  /** Lists one page of users in the order of their names. */
+  users: method(
+    "users",
+    struct({ after: optional(name), caller: optionalCaller }),
+    struct({ users: list(userInfo), more: boolean }),
+  ),
+  createToken: method(
+    "createToken",
+    struct({ name: text, ttlMs: unsigned(), caller: optionalCaller }),
+    struct({ id: text, token: text, expiresAtMs: unsigned() }),
+  ),
+  /** Returns the holder of a token that a worker received, or fails with `Unauthenticated`. */
+  verifyToken: method(
+    "verifyToken",
+    struct({ token: text }),
+    struct({ ...userFields, tokenId: text, expiresAtMs: unsigned() }),
   ),
 
   // Cluster

@@ -27,7 +27,7 @@ import {
   streamWindow,
 } from "./wire.ts";
 import type { Credentials } from "../../security/credentials.ts";
-import type { Principal } from "../../security/principal.ts";
+import { type Principal, refusedToken, type TokenPrincipal } from "../../security/principal.ts";
 import { createListener } from "../../security/tls.ts";
 
 export interface CallContext {
@@ -53,6 +53,7 @@ const maxFirstFrameBytes = 4 * maxMessageBytes;
 /** Timeout for the first frame. It restarts after each `firstFrameProgressBytes` received. */
 const firstFrameTimeoutMs = 5000;
 const firstFrameProgressBytes = 64 * 1024;
+const tokenCheckMs = 1000;
 
 export interface RpcServerOptions {
   readonly host: string;
@@ -62,6 +63,8 @@ export interface RpcServerOptions {
   readonly credentials?: Credentials | undefined;
   /** Returns the user of a token, or throws `Unauthenticated`. Absent if no tokens are accepted. */
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
+  /** Checks a verified token again, before each call and once a second. */
+  readonly isRevoked?: (principal: TokenPrincipal) => boolean;
   /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
   readonly authorize?: <Q>(method: string, request: Q, call: CallContext) => Q;
   /** Runs when a handler ends, even if its client is gone, and for unauthenticated calls. */
@@ -118,7 +121,14 @@ export class RpcServer {
     return this.#port;
   }
 
-  private constructor({ logger, credentials, verifyToken, authorize, onOutcome }: RpcServerOptions) {
+  private constructor({
+    logger,
+    credentials,
+    verifyToken,
+    isRevoked,
+    authorize,
+    onOutcome,
+  }: RpcServerOptions) {
     this.#logger = logger;
     this.#authorize = authorize ?? ((_method, request) => request);
     this.#handlers.set(authenticate.name, {
@@ -129,6 +139,7 @@ export class RpcServer {
         }
         const { token } = decodeBody(authenticate.request, body, authenticate.name);
         connection.identity = await verifyToken(token, signal);
+        connection.watchToken(isRevoked);
       },
       encode: () => encodeBody(authenticate.response, {}),
     });
@@ -194,10 +205,7 @@ export class RpcServer {
     this.#handlers.set(method.name, {
       kind: "call",
       run: (body, context) =>
-        handler(
-          this.#authorize(method.name, context.decode(method, body), context),
-          context,
-        ),
+        handler(this.#authorize(method.name, context.decode(method, body), context), context),
       encode: (response) => encodeBody(method.response, response as S),
     });
   }
@@ -210,11 +218,7 @@ export class RpcServer {
     this.#handlers.set(method.name, {
       kind: "stream",
       run: async function* (body, context) {
-        const request = authorize(
-          method.name,
-          context.decode(method, body),
-          context,
-        );
+        const request = authorize(method.name, context.decode(method, body), context);
         for await (const item of handler(request, context)) yield encodeBody(method.item, item);
       },
     });
@@ -301,6 +305,8 @@ class ServedConnection {
     onLate: (call) => this.#late(call),
   });
   readonly #closeCallbacks: (() => void)[] = [];
+  #isRevoked: RpcServerOptions["isRevoked"];
+  #tokenTimer: NodeJS.Timeout | undefined;
   #running = 0;
   #closed = false;
   #connection!: FrameConnection;
@@ -366,6 +372,30 @@ class ServedConnection {
     });
   }
 
+  /** Ends the connection when its token expires or is revoked, even if it only streams. */
+  watchToken(isRevoked: RpcServerOptions["isRevoked"]): void {
+    if (this.#tokenTimer !== undefined) return;
+    this.#isRevoked = isRevoked;
+    this.#tokenTimer = setInterval(() => this.#endIfTokenLapsed(), tokenCheckMs);
+    this.onClose(() => clearInterval(this.#tokenTimer));
+  }
+
+  /**
+   * Calls fail as in a failover, so the client reconnects and retries. It then either presents a
+   * renewed token or gets `Unauthenticated`.
+   */
+  #endIfTokenLapsed(): boolean {
+    const { identity } = this;
+    if (identity instanceof WeirError || identity.kind !== "token") return false;
+    const isExpired = identity.expiresAtMs <= Date.now();
+    if (!isExpired && this.#isRevoked?.(identity) !== true) return false;
+    const { message } = refusedToken(isExpired ? "has expired" : "was revoked");
+    const error = new WeirError("Unavailable", message, { outcome: "unknown" });
+    for (const id of this.#calls.keys()) this.#refuse(id, error);
+    this.#connection.end(error);
+    return true;
+  }
+
   drop(error: WeirError): void {
     this.#connection.close(error);
   }
@@ -382,7 +412,7 @@ class ServedConnection {
   #receive(frame: Frame): void {
     switch (frame.kind) {
       case "request":
-        this.#accept(frame);
+        if (!this.#endIfTokenLapsed()) this.#accept(frame);
         return;
       case "cancel": {
         const call = this.#calls.get(frame.id);

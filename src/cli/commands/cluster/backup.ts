@@ -2,7 +2,6 @@
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import type { Command } from "commander";
-import { processCaller } from "../../../client/caller.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
@@ -56,10 +55,7 @@ export function registerBackup(program: Command, context: CliContext): void {
       const { signal } = new AbortController();
       const { header, end, bytes } = await attempt(["back up to", target], () =>
         withSourceMaster(config, options.from, (client) =>
-          writeBackup(
-            path,
-            client.stream(masterApi.backup, { caller: processCaller() }, { signal }),
-          ),
+          writeBackup(path, client.stream(masterApi.backup, {}, { signal })),
         ),
       );
       printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>

@@ -319,6 +319,20 @@ export function sessionOfKey(key: string): SessionId {
   return idAt(key, key.length - idLength) as SessionId;
 }
 
+/** Key of the number of sessions that a user has open. */
+export function sessionCountKey(owner: string): string {
+  return `sessions/${owner}`;
+}
+
+export function userKey(name: string): string {
+  return `user/${name}`;
+}
+/** The users whose names sort after this one. */
+export function userRange(after: string | undefined): KeyRange {
+  const all = prefixRange("user/");
+  return after === undefined ? all : { from: `${userKey(after)}\0`, to: all.to };
+}
+
 /** Number of consecutive requests whose cached responses share a row. */
 const sequencesPerRow = 16;
 const answersPrefix = idKeys((session) => `answers/${id(session)}/`);

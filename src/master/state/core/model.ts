@@ -57,6 +57,7 @@ import { conflictKind } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
 import { fileLock } from "../../../rpc/posix/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
+import { storedToken, user } from "../../../rpc/protocol/users.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const trashInodeId = 2 as InodeId;
@@ -359,8 +360,14 @@ export const session = struct({
   executedBelow: unsigned(),
   /** The session's pending waits for byte-range locks, if any. */
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
+  /** The principal that may use the session (auth/session-owners.ts). */
+  owner: appended(text),
 });
 export type Session = Infer<typeof session>;
+
+/** `user/<name>`. */
+export const account = struct({ user, tokens: list(storedToken) });
+export type Account = Infer<typeof account>;
 
 /**
  * `answers/<session>/<sequence / 16>`: cached responses for deduplicating retries. Empty `results`

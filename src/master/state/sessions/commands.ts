@@ -6,7 +6,7 @@ import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { releaseHold } from "../content/commands.ts";
-import type { Context } from "../core/context.ts";
+import { type Context, refuse } from "../core/context.ts";
 import { abandonDraft } from "../writeback/drafts.ts";
 import {
   responsesRange,
@@ -16,11 +16,12 @@ import {
   lockerRange,
   resultRange,
   retainedRange,
+  sessionCountKey,
   sessionKey,
 } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { endLocksOf } from "./locks.ts";
-import { type Session, session } from "../core/model.ts";
+import { count, type Session, session } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
@@ -28,10 +29,15 @@ import { isEntryFull } from "../writeback/queue.ts";
 /** Maximum number of leases, holds, locked files and responses that one `closeSession` clears. */
 export const closeStepLimit = 1000;
 
+/** Marks the session owners that are users, whose number of sessions is limited. */
+export const userOwnerPrefix = "user:";
+export const maxSessionsPerUser = 4096;
+
 /** Opens a session and returns its `id`. */
 export function openSession(context: Context, command: CommandOf<"openSession">): CommandResult {
   const id = context.position as number as SessionId;
-  const { clientName, timeoutMs } = command;
+  const { clientName, timeoutMs, owner } = command;
+  countSession(context, owner, 1);
   putSession(context, id, {
     clientName,
     timeoutMs,
@@ -39,9 +45,21 @@ export function openSession(context: Context, command: CommandOf<"openSession">)
     prunedBelow: 0,
     closing: false,
     executedBelow: 0,
+    owner,
   });
   context.notes.events.push({ kind: "sessionOpened", session: id });
   return { ok: true, id };
+}
+
+function countSession({ state }: Context, owner: string | undefined, change: 1 | -1): void {
+  if (owner?.startsWith(userOwnerPrefix) !== true) return;
+  const key = sessionCountKey(owner);
+  const open = (state.read(count, key) ?? 0) + change;
+  if (open > maxSessionsPerUser) {
+    refuse("QuotaExceeded", `the user has ${maxSessionsPerUser} sessions; close unused clients`);
+  }
+  if (open > 0) state.write(count, key, open);
+  else state.delete(key);
 }
 
 export function putSession(context: Pick<Context, "state">, id: SessionId, value: Session): void {
@@ -96,6 +114,7 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
     return { ok: true, id: 1 };
   }
   context.state.delete(sessionKey(id));
+  countSession(context, session.owner, -1);
   context.notes.events.push({ kind: "sessionClosed", session: id });
   return { ok: true, id: 0 };
 }

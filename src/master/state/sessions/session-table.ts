@@ -97,6 +97,7 @@ export function admit(state: StateWriter, request: Request, clusterTimeMs: numbe
     closing: false,
     executedBelow: isFirst ? request.sequence + 1 : found.executedBelow,
     waits: found.waits,
+    owner: found.owner,
   });
   return execute;
 }

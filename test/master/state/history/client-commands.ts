@@ -343,6 +343,18 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       everyMs: present.perhaps(60_000),
     };
   },
+  addUser: (present) => ({
+    kind: "addUser",
+    user: {
+      name: present.one(["ann", "bob"]),
+      role: "user",
+      uid: present.below(9),
+      gid: 1,
+      groups: [2],
+    },
+  }),
+  removeUser: (present) => ({ kind: "removeUser", name: present.one(["bob", "eve"]) }),
+  revokeToken: (present) => ({ kind: "revokeToken", id: `${present.one(["ann", "bob"])}-1` }),
   deleteDataPolicy: (present) => ({ kind: "deleteDataPolicy", name: dataPolicy(present) }),
   runDataPolicy: (present) => ({
     kind: "runDataPolicy",

@@ -68,7 +68,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     kind: "openSession",
     clientName: "client",
     timeoutMs: present.below(30_000),
+    owner: present.perhaps("user:ann:1"),
   }),
+  addToken: (present) => {
+    const name = present.one(["ann", "bob"]);
+    const token = { id: `${name}-1`, hash: "hash", expiresAtMs: present.below(9) };
+    return { kind: "addToken", name, token, nowMs: present.below(9) };
+  },
   touchSessions: (present) => ({
     kind: "touchSessions",
     sessions: present.some(present.sessions(), 5),

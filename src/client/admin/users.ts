@@ -1,0 +1,57 @@
+/** Manages users and their tokens. Everything except `whoami` requires the role `admin`. */
+import type { Infer } from "../../lib/codec/schema.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { User, UserInfo } from "../../rpc/protocol/users.ts";
+import type { Paths } from "../paths.ts";
+
+export const defaultTokenTtlMs = 30 * 86_400_000;
+
+export class Users {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /** Returns the identity that the masters see for this client's credential. */
+  whoami(): Promise<Infer<typeof masterApi.whoami.response>> {
+    return this.#paths.read(masterApi.whoami, {});
+  }
+
+  /** Adds a user. @throws WeirError `AlreadyExists`, `InvalidArgument` */
+  async add(user: User): Promise<void> {
+    await this.#paths.execute({ kind: "addUser", user }, `Cannot add user "${user.name}"`);
+  }
+
+  /** Removes a user and revokes the user's tokens. Files remain. @throws WeirError `NotFound` */
+  async remove(name: string): Promise<void> {
+    await this.#paths.execute({ kind: "removeUser", name }, `Cannot remove user "${name}"`);
+  }
+
+  /** Lists users by name, with the ids of their valid tokens. */
+  async list(): Promise<UserInfo[]> {
+    const all: UserInfo[] = [];
+    for (;;) {
+      const { users, more } = await this.#paths.read(masterApi.users, { after: all.at(-1)?.name });
+      all.push(...users);
+      if (!more) return all;
+    }
+  }
+
+  /**
+   * Creates a token, which cannot be retrieved later. A retry after a failover may leave an extra
+   * token that nobody holds.
+   * @throws WeirError `NotFound`; `QuotaExceeded` if the user has 256 valid tokens
+   */
+  createToken(
+    name: string,
+    { ttlMs = defaultTokenTtlMs }: { ttlMs?: number | undefined } = {},
+  ): Promise<{ id: string; token: string; expiresAtMs: number }> {
+    return this.#paths.read(masterApi.createToken, { name, ttlMs });
+  }
+
+  /** Revokes a token, which also ends its connections. @throws WeirError `NotFound` */
+  async revokeToken(id: string): Promise<void> {
+    await this.#paths.execute({ kind: "revokeToken", id }, `Cannot revoke token "${id}"`);
+  }
+}

@@ -1,0 +1,165 @@
+/**
+ * The roles that may use each method and command of a master. A new one does not compile until it
+ * has a row here. Handlers and the state machine check file permissions afterwards.
+ */
+import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
+import type { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Principal } from "../../security/principal.ts";
+
+export type Roles = readonly Principal["role"][];
+
+const admins: Roles = ["admin"];
+const workers: Roles = ["worker"];
+const adminsAndWorkers: Roles = ["admin", "worker"];
+/** Excludes mounts and gateways, whose root could otherwise set quotas or run jobs as any user. */
+const users: Roles = ["admin", "user"];
+const viewers: Roles = [...users, "read-only"];
+const writers: Roles = [...users, "mount", "gateway"];
+const readers: Roles = [...writers, "read-only"];
+const readersAndWorkers: Roles = [...readers, "worker"];
+const members: Roles = [...readersAndWorkers, "master"];
+
+const methodRoles: Record<keyof typeof masterApi, Roles> = {
+  status: members,
+  otherLeader: members,
+  whoami: members,
+
+  resolve: readersAndWorkers,
+  layout: readersAndWorkers,
+
+  openSession: readers,
+  keepSession: readers,
+  closeSession: readers,
+  mutate: readers,
+  lookup: readers,
+  getStatus: readers,
+  getXattr: readers,
+  listXattrs: readers,
+  testLock: readers,
+  sessionLocks: readers,
+  list: readers,
+  pathOf: readers,
+  workers: readers,
+  mounts: readers,
+  pendingWritebackOps: readers,
+  persistProgress: readers,
+  syncDirectory: readers,
+  syncName: readers,
+  subdirectories: readers,
+  syncInterval: readers,
+  statFs: readers,
+  treeOps: readers,
+  usageOf: readers,
+  policyOf: readers,
+  recover: readers,
+  subscribe: readers,
+
+  free: writers,
+  spaceOutlook: writers,
+
+  problems: viewers,
+  underReplicatedPaths: viewers,
+  unpersistedOn: viewers,
+  ttlClock: viewers,
+  clusterMembers: viewers,
+  lineageOf: viewers,
+  lineages: viewers,
+  lineageGraph: viewers,
+  recoveryPlan: viewers,
+  recoveryBound: viewers,
+
+  runLineage: users,
+
+  writeback: admins,
+  conflicts: admins,
+  dataPolicies: admins,
+  policies: admins,
+  addMember: admins,
+  removeMember: admins,
+  promoteMember: admins,
+  replaceMember: admins,
+  transferLeadership: admins,
+  backup: admins,
+  fsck: admins,
+  users: admins,
+  createToken: admins,
+
+  beginFlush: adminsAndWorkers,
+  flushProgress: adminsAndWorkers,
+  dirtyFiles: adminsAndWorkers,
+  obsoleteStaging: adminsAndWorkers,
+  pinned: adminsAndWorkers,
+
+  registerWorker: workers,
+  heartbeat: workers,
+  taskResults: workers,
+  stageOutput: workers,
+  stagedObject: workers,
+  handOff: workers,
+  mountTargets: workers,
+  verifyToken: workers,
+};
+
+const commandRoles: Record<ClientCommand["kind"], Roles> = {
+  touchAtimes: readers,
+  retain: readers,
+  release: readers,
+  lock: readers,
+  unlock: readers,
+  endLockWait: readers,
+  resumeSession: readers,
+
+  create: writers,
+  link: writers,
+  unlink: writers,
+  rmdir: writers,
+  deleteTree: writers,
+  rename: writers,
+  lowerHeight: writers,
+  setAttributes: writers,
+  setXattr: writers,
+  removeXattr: writers,
+  truncate: writers,
+  punch: writers,
+  lease: writers,
+  commit: writers,
+  releaseLease: writers,
+  endDraft: writers,
+  persist: writers,
+
+  startTreeOp: users,
+  startDataJob: users,
+  cancelTreeOp: users,
+  setPathPolicy: users,
+  clearPathPolicy: users,
+  setTtlClock: users,
+  recordLineage: users,
+  deleteLineage: users,
+  invalidateLineage: users,
+
+  retryWriteback: admins,
+  discardWriteback: admins,
+  dismissConflicts: admins,
+  revert: admins,
+  drainWorker: admins,
+  forgetWorker: admins,
+  mount: admins,
+  unmount: admins,
+  updateMount: admins,
+  setDataPolicy: admins,
+  deleteDataPolicy: admins,
+  runDataPolicy: admins,
+  addUser: admins,
+  removeUser: admins,
+  revokeToken: admins,
+};
+
+const rolesByMethod = new Map(Object.entries(methodRoles));
+
+export function rolesOfMethod(method: string): Roles {
+  return rolesByMethod.get(method) ?? [];
+}
+
+export function rolesOfCommand(command: ClientCommand): Roles {
+  return command.kind === "lock" && command.isExclusive ? writers : commandRoles[command.kind];
+}

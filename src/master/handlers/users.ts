@@ -1,0 +1,56 @@
+/** RPC handlers for users and tokens. */
+import { decode } from "../../lib/codec/schema.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import { requireTokenKeys, verifyToken } from "../auth/tokens.ts";
+import { accountOf } from "../state/access/users.ts";
+import { userRange } from "../state/core/keys.ts";
+import { account } from "../state/core/model.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+
+/** A page must fit in a message even if every user has the maximum number of tokens. */
+const usersPerPage = 32;
+const maxTtlDays = 3650;
+
+export function serveUsers(server: RpcServer, parts: MasterParts): void {
+  const { metastore, proposer, clock } = parts;
+
+  server.handle(masterApi.whoami, (_request, { principal }) =>
+    principal.kind === "token" ? { ...principal, user: principal } : principal,
+  );
+
+  server.handle(masterApi.verifyToken, ({ token }, { signal }) =>
+    verifyToken(parts, token, signal),
+  );
+
+  server.handle(masterApi.users, async ({ after }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    const rows = await metastore.iterate(userRange(after), usersPerPage);
+    const users = rows.map(([key, value]) => {
+      const { user, tokens } = decode(account, value, key);
+      return { ...user, tokens: tokens.filter(({ expiresAtMs }) => expiresAtMs > clock.wallMs()) };
+    });
+    return { users, more: rows.length === usersPerPage };
+  });
+
+  server.handle(masterApi.createToken, async ({ name, ttlMs }, call) => {
+    const operation = `Cannot create a token for "${name}"`;
+    if (ttlMs === 0 || ttlMs > maxTtlDays * 86_400_000) {
+      const expected = `expected a positive lifetime of at most ${maxTtlDays} days`;
+      throw new WeirError("InvalidArgument", `${operation}: ${expected}`);
+    }
+    await readBarrier(parts, "linearizable", call);
+    const user = accountOf(metastore, name)?.user;
+    if (user === undefined) {
+      throw new WeirError("NotFound", `${operation}: no such user. Hint: see weir user add`);
+    }
+    const nowMs = Math.floor(clock.wallMs());
+    const { token, stored } = await requireTokenKeys(parts).sign(user, nowMs + ttlMs);
+    const command = { kind: "addToken", name, token: stored, nowMs } as const;
+    const [result] = await proposer.propose([command], call.signal);
+    unwrap(result!, operation);
+    return { id: stored.id, token, expiresAtMs: stored.expiresAtMs };
+  });
+}

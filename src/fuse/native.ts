@@ -144,6 +144,8 @@ function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions)
     "attr_timeout=0",
     `entry_timeout=${kernelCacheMs / 1000}`,
     "negative_timeout=0",
+    "nosuid",
+    "nodev",
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),
   ];

@@ -9,6 +9,7 @@ import type { UnderFileSystem, Warn } from "./types.ts";
 import { parseUfsUri, type UfsAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 import { mountRefusal } from "./errors.ts";
+import type { HostBoundary } from "./local/boundary.ts";
 
 /** Valid mount options for each scheme. Any other option is rejected. */
 const knownOptions = {
@@ -39,6 +40,8 @@ interface OpenOptions {
   readonly readOnly: boolean;
   readonly options: Readonly<Record<string, string>>;
   readonly warn?: Warn;
+  /** Limits a `file://` UFS. By default it may be any directory. */
+  readonly boundary?: HostBoundary | undefined;
 }
 
 /**
@@ -68,7 +71,7 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
   const { uri, options } = target;
   switch (address.scheme) {
     case "file":
-      return LocalFileSystem.open(uri, address.directory);
+      return LocalFileSystem.open(uri, address.directory, target.boundary);
     case "s3":
       return openS3(address, options, Date.now, target.warn);
     case "http":

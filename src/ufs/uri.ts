@@ -1,5 +1,6 @@
 /** Parses UFS URIs such as `file:///dir`, `s3://bucket/prefix` and `https://host/path`. */
 import { WeirError } from "../lib/errors.ts";
+import { redactUri } from "../lib/redact-uri.ts";
 
 export type UfsAddress =
   | { readonly scheme: "file" /** Bytes of an absolute path. */; readonly directory: Buffer }
@@ -28,7 +29,7 @@ const supportedForms =
  */
 export function parseUfsUri(uri: string): UfsAddress {
   const refuse = (reason: string) =>
-    new WeirError("InvalidArgument", `Cannot use "${redact(uri)}": ${reason}`);
+    new WeirError("InvalidArgument", `Cannot use "${redactUri(uri)}": ${reason}`);
   const parts = /^([a-z][a-z0-9+.-]*):\/\/([^/]*)(.*)$/s.exec(uri);
   if (parts === null) {
     throw refuse(`it is not a UFS URI, expected ${supportedForms}`);
@@ -102,9 +103,4 @@ function unescape(path: string, refuse: (reason: string) => WeirError): Buffer {
   const whole = Buffer.concat(bytes);
   if (whole.includes(0)) throw refuse("it has a NUL byte");
   return whole;
-}
-
-/** Redacts credentials in a URI. */
-function redact(uri: string): string {
-  return uri.replace(/:\/\/[^/@]*@/, "://…@");
 }

@@ -42,6 +42,7 @@ import { Pins } from "./tiers/pins.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
 import { loadCredentials, loadSecret } from "../security/credentials.ts";
+import { hostBoundaryOf } from "./host-boundary.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -153,6 +154,7 @@ export async function startWorker(
     open: async (target) =>
       openUfs({
         ...target,
+        boundary: hostBoundaryOf(config),
         options: decryptedOptions(target, secret),
         warn: (message) => logger.warn({ uri: target.uri }, message),
       }),

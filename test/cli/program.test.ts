@@ -94,7 +94,7 @@ describe("the weir command", () => {
         [["status", "-c", "none"], `read the configuration "${none}": no such file or directory`],
         [
           ["status", "-c", "text.md"],
-          `read "${directory}/text.md" as YAML: Implicit keys need to be on a single line at line 3, column 1`,
+          `read "${directory}/text.md" as YAML: multiline implicit key at line 3, column 1`,
         ],
       ];
       for (const [args, said] of wrong) {
@@ -449,6 +449,13 @@ describe("the weir command", () => {
       const unset = await weir([...mount, "--option", "region=@env:NONE"], context);
       assert.equal(unset.status, 64);
       assert.match(unset.stderr, /^Cannot mount "s3:\/\/p" at "\/p": .*no variable "NONE"\n$/);
+      await writeFile(join(directory, "key"), "hush\n");
+      await weir([...mount, "--option", "secretKey=@file:key"], context);
+      assert.match(JSON.stringify(mounted[1]), /"secretKey":"hush"/);
+      for (const key of ["secretKey", "cold.token"]) {
+        const literal = await weir([...mount, "--option", `${key}=hush`], context);
+        assert.match(literal.stderr, /^(?!.*hush).*@env:NAME.*@file:PATH/);
+      }
       await writeFile(join(directory, "o"), "secret\n");
       const wrong = await weir(mount, context);
       assert.match(wrong.stderr, /line 1 is not key=value\n$/);

@@ -127,7 +127,7 @@ export class LocalCluster {
       })),
       nats: { urls: [`nats://${hostOf("nats").address}:${natsPort}`] },
       master: { rootUri: `file://${join(options.directory, "root")}`, ...master },
-      worker: { ...worker },
+      worker: { localRoots: ["/"], ...worker },
       client: { ...client },
       security: { certsDir, ...security },
       fuse: { mountPoint: join(options.directory, "mnt"), ...fuse },

@@ -59,6 +59,7 @@ export function localConfigText(
   sizes: Sizes,
   settings: Settings = {},
 ): string {
+  const tiers = firstWorkerTiers(layout, settings.worker?.tiers ?? defaultTiers(sizes));
   const values = {
     ...settings,
     masters: ports.masters.map((master, index) => ({
@@ -80,7 +81,16 @@ export function localConfigText(
       heartbeatMs: 500,
       blockSizeBytes: sizes.blockSizeBytes,
       ...settings.worker,
-      tiers: firstWorkerTiers(layout, settings.worker?.tiers ?? defaultTiers(sizes)),
+      tiers,
+      localRoots: [...(settings.worker?.localRoots ?? ["/"]), layout.tour],
+      // Each worker must also hide the files of the cluster's other processes.
+      hiddenPaths: [
+        ...(settings.worker?.hiddenPaths ?? []),
+        ...[".weir", "weir.yaml"].map((name) => join(layout.home, name)),
+        ...tiers
+          .flatMap((tier) => tier.directories)
+          .flatMap((first) => workerNames.map((name) => join(dirname(first), name))),
+      ],
     },
     security: { ...settings.security, certsDir: layout.certs },
     fuse: { ...settings.fuse, mountPoint: layout.mountPoint },

@@ -12,6 +12,7 @@ import {
   type UnionOptions,
 } from "./mount-options.ts";
 import type { Paths } from "../paths.ts";
+import { redactUri } from "../../lib/redact-uri.ts";
 
 /** Maximum number of write-back operations discarded by one command. */
 const discardBatchSize = 1000;
@@ -37,7 +38,7 @@ export class Mounts {
     const fields = mountFields(uri, { owner: this.#paths.owner, ...options });
     const { id, status } = await this.#paths.execute(
       { kind: "mount", parent, name, ...fields },
-      `Cannot mount "${uri}" at "${path}"`,
+      `Cannot mount "${redactUri(uri)}" at "${path}"`,
     );
     return { id: id as MountId | undefined, status: status ?? (await this.#paths.stat(path)) };
   }

@@ -5,11 +5,12 @@
  * A variable's name is the key's path in upper snake case: `WEIR_WORKER_BLOCK_SIZE_BYTES=1048576`
  * sets `worker.blockSizeBytes`. Lists and objects are given as JSON.
  */
-import { parse as parseYaml } from "yaml";
+import { parseDocument, YAMLError } from "yaml";
 import * as z from "zod";
 import { engineSchema } from "./engine-config.ts";
 import { WeirError } from "../errors.ts";
 import { compileGlob } from "../glob.ts";
+import { redactUri } from "../redact-uri.ts";
 
 const port = z.number().int().min(0).max(65535);
 const milliseconds = z.number().int().min(1).max(86_400_000);
@@ -149,9 +150,16 @@ export const configSchema = z
         rootUri: z
           .string()
           .regex(/^(file|s3):\/\//)
+          .refine((uri) => redactUri(uri) === uri, "expected credentials in master.rootOptions")
           .default("file:///var/lib/weir/root"),
         /** Root UFS options. For S3: endpoint, region, accessKey, secretKey, pathStyle. */
-        rootOptions: z.record(z.string(), z.string()).default({}),
+        rootOptions: z
+          .record(z.string(), z.string())
+          .refine(
+            ({ endpoint = "" }) => redactUri(endpoint) === endpoint,
+            "expected an endpoint without credentials",
+          )
+          .default({}),
         /** Consecutive failed attempts after which a job's lineage is marked failed. */
         jobAttempts: z.number().int().min(1).max(100).default(3),
         /**
@@ -178,6 +186,13 @@ export const configSchema = z
             { medium: "MEM", directories: ["/dev/shm/weir"], quotaBytes: 1024 ** 3 },
             { medium: "SSD", directories: ["/var/lib/weir/blocks"], quotaBytes: 10 * 1024 ** 3 },
           ]),
+        /** Directories that `file://` mounts may use, in addition to `master.rootUri`. */
+        localRoots: z.array(z.string().startsWith("/")).default([]),
+        /**
+         * Host paths that no `file://` mount exposes. The credentials, tiers and state directories
+         * in this configuration are always hidden, as are /proc and /sys.
+         */
+        hiddenPaths: z.array(z.string().startsWith("/")).default([]),
         /** Block size. It cannot be changed after the cluster's first start. */
         blockSizeBytes: bytes.default(64 * 1024 ** 2),
         /** Controls when and in which order cached data is evicted from a tier. */
@@ -315,6 +330,24 @@ export const configSchema = z
         tokenFile: z.string().startsWith("/").optional(),
         /** File with the secret of masters and workers. Default: `secret` in `certsDir`. */
         secretFile: z.string().startsWith("/").optional(),
+        /** The audit log of masters and workers, which records administration and denials. */
+        audit: z
+          .strictObject({
+            /** Whether to write the audit log. */
+            enabled: z.boolean().default(true),
+            /**
+             * Directory in which each server has its own subdirectory. By default the log is in
+             * `master.dataDir`, or in a worker's first disk tier.
+             */
+            directory: z.string().startsWith("/").optional(),
+            /** Also records every file operation that reaches a master. */
+            fileOperations: z.boolean().default(false),
+            /** Size at which a log file is rotated. */
+            fileBytes: bytes.default(16 * 1024 ** 2),
+            /** Number of rotated files to keep for each kind of record. */
+            rotatedFiles: z.number().int().min(1).max(1000).default(4),
+          })
+          .prefault({}),
         /** Enforces file permissions. If false, every caller is a superuser. */
         permissionChecks: z.boolean().default(true),
         /** Uids of superusers. The user that a master runs as is also a superuser. */
@@ -449,7 +482,7 @@ export function loadConfig(sources: ConfigSources): Config {
   for (const [variable, value] of Object.entries(sources.environment ?? {})) {
     if (!variable.startsWith("WEIR_") || value === undefined) continue;
     const path = keyOfVariable.get(variable);
-    if (path !== undefined) setKey(raw, path, parseScalar(value));
+    if (path !== undefined) setKey(raw, path, isTextKey(path) ? value : parseScalar(value));
   }
   for (const [path, value] of Object.entries(sources.flags ?? {})) {
     if (value !== undefined) setKey(raw, path.split("."), value);
@@ -457,33 +490,43 @@ export function loadConfig(sources: ConfigSources): Config {
   const parsed = configSchema.safeParse(raw, { reportInput: true });
   if (parsed.success) return parsed.data;
   const lines = parsed.error.issues.map((issue) => {
-    const key = issue.path.join(".") || "(top level)";
+    const key = issue.path.join(".").replace(/([:=\s]).*/s, "$1…") || "(top level)";
     if (issue.code === "unrecognized_keys") {
-      return `  "${[...issue.path, issue.keys[0]].join(".")}" is not a configuration key`;
+      // A mistyped separator makes the value part of the key.
+      const name = issue.keys[0]!.replace(/([:=\s]).*/s, "$1…");
+      return `  "${[...issue.path, name].join(".")}" is not a configuration key`;
     }
-    return `  "${key}" is ${JSON.stringify(issue.input)}: ${issue.message}`;
+    return `  "${key}" is ${shownInput(issue)}: ${issue.message}`;
   });
   const source = sources.file === undefined ? "the configuration" : `"${sources.file.path}"`;
   throw new WeirError("ConfigInvalid", `Cannot use ${source}:\n${lines.join("\n")}`);
+}
+
+/** Formats an invalid value for a message, unless it may be or contain a secret. */
+function shownInput(issue: z.core.$ZodIssue): string {
+  const { input, path } = issue;
+  const isSecret = path.some((key) => /^(token|password|rootOptions|urls)$/.test(String(key)));
+  const isSection = issue.code === "invalid_type" && /object|array|record/.test(issue.expected);
+  if (isSecret || isSection || (typeof input === "object" && input !== null)) return "invalid";
+  return JSON.stringify(typeof input === "string" ? redactUri(input) : input);
 }
 
 /** Parses the YAML without validating its keys. @throws WeirError `ConfigInvalid` */
 export function parseConfigFile(file: ConfigSources["file"]): Record<string, unknown> {
   if (file === undefined) return {};
   try {
-    const value: unknown = parseYaml(file.text);
+    const document = parseDocument(file.text, { logLevel: "error" });
+    const [error] = [...document.errors, ...document.warnings];
+    if (error !== undefined) throw error;
+    const value: unknown = document.toJS();
     if (value === null || value === undefined) return {};
     if (typeof value === "object" && !Array.isArray(value)) return value as Record<string, unknown>;
   } catch (cause) {
-    const detail = cause instanceof Error ? cause.message : String(cause);
-    // The parser's message may quote most of the file. Keep only the reason and position.
-    const reason = detail
-      .replace(/\n[^]*$/, "")
-      .replace(/: ".*" at /, " at ")
-      .replace(/:$/, "");
-    throw new WeirError("ConfigInvalid", `Cannot read "${file.path}" as YAML: ${reason}`, {
-      cause,
-    });
+    // The parser's messages quote the file, which may hold secrets. Use only code and position.
+    const { code, linePos } = cause instanceof YAMLError ? cause : { code: "BAD_ALIAS" };
+    const place = linePos ? ` at line ${linePos[0].line}, column ${linePos[0].col}` : "";
+    const reason = code.toLowerCase().replaceAll("_", " ") + place;
+    throw new WeirError("ConfigInvalid", `Cannot read "${file.path}" as YAML: ${reason}`);
   }
   throw new WeirError(
     "ConfigInvalid",
@@ -499,6 +542,22 @@ function setKey(target: Record<string, unknown>, path: readonly string[], value:
     at = at[part] as Record<string, unknown>;
   }
   at[path[path.length - 1]!] = value;
+}
+
+/** Returns whether a key takes only text, so that `12345` must not be parsed as a number. */
+function isTextKey(path: readonly string[]): boolean {
+  let schema: unknown = configSchema;
+  for (const key of path) {
+    schema = (schema as z.ZodObject).shape[key];
+    if (
+      schema instanceof z.ZodPrefault ||
+      schema instanceof z.ZodDefault ||
+      schema instanceof z.ZodOptional
+    ) {
+      schema = schema.unwrap();
+    }
+  }
+  return schema instanceof z.ZodString;
 }
 
 function parseScalar(value: string): unknown {

@@ -30,11 +30,14 @@ import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
 import { sessionsPage } from "../reads/listings.ts";
-import { clockOf } from "../state/core/queries.ts";
+import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
 import { rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
+import { isSealed } from "../../lib/encrypted-text.ts";
+import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
+import { certsLayout, loadSecret } from "../../security/credentials.ts";
 
 /**
  * Number of log indexes skipped by a restore. Ids derive from log indexes, so the gap prevents
@@ -53,6 +56,8 @@ export interface RestoreOptions {
   readonly name: string;
   readonly config: Config;
   readonly logger: Logger;
+  /** Restores even if the cluster secret cannot decrypt the UFS credentials. */
+  readonly newSecret?: boolean | undefined;
 }
 
 export interface Restored {
@@ -69,7 +74,7 @@ export interface Restored {
 /**
  * Creates the data directory of a new single-master cluster from a backup.
  * @throws WeirError `Corrupt` for a damaged backup; `AlreadyExists` if the directory is not empty;
- *   `ConfigInvalid` if the configuration has no master with this name
+ *   `ConfigInvalid` if the configuration has no master with this name, or the wrong secret
  */
 export async function restoreBackup(options: RestoreOptions): Promise<Restored> {
   const { name, config } = options;
@@ -97,7 +102,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
     await syncPath(dataDir);
-    const seeded = await seedState(partial, backup, member, options.logger);
+    const seeded = await seedState(partial, backup, member, options);
     await seedJournal(partial, { ...options, clusterId, member, ...seeded });
     for (const part of restoredParts) {
       await rename(join(partial, part), join(dataDir, part));
@@ -161,7 +166,7 @@ async function seedState(
   directory: string,
   backup: VerifiedBackup,
   member: Member,
-  logger: Logger,
+  { logger, config, newSecret }: RestoreOptions,
 ): Promise<Seeded> {
   const metastore = await openMetastore({
     directory: join(directory, "state"),
@@ -172,6 +177,7 @@ async function seedState(
     const { header } = backup;
     const term = header.term + 1;
     await metastore.install(header.index + restoredGap, term, rowsOfBackup(backup.path));
+    if (newSecret !== true) requireSecret(metastore, config);
     const machine = new MachineHost({
       metastore,
       onApplied: () => undefined,
@@ -188,6 +194,23 @@ async function seedState(
     return { ...flushed, sessions };
   } finally {
     await metastore.close();
+  }
+}
+
+/** Checks that the configured secret decrypts the UFS credentials, if there are any. */
+function requireSecret(metastore: Metastore, config: Config): void {
+  for (const ufs of mountsOf(metastore).flatMap((mount) => [mount, ...(mount.layers ?? [])])) {
+    try {
+      if (Object.values(ufs.options).some(isSealed)) decryptedOptions(ufs, loadSecret(config));
+    } catch (cause) {
+      const { secretFile, certsDir } = config.security;
+      throw new WeirError(
+        "ConfigInvalid",
+        `Cannot decrypt the credentials of ${ufs.uri}: the secret of the cluster that made the backup is needed. ` +
+          `Hint: copy it to "${secretFile ?? certsLayout(certsDir).secret}", or use --new-secret and then weir fs update-mount`,
+        { cause },
+      );
+    }
   }
 }
 

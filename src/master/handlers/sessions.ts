@@ -9,7 +9,7 @@ import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/error
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
-import { withSealedCredentials } from "../../rpc/protocol/credentials.ts";
+import { rejectInlineCredentials, withSealedCredentials } from "../../rpc/protocol/credentials.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
@@ -117,7 +117,9 @@ function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): 
 
 /** Encrypts the mount credentials in a request, if a cluster secret is configured. */
 function sealed({ secret }: MasterParts, request: Request): Request {
-  if (secret === undefined || !request.commands.some(changesUfs)) return request;
+  if (!request.commands.some(changesUfs)) return request;
+  request.commands.forEach(rejectInlineCredentials);
+  if (secret === undefined) return request;
   const commands = request.commands.map((command) => withSealedCredentials(command, secret));
   return { ...request, commands };
 }

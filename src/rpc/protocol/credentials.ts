@@ -7,6 +7,7 @@ import { decode, encode } from "../../lib/codec/schema.ts";
 import { isSealed, openText, sealText } from "../../lib/encrypted-text.ts";
 import { type Command, entryPayload } from "./commands.ts";
 import { type MountLayer, syncIntervalOption } from "./namespace.ts";
+import { redactUri } from "../../lib/redact-uri.ts";
 
 type Options = Readonly<Record<string, string>>;
 
@@ -44,6 +45,25 @@ export function payloadWithoutCredentials(payload: Uint8Array): Uint8Array {
     }),
   }));
   return isChanged ? encode(entryPayload, { ...entry, requests }) : payload;
+}
+
+/**
+ * Rejects credentials in addresses, which are stored and displayed in plaintext. This cannot be
+ * left to the state machine, because the journal also keeps the commands that fail.
+ * @throws WeirError `InvalidArgument`
+ */
+export function rejectInlineCredentials(command: Command): void {
+  if (command.kind !== "mount" && command.kind !== "updateMount") return;
+  for (const ufs of [command, ...(command.layers ?? [])]) {
+    const options = withoutCredentials("set" in ufs ? ufs.set : ufs.options);
+    for (const address of ["uri" in ufs ? (ufs.uri ?? "") : "", ...Object.values(options)]) {
+      if (redactUri(address) === address) continue;
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot use "${redactUri(address)}": the address contains credentials or a query. Hint: pass credentials as options, such as secretKey, password or token`,
+      );
+    }
+  }
 }
 
 function shownCommand(command: Command): Command {

@@ -2,17 +2,19 @@
  * Accesses local files relative to an open directory (an anchor), so that a symbolic link in the
  * path cannot escape the root, even if it is created between check and use.
  *
- * Node has no openat(2). On Linux, `/proc/self/fd/N` names an open directory and reveals which one
- * was opened (proc(5)). Other systems check each component with lstat, which leaves a race.
+ * Node has no openat(2). On Linux, `/proc/self/fd/N` names an open directory (proc(5)). Other
+ * systems check each component with lstat, which leaves a race.
  */
-import { constants } from "node:fs";
-import { type FileHandle, lstat, open, readlink } from "node:fs/promises";
+import * as fs from "node:fs";
+import { type FileHandle, lstat, open } from "node:fs/promises";
+import { promisify } from "node:util";
 import { WeirError } from "../../lib/errors.ts";
 
 /** open(2) flag for a descriptor that needs no read permission. Node does not export it. */
 const O_PATH = 0o10000000;
-/** PATH_MAX without the final NUL. It limits one system call, not the depth of a tree. */
-const maxPathBytes = 4095;
+const { constants } = fs;
+const directoryFlags = O_PATH | constants.O_DIRECTORY | constants.O_NOFOLLOW;
+const [openDescriptor, closeDescriptor] = [promisify(fs.open), promisify(fs.close)];
 const hasDescriptorPaths = process.platform === "linux";
 
 export interface Anchor {
@@ -34,37 +36,51 @@ export function hostPath(root: string, path: string): Buffer {
  */
 export async function openAnchor(root: string, path: string, operation: string): Promise<Anchor> {
   if (!hasDescriptorPaths) return checkedAnchor(root, path, operation);
-  const handle = await openDirectory(root, path, operation);
-  const self = `/proc/self/fd/${handle.fd}`;
+  const fd = await openDirectory(hostPath(root, path), operation);
+  const self = `/proc/self/fd/${fd}`;
   return {
     self: Buffer.from(self),
     child: (name) => Buffer.from(`${self}/${name}`, "latin1"),
-    close: () => handle.close(),
+    close: () => closeDescriptor(fd),
   };
 }
 
-/** Opens the longest prefix that fits in PATH_MAX, then the remaining components one by one. */
-async function openDirectory(root: string, path: string, operation: string): Promise<FileHandle> {
-  const maxLength = maxPathBytes - root.length - 1;
-  const end =
-    path.length <= maxLength ? path.length : Math.max(0, path.lastIndexOf("/", maxLength));
-  const head = hostPath(root, path.slice(0, end));
-  let handle = await open(head, O_PATH | constants.O_DIRECTORY);
-  try {
-    const opened = await readlink(`/proc/self/fd/${handle.fd}`, { encoding: "latin1" });
-    if (opened !== head.toString("latin1")) throw symlinkInPathError(operation);
-    for (const name of path.slice(end).split("/")) {
-      if (name === "") continue;
-      const parent = handle;
-      const child = hostPath(`/proc/self/fd/${parent.fd}`, name);
-      handle = await open(child, O_PATH | constants.O_DIRECTORY | constants.O_NOFOLLOW);
-      await parent.close();
+let openat2: Promise<(path: Buffer) => Promise<number>> | undefined;
+
+/** Opens a path without symbolic links in one call. Returns -1 on any error, or if unsupported. */
+function openAtOnce(path: Buffer): Promise<number> {
+  openat2 ??= import("koffi").then(({ default: koffi }) => {
+    const [SYS_openat2, AT_FDCWD, O_CLOEXEC, RESOLVE_NO_SYMLINKS] = [437, -100, 0o2000000, 4];
+    const how = BigUint64Array.from([directoryFlags | O_CLOEXEC, 0, RESOLVE_NO_SYMLINKS], BigInt);
+    const declared = koffi.load(null).func("long syscall(long, long, void *, void *, size_t)");
+    const call = promisify(declared.async) as (...args: unknown[]) => Promise<number>;
+    return (name) => call(SYS_openat2, AT_FDCWD, name, how, how.byteLength);
+  });
+  return openat2.then((call) => call(Buffer.concat([path, Buffer.of(0)]))).catch(() => -1);
+}
+
+/**
+ * Opens a directory, following no symbolic link. Checking the descriptor's path afterwards would
+ * not do: a link into /proc/PID/root reaches a mount namespace whose owner chooses all paths.
+ */
+async function openDirectory(path: Buffer, operation: string): Promise<number> {
+  let fd = await openAtOnce(path);
+  if (fd >= 0) return fd;
+  // The walk yields the exact error, and also handles paths that exceed PATH_MAX.
+  fd = await openDescriptor("/", directoryFlags);
+  for (const name of path.toString("latin1").match(/[^/]+/g) ?? []) {
+    const parent = fd;
+    const child = hostPath(`/proc/self/fd/${parent}`, name);
+    try {
+      fd = await openDescriptor(child, directoryFlags);
+    } catch (thrown) {
+      throw (await lstat(child)).isSymbolicLink() ? symlinkInPathError(operation) : thrown;
+    } finally {
+      // Closing an O_PATH descriptor does no I/O.
+      fs.closeSync(parent);
     }
-    return handle;
-  } catch (thrown) {
-    await handle.close();
-    throw thrown;
   }
+  return fd;
 }
 
 async function checkedAnchor(root: string, path: string, operation: string): Promise<Anchor> {

@@ -1,80 +1,61 @@
 /**
  * Sets the mode, owner and mtime of local files, as far as the process has permission.
  *
- * Invariant: a file gets setuid or setgid only if it has the requested user or group.
+ * Invariant: a file whose mode or owner was set here has neither setuid nor setgid.
  */
 import type { BigIntStats } from "node:fs";
-import {
-  chmod,
-  chown,
-  type FileHandle,
-  lchown,
-  lutimes,
-  stat as statOf,
-  utimes,
-} from "node:fs/promises";
-import { secondsOf, timestampOf } from "./stat.ts";
-import type { UfsAttributes } from "../types.ts";
+import { chmod, chown, type FileHandle, lchown, lstat, lutimes, utimes } from "node:fs/promises";
 import { ignoring } from "../../lib/os/file-io.ts";
+import type { UfsAttributes } from "../types.ts";
+import { openNoFollow } from "./anchor.ts";
+import { secondsOf, timestampOf } from "./stat.ts";
 
-const [setUserId, setGroupId] = [0o4000, 0o2000];
+const fileBits = 0o1777;
+/** On a directory, setgid only selects the group of new files. */
+const directoryBits = 0o3777;
 
-/** Sets the owner before the mode, as chown clears setuid and setgid. Call after the last write. */
+/** Sets the attributes of a new file. Call after the last write. */
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
-  const { uid, gid, mode, mtime } = attributes;
-  let owner = stat;
-  if (ownerDiffers(owner, attributes)) {
-    await ignoreEperm(handle.chown(uid ?? stat.uid, gid ?? stat.gid));
-    owner = await handle.stat();
-  }
-  if (mode !== undefined) await handle.chmod(safeMode(owner, { mode, uid, gid }));
+  const { uid = stat.uid, gid = stat.gid, mode, mtime } = attributes;
+  if (uid !== stat.uid || gid !== stat.gid) await ignoreEperm(handle.chown(uid, gid));
+  if (mode !== undefined) await handle.chmod(mode & fileBits);
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
 
-export async function applyToPath(
-  path: Buffer,
-  stat: BigIntStats,
+/**
+ * Sets the attributes of a directory entry unless `check` throws, and returns its new status. The
+ * change reaches the inode that was checked, even if another takes its name meanwhile.
+ */
+export async function applyToEntry(
+  host: Buffer,
   attributes: UfsAttributes,
-): Promise<void> {
-  const { uid, gid, mode, mtime } = attributes;
-  let owner = { uid: Number(stat.uid), gid: Number(stat.gid) };
-  if (ownerDiffers(owner, attributes)) {
-    await ignoreEperm(chown(path, uid ?? owner.uid, gid ?? owner.gid));
-    owner = await statOf(path);
+  check: (stat: BigIntStats) => void,
+): Promise<BigIntStats> {
+  const opened = await openNoFollow(host);
+  const statNow = () => opened?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true });
+  // The descriptor path of a symbolic link resolves to the link itself, not to its target.
+  const path = opened?.path ?? host;
+  const [setOwner, setTimes] = opened === undefined ? [lchown, lutimes] : [chown, utimes];
+  try {
+    const stat = await statNow();
+    check(stat);
+    const { uid = Number(stat.uid), gid = Number(stat.gid), mode, mtime } = attributes;
+    const bits = stat.isDirectory() ? directoryBits : fileBits;
+    if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
+      // chown(2) does not clear both bits in every case, or on every file system.
+      const before = Number(stat.mode) & 0o7777;
+      if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
+      await ignoreEperm(setOwner(path, uid, gid));
+    }
+    if (mode !== undefined && !stat.isSymbolicLink()) await chmod(path, mode & bits);
+    if (mtime !== undefined) {
+      await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
+    }
+    return await statNow();
+  } finally {
+    await opened?.handle.close();
   }
-  if (mode !== undefined) {
-    await chmod(path, stat.isDirectory() ? mode : safeMode(owner, { mode, uid, gid }));
-  }
-  if (mtime !== undefined)
-    await utimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
-}
-
-/** A link has no mode of its own (symlink(7)). */
-export async function applyToLink(
-  path: Buffer,
-  stat: BigIntStats,
-  attributes: UfsAttributes,
-): Promise<void> {
-  const { uid, gid, mtime } = attributes;
-  const owner = { uid: Number(stat.uid), gid: Number(stat.gid) };
-  if (ownerDiffers(owner, attributes)) {
-    await ignoreEperm(lchown(path, uid ?? owner.uid, gid ?? owner.gid));
-  }
-  if (mtime !== undefined)
-    await lutimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
-}
-
-function ownerDiffers(owner: { uid: number; gid: number }, { uid, gid }: UfsAttributes): boolean {
-  return (uid ?? owner.uid) !== owner.uid || (gid ?? owner.gid) !== owner.gid;
-}
-
-/** Drops setuid and setgid if chown failed. Otherwise anyone could run code as the worker. */
-function safeMode(
-  owner: { uid: number; gid: number },
-  { mode, uid, gid }: UfsAttributes & { readonly mode: number },
-): number {
-  return mode & ~(uid === owner.uid ? 0 : setUserId) & ~(gid === owner.gid ? 0 : setGroupId);
 }
 
 /** Ignores EPERM: only root can change owners, and the data matters more than its owner. */

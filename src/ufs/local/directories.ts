@@ -4,7 +4,7 @@
  */
 import { lstat, mkdir } from "node:fs/promises";
 import { syncPath } from "../../lib/os/file-io.ts";
-import { hasCode, toWeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Anchor, openAnchor } from "./anchor.ts";
 import { requirePermit } from "../errors.ts";
 import type { LocalChanges } from "./removal.ts";
@@ -12,14 +12,30 @@ import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
 import type { OperationControl } from "../types.ts";
 import { stagingDirectory } from "../../lib/reserved-names.ts";
+import { isWithin } from "./boundary.ts";
 
 export class LocalDirectories {
   /** Absolute latin1 path that contains no symbolic links. */
   readonly #root: string;
   readonly #owned = new OwnedDirectories();
+  /** Paths below the root that must be neither shown nor changed. */
+  readonly #hidden: readonly string[];
 
-  constructor(root: string) {
+  constructor({ root, hidden }: { readonly root: string; readonly hidden: readonly string[] }) {
     this.#root = root;
+    this.#hidden = hidden;
+  }
+
+  isHidden(path: string): boolean {
+    return this.#hidden.some((hidden) => isWithin(path, hidden));
+  }
+
+  /** Rejects a hidden path and, with `isMoved`, a directory that contains one. */
+  requireVisible(path: string, operation: string, { isMoved = false } = {}): void {
+    if (this.isHidden(path) || (isMoved && this.#hidden.some((each) => isWithin(each, path)))) {
+      const reason = "it holds files that are private to the worker (see worker.hiddenPaths)";
+      throw new WeirError("PermissionDenied", `${operation}: ${reason}`);
+    }
   }
 
   /** Runs `use` on the opened directory `path`. */
@@ -29,6 +45,7 @@ export class LocalDirectories {
     use: (anchor: Anchor) => Promise<T>,
   ): Promise<T> {
     internalComponentsOf(path, operation);
+    this.requireVisible(path, operation);
     try {
       const anchor = await openAnchor(this.#root, path, operation);
       try {
@@ -49,7 +66,7 @@ export class LocalDirectories {
   }
 
   /** Like `within`, on the parent of `path`. For the root, passes the root and the name "". */
-  at<T>(
+  async at<T>(
     path: string,
     operation: string,
     use: (host: Buffer, anchor: Anchor, name: string) => Promise<T>,
@@ -61,6 +78,7 @@ export class LocalDirectories {
       );
     }
     internalComponentsOf(path, operation);
+    this.requireVisible(path, operation);
     const { parent, name } = splitPath(path);
     return this.within(parent, operation, (anchor) => use(anchor.child(name), anchor, name));
   }

@@ -9,13 +9,14 @@
  * Ownership is set only if the process has permission. Times are set with the precision of a
  * double, about a quarter of a microsecond.
  */
-import { lstat, opendir, realpath, rename, symlink, unlink, writeFile } from "node:fs/promises";
+import { lstat, opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
-import { type Anchor, openNoFollow } from "./anchor.ts";
+import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
-import { applyToLink, applyToPath } from "./attributes.ts";
+import { applyToEntry } from "./attributes.ts";
+import { type HostBoundary, resolveRoot } from "./boundary.ts";
 import {
   requireExpectedEntry,
   openRegular,
@@ -35,6 +36,7 @@ import {
   cannot,
   cannotRename,
   componentsOf,
+  joinPath,
   requireBelowRoot,
   rejectExchangePath,
   requireTargetOutsideSource,
@@ -79,10 +81,14 @@ export class LocalFileSystem implements UnderFileSystem {
    * Opens the UFS at the absolute path `directory`.
    * @throws WeirError `NotFound`, `NotDirectory` or `PermissionDenied`
    */
-  static async open(uri: string, directory: Buffer): Promise<LocalFileSystem> {
+  static async open(
+    uri: string,
+    directory: Buffer,
+    boundary?: HostBoundary,
+  ): Promise<LocalFileSystem> {
     const operation = `Cannot use ${uri}`;
     try {
-      const root = await realpath(directory, { encoding: "latin1" });
+      const root = await resolveRoot(directory, boundary, operation);
       const ufs = new LocalFileSystem(uri, new LocalDirectories(root));
       await ufs.#directories.within("", operation, () => Promise.resolve());
       return ufs;
@@ -112,9 +118,10 @@ export class LocalFileSystem implements UnderFileSystem {
           after,
           operation,
         });
-        const entries = await this.#entriesOf(anchor, names, options.signal, operation);
+        const visible = names.filter((name) => !this.#directories.isHidden(joinPath(path, name)));
+        const entries = await this.#entriesOf(anchor, visible, options.signal, operation);
         if (entries.length > 0 || last) return { entries, last };
-        // All of these entries were deleted after the scan.
+        // All of these entries are hidden, or were deleted after the scan.
         after = names.at(-1)!;
       }
     });
@@ -140,6 +147,7 @@ export class LocalFileSystem implements UnderFileSystem {
 
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
+    if (this.#directories.isHidden(path)) return undefined;
     try {
       return await this.#directories.at(path, operation, async (host, anchor, name) =>
         name === ""
@@ -225,6 +233,9 @@ export class LocalFileSystem implements UnderFileSystem {
     const source = this.#target(from, operation);
     const target = this.#target(to, operation);
     requireTargetOutsideSource(from, to, operation);
+    for (const path of [from, to]) {
+      this.#directories.requireVisible(path, operation, { isMoved: true });
+    }
     const changes = this.#directories.changes(operation);
     const { aside } = options;
     const done = async () => ({
@@ -276,7 +287,13 @@ export class LocalFileSystem implements UnderFileSystem {
     const { parent } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, control);
     await this.#directories.make(path, operation, control);
-    if (attributes !== undefined) await this.setAttributes(path, attributes, control);
+    if (attributes === undefined) return;
+    await this.#directories.at(path, operation, (host) =>
+      applyToEntry(host, attributes, (stat) => {
+        if (!stat.isDirectory()) throw replacedError(operation);
+        requirePermit(control, operation);
+      }),
+    );
   }
 
   async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
@@ -290,7 +307,9 @@ export class LocalFileSystem implements UnderFileSystem {
       const hidden = anchor.child(temporaryName());
       await symlink(Buffer.from(target, "latin1"), hidden);
       try {
-        await applyToLink(hidden, await lstat(hidden, { bigint: true }), control.attributes ?? {});
+        await applyToEntry(hidden, control.attributes ?? {}, (stat) => {
+          if (!stat.isSymbolicLink()) throw replacedError(operation);
+        });
         await publish(hidden, { anchor, name }, control, operation);
       } catch (thrown) {
         await unlink(hidden).catch(() => undefined);
@@ -307,18 +326,11 @@ export class LocalFileSystem implements UnderFileSystem {
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     return this.#directories.at(path, operation, async (host) => {
-      const itself = await openNoFollow(host);
-      const statNow = () => itself?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true });
-      try {
-        const stat = await statNow();
+      const changed = await applyToEntry(host, attributes, (stat) => {
         requireExpected(control.expected, fingerprintOf(stat), operation);
         requirePermit(control, operation);
-        if (stat.isSymbolicLink()) await applyToLink(host, stat, attributes);
-        else await applyToPath(itself?.path ?? host, stat, attributes);
-        return fingerprintOf(await statNow());
-      } finally {
-        await itself?.handle.close();
-      }
+      });
+      return fingerprintOf(changed);
     });
   }
 
@@ -337,8 +349,13 @@ export class LocalFileSystem implements UnderFileSystem {
   #target(path: string, operation: string): { parent: string; name: string } {
     requireBelowRoot(path, operation);
     componentsOf(path, operation);
+    this.#directories.requireVisible(path, operation);
     return splitPath(path);
   }
+}
+
+function replacedError(operation: string): WeirError {
+  return new WeirError("AlreadyExists", `${operation}: another program has just replaced it`);
 }
 
 function isMissing(thrown: unknown): boolean {

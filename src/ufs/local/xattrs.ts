@@ -12,8 +12,8 @@ import type { PortableProperties } from "../types.ts";
 const maxBytes = 65_536;
 const aclName = "system.posix_acl_access";
 const objectName = "user.weir.object";
-/** These attributes apply only to the old content. The kernel also resets them on a write. */
-const contentBound = new Set(["security.capability", "security.ima", "security.evm"]);
+/** Only user attributes, ACLs and labels are copied. Others, like capabilities, grant privileges. */
+const copied = /^(user\..*|system\.(posix_acl_access|nfs4_acl)|security\.(selinux|NTACL))$/s;
 
 const strings = z.record(z.string(), z.string().regex(/^\P{Cc}*$/u)).optional();
 const objectSchema = z.object({ headers: strings, metadata: strings, grants: strings });
@@ -48,7 +48,7 @@ export async function readProperties(host: Buffer): Promise<PortableProperties |
   if (length < 0) return undefined;
   const xattrs = new Map<string, Buffer>();
   for (const name of buffer.toString("latin1", 0, length).split("\0")) {
-    if (name === "" || contentBound.has(name)) continue;
+    if (!copied.test(name)) continue;
     const size = await system.get(path, terminated(name), buffer, maxBytes);
     if (size >= 0) xattrs.set(name, Buffer.from(buffer.subarray(0, size)));
   }

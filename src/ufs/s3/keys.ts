@@ -86,7 +86,7 @@ export function possiblyHidden(page: ListedParts, after: string): string[] {
 /** Encodes attributes as object metadata. */
 export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   const metadata: Record<string, string> = {};
-  if (attributes.mode !== undefined) metadata["weir-mode"] = attributes.mode.toString(8);
+  if (attributes.mode !== undefined) metadata["weir-mode"] = (attributes.mode & 0o1777).toString(8);
   if (attributes.uid !== undefined) metadata["weir-uid"] = String(attributes.uid);
   if (attributes.gid !== undefined) metadata["weir-gid"] = String(attributes.gid);
   if (attributes.mtime !== undefined) {

@@ -314,8 +314,7 @@ export class UnionLayers {
     }
     const { size, fingerprint, mode, uid, gid, mtime } = stat;
     const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
-    // Drop setuid and setgid: anyone who can write to a bucket can claim any mode and owner.
-    const attributes = { mode: mode & 0o1777, uid, gid, mtime };
+    const attributes = { mode, uid, gid, mtime };
     const properties = await propertiesIn(source, path);
     const now = await target.ufs.write(path, content, {
       size,

@@ -356,13 +356,11 @@ export class WritebackExecutor {
   #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
     const { mode = seen.mode, uid = seen.uid, gid = seen.gid, mtime } = attributes;
-    // As with chown(2), a new owner does not inherit setuid and setgid.
-    const keepsMode = attributes.mode !== undefined || (uid === seen.uid && gid === seen.gid);
     const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
     return this.#ufs.write(path, this.#ufs.read(path, range), {
       size,
       expected: fingerprint,
-      attributes: { mode: keepsMode ? mode : mode & 0o1777, uid, gid, mtime },
+      attributes: { mode, uid, gid, mtime },
       ...this.#attempt,
     });
   }

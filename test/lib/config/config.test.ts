@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 
 const load = (text: string) => loadConfig({ file: { path: "weir.yaml", text } });
@@ -41,6 +42,31 @@ describe("config", () => {
     assert.equal(loadConfig({ environment }).security.supergroup, 27);
     assert.throws(() => load("security: { staticGroups: { ann: [1] } }"), /staticGroups/);
     assert.throws(() => load("security: { superusers: [4294967295] }"), /superusers/);
+  });
+
+  it("never prints a value that may be a secret", () => {
+    for (const text of [
+      ...["987654", "[987654]", "*987654", "!987654", "|987654", '"987654'].map(
+        (value) => `security:\n  token: ${value}`,
+      ),
+      "security: { token:987654 }",
+      "security: token=987654",
+      "master: { rootOptions: { secretKey: 987654 } }",
+      "master: { rootOptions: { secretKey=987654 } }",
+      "master: { rootOptions: { endpoint: 'http://a:987654@host' } }",
+      "master: { rootUri: 's3://a:b/987654@bucket' }",
+      "nats: { urls: ['http://a:987654@host'] }",
+    ]) {
+      assert.throws(
+        () => load(text),
+        (error) => !inspect(error).includes("987654"),
+        text,
+      );
+    }
+  });
+
+  it("reads a variable as text if its key takes text", () => {
+    assert.equal(loadConfig({ environment: { WEIR_TOKEN: "1e3" } }).security.token, "1e3");
   });
 
   it("says where YAML is broken", () => {

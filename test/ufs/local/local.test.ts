@@ -218,7 +218,7 @@ describe("a local directory as UFS", () => {
     assert.deepEqual(await readdir(directory), ["f"]);
   });
 
-  it("never leaves setuid or setgid on a file with the wrong owner [slow]", async () => {
+  it("never leaves setuid or setgid on a file, whoever owns it [slow]", async () => {
     const directory = await freshDirectory();
     const script = `
       import assert from "node:assert/strict";
@@ -231,16 +231,13 @@ describe("a local directory as UFS", () => {
       const store = await openUfs({ uri, readOnly: false, options: {} });
       const modeOf = async (name) => (await stat(name)).mode & 0o7777;
       const [uid, gid, other] = [process.getuid(), process.getgid(), 54321];
-      for (const [owner, left] of [
-        [{ uid: other, gid: other }, 0o755], [{ uid, gid: other }, 0o4755], [{ uid: other, gid }, 0o2755],
-        [{ uid, gid }, 0o6755], [{}, 0o755],
-      ]) {
+      for (const owner of [{ uid: other, gid: other }, { uid, gid: other }, { uid: other, gid }, { uid, gid }, {}]) {
         const attributes = { ...owner, mode: 0o6755 };
         await store.write("f", [Buffer.from("x")], { size: 1, attributes });
-        assert.equal(await modeOf("f"), left);
+        assert.equal(await modeOf("f"), 0o755);
         await store.setAttributes("f", { mode: 0o600 });
         await store.setAttributes("f", attributes);
-        assert.equal(await modeOf("f"), left);
+        assert.equal(await modeOf("f"), 0o755);
       }
       await store.mkdir("d", { uid: other, gid: other, mode: 0o2775 });
       assert.equal(await modeOf("d"), 0o2775);`;
@@ -311,14 +308,14 @@ describe("a local directory as UFS", () => {
     }
   });
 
-  it("keeps the setuid bit and a mode that the owner cannot read", async () => {
+  it("drops setuid, and keeps a mode that the owner cannot read", async () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);
     await ufs.write("f", chunksOf("x"), {
       size: 1,
       attributes: { mode: 0o4711, uid: 0, gid: 0 },
     });
-    assert.equal((await ufs.stat("f"))?.mode, 0o4711);
+    assert.equal((await ufs.stat("f"))?.mode, 0o711);
     await ufs.setAttributes("f", { mode: 0 });
     assert.equal((await ufs.stat("f"))?.mode, 0);
     await chmod(join(directory, "f"), 0o600);

@@ -30,6 +30,7 @@ interface CreateOptions extends CommonOptions {
 
 interface RestoreFlags extends CommonOptions {
   readonly dataDir?: string;
+  readonly newSecret?: true;
   readonly name: string;
 }
 
@@ -117,6 +118,10 @@ export function registerBackup(program: Command, context: CliContext): void {
   )
     .requiredOption("-n, --name <name>", "Name of the master in the configuration")
     .option("--data-dir <dir>", "New or empty directory (default: the master's data directory)")
+    .option(
+      "--new-secret",
+      "Restore without the old cluster secret; UFS credentials must be set again",
+    )
     .action(async (file: string, options: RestoreFlags) => {
       const configPath = findConfig(context, options.config);
       const config = readConfig(context, configPath);
@@ -131,6 +136,7 @@ export function registerBackup(program: Command, context: CliContext): void {
         name,
         config,
         logger: silentLogger,
+        newSecret: options.newSecret,
       });
       const start = dataDir === defaultDir ? "" : `WEIR_MASTER_DATA_DIR=${dataDir} `;
       const next =

@@ -10,6 +10,7 @@ import { printResult, countOf, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
+import { redactUri } from "../../../lib/redact-uri.ts";
 
 interface UfsFlags {
   readonly option?: Record<string, string>;
@@ -66,7 +67,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     )
     .action((path: string, uri: string | undefined, options: MountFlags) => {
       const layerNames = Object.keys(options.layer ?? {});
-      const source = uri ?? (layerNames.length === 0 ? "a UFS" : layerNames.join("+"));
+      const source = redactUri(uri ?? (layerNames.length === 0 ? "a UFS" : layerNames.join("+")));
       return withPaths(context, options, ["mount", source, "at", path], async (client, output) => {
         const readOnly = options.readOnly === true;
         const shared = options.private !== true;
@@ -244,7 +245,7 @@ function withUfsOptions(command: Command): Command {
   return command
     .option(
       "-o, --option <key=value>",
-      "UFS option (repeatable); the value @env:NAME reads an environment variable",
+      "UFS option (repeatable); give credentials as @env:NAME or @file:PATH",
       collectPairs,
     )
     .option(

@@ -5,6 +5,9 @@ import { InvalidArgumentError } from "commander";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { CliContext } from "../../context.ts";
 
+/** Options, of a mount or a layer, whose values must not appear on a command line. */
+const secretOption = /(^|\.)(accessKey|secretKey|sessionToken|password|token|delegation)$/;
+
 /** Collects the values of a repeatable `key=value` option. */
 export function collectPairs(
   text: string,
@@ -17,18 +20,29 @@ export function collectPairs(
 
 /**
  * Merges command-line options over those in `file`. A value `@env:NAME` is read from that
- * environment variable, which hides secrets from `ps`.
- * @throws WeirError `InvalidArgument` for a malformed line or an unset variable
+ * environment variable, and `@file:PATH` from that file, which hides secrets from `ps`.
+ * @throws WeirError `InvalidArgument` for a malformed line, an unset variable or a literal secret
  */
 export function ufsOptions(
   context: Pick<CliContext, "cwd" | "environment">,
   given: Readonly<Record<string, string>>,
   file: string | undefined,
 ): Record<string, string> {
+  for (const [key, value] of Object.entries(given)) {
+    if (!secretOption.test(key) || /^@(env|file):/.test(value)) continue;
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot use the option "${key}": other users can see command lines. Hint: use ${key}=@env:NAME, ${key}=@file:PATH or --option-file`,
+    );
+  }
   const all = { ...(file === undefined ? {} : optionsOf(resolve(context.cwd, file))), ...given };
   const prefix = "@env:";
   return Object.fromEntries(
     Object.entries(all).map(([key, value]) => {
+      const [, path] = /^@file:(.*)/s.exec(value) ?? [];
+      if (path !== undefined) {
+        return [key, textOf(resolve(context.cwd, path)).replace(/\r?\n$/, "")];
+      }
       if (!value.startsWith(prefix)) return [key, value];
       const name = value.slice(prefix.length);
       const found = context.environment[name];

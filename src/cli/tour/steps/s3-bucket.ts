@@ -1,6 +1,6 @@
 /** The --s3 step: mounts a bucket, reads and writes it, and verifies it with the AWS SDK. */
 import { lstatSync } from "node:fs";
-import { cp, mkdir, readFile } from "node:fs/promises";
+import { cp, mkdir, readFile, writeFile } from "node:fs/promises";
 import { join, relative } from "node:path";
 import { bytesText, countText, durationText } from "../../output.ts";
 import { startS3 } from "../../start/s3-server.ts";
@@ -42,11 +42,14 @@ export const s3Bucket: Step = {
         await s3.send(new PutObjectCommand({ Bucket: bucket, Key: relative(sample, path), Body }));
       }
       const size = await measureTree(sample);
+      const keys = join(scratch, "s3-keys");
+      await writeFile(keys, `accessKey=${access.accessKey}\nsecretKey=${access.secretKey}\n`, {
+        mode: 0o600,
+      });
       await runner.weir([
         ...["fs", "mount", "/bucket", `s3://${bucket}`],
         ...["--option", `endpoint=${access.endpoint}`, "--option", "pathStyle=true"],
-        ...["--option", "region=us-east-1", "--option", `accessKey=${access.accessKey}`],
-        ...["--option", `secretKey=${access.secretKey}`],
+        ...["--option", "region=us-east-1", "--option-file", keys],
       ]);
       const copy = mount === undefined ? join(scratch, "s3-copy") : join(mount, "bucket");
       const startedMs = performance.now();

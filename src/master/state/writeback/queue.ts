@@ -15,7 +15,6 @@
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../../lib/reserved-names.ts";
-import { setGroupId, setUserId } from "../../../rpc/posix/access.ts";
 import { releaseName, sourceNameOf } from "./base-versions.ts";
 import {
   type Context,
@@ -349,7 +348,6 @@ export function queueAttributes(
   if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
-  const owner = ownerFor(inode, attributes.mode);
   const paths = [[ufsPathOf(context.state, inode), first] as const];
   for (const link of others) {
     paths.push([ufsPathOfLink(context.state, link), link]);
@@ -358,24 +356,12 @@ export function queueAttributes(
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...owner },
+      action: { kind: "setAttributes", path, inode: inode.id, ...attributes },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && inode.source !== undefined;
     if (isItsObject) patchInternal(context, inode.id, { attributesOp: op });
   }
-}
-
-/**
- * Returns the owner to send with a setuid or setgid mode. The UFS sets these bits only for that
- * owner. It is captured now, because the file may change owner before the operation runs.
- */
-function ownerFor({ kind, uid, gid }: Inode, mode = 0): { uid?: number; gid?: number } {
-  if (kind !== "file") return {};
-  return {
-    ...((mode & setUserId) === 0 ? {} : { uid }),
-    ...((mode & setGroupId) === 0 ? {} : { gid }),
-  };
 }
 
 /** Clears `attributesOp`. From now on, a changed fingerprint means an outside change. */

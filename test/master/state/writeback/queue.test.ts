@@ -553,23 +553,6 @@ describe("write-back operations", () => {
     assert.equal(machine.at("/m/z").source!.fingerprint, "250-5-9-1-8", "somebody else wrote it");
   });
 
-  it("send the owner with setuid and the group with setgid", () => {
-    const machine = Machine.make();
-    machine.done(pageOf(mountAt(machine, "m"), [entryOf("x", { uid: 5, gid: 6 })]));
-    const none = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
-    for (const mode of [0o4755, 0o2755, 0o755]) {
-      machine.done({ kind: "setAttributes", inode: machine.at("/m/x").id, mode, ...none });
-    }
-    const owners = machine
-      .pending()
-      .map(({ action }) => action.kind === "setAttributes" && [action.uid, action.gid]);
-    assert.deepEqual(owners, [
-      [5, undefined],
-      [undefined, 6],
-      [undefined, undefined],
-    ]);
-  });
-
   it("A14: never adopt an external object on an attribute change", () => {
     const machine = Machine.make();
     const root = mountAt(machine, "m");

@@ -68,7 +68,7 @@ export class ClientStream {
   /** Opens the stream at the worker. @throws WeirError `Unavailable` */
   request(kind: "read" | "open", header: Header): void {
     this.#options.connection.send(
-      `${this.#root}.${kind}`,
+      `${this.#root}.${kind}.${streamOfInbox(this.#inbox.subject)}`,
       encodeMessage(header),
       this.#inbox.subject,
     );

@@ -6,15 +6,15 @@
  * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
  * 2. At most `unsentLimitBytes` of block data are buffered for sending.
  */
-import { type Msg, type NatsConnection, nuid, type Subscription } from "nats";
+import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { sleep } from "../lib/clock.ts";
-import { withoutCredentials } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
+import type { NatsLogin } from "../security/nats-account.ts";
 import { type CreditOptions, CreditPool } from "./credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "./messages.ts";
-import { checkAccess, connectToNats, type NatsAccess } from "./nats-access.ts";
-import { publishInPlace } from "./nats-transport.ts";
+import { type NatsAccess, natsOptions } from "./nats-access.ts";
+import { connectInBulk, publishInPlace } from "./nats-transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** Shown by the NATS server's monitoring. */
@@ -45,12 +45,8 @@ const retryMs = 200;
 const spareBuffers = 4;
 const isSubject = /^[^ \t\r\n]+$/;
 
-/**
- * Starts connecting, without waiting for NATS to be reachable.
- * @throws WeirError `ConfigInvalid` if a credential or TLS file is unusable
- */
+/** Starts connecting, without waiting for NATS to be reachable. */
 export async function connectBlocks(options: ConnectBlocksOptions): Promise<BlockConnection> {
-  await checkAccess(options);
   return new BlockConnection(options);
 }
 
@@ -66,9 +62,13 @@ export class BlockConnection {
     live?: Subscription | undefined;
   }>();
   readonly #inboxes = new Map<string, InboxHandler>();
-  readonly #inboxRoots = new Set<string>();
+  /** The function that ends the subscription of each inbox root. */
+  readonly #inboxRoots = new Map<string, () => void>();
   readonly #broken = new Set<(error: WeirError) => void>();
-  readonly #id = nuid.next();
+  /** The connection id in subjects. With security, the login dictates it. */
+  #id = nuid.next();
+  /** Kept until the server rejects it, so that a NATS outage puts no load on the masters. */
+  #login: NatsLogin | undefined;
   #streams = 0;
   /** The connection, once it is ready for use. */
   #nats: NatsConnection | undefined;
@@ -98,14 +98,9 @@ export class BlockConnection {
     return Math.max(1024, Math.min(largestChunkBytes, limit - headerReserveBytes));
   }
 
-  /** Server URLs without credentials, for messages and logs. */
-  get #urls(): readonly string[] {
-    return this.#options.urls.map(withoutCredentials);
-  }
-
   /** The error of a call while NATS is down. */
   unreachable(cause?: unknown): WeirError {
-    const urls = this.#urls.join(", ");
+    const urls = this.#options.urls.join(", ");
     const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
     return new WeirError("Unavailable", `NATS at ${urls} cannot be reached${reason}`, { cause });
   }
@@ -202,15 +197,15 @@ export class BlockConnection {
     };
   }
 
-  /** Creates an inbox under `root`. All inboxes of a root share one subscription. */
+  /** Creates an inbox under `root`, once connected. Inboxes of a root share one subscription. */
   openInbox(root: string, handler: InboxHandler): Inbox {
     if (!this.#inboxRoots.has(root)) {
-      this.#inboxRoots.add(root);
-      this.subscribe(`${root}.${this.#id}.*`, (message) => {
+      const unsubscribe = this.subscribe(`${root}.${this.#id}.*`, (message) => {
         const handler = this.#inboxes.get(message.subject);
         if (message.headers?.code === 503) handler?.noResponders();
         else handler?.message(message.data);
       });
+      this.#inboxRoots.set(root, unsubscribe);
     }
     this.#streams += 1;
     const subject = `${root}.${this.#id}.${this.#streams}`;
@@ -258,13 +253,12 @@ export class BlockConnection {
   }
 
   async #run(): Promise<void> {
-    const { logger, name } = this.#options;
-    const urls = this.#urls;
+    const { logger, urls } = this.#options;
     const { signal } = this.#closing;
     let warned = false;
     while (!signal.aborted) {
       try {
-        const nats = await connectToNats(this.#options, name);
+        const nats = await this.#connect();
         if (signal.aborted) {
           await nats.close();
           return;
@@ -287,16 +281,35 @@ export class BlockConnection {
         logger.info({ server: nats.getServer() }, "NATS connected");
         this.#wakeReady();
         const reason = await nats.closed();
+        this.#dropRejectedLogin(reason);
         this.#lost(reason instanceof Error ? reason : undefined);
         if (!signal.aborted) logger.warn({ urls, err: reason }, "NATS connection lost");
       } catch (err) {
         this.#newest = undefined;
+        this.#dropRejectedLogin(err);
         this.#connectError = err instanceof Error ? err.message : String(err);
-        if (!warned) logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
+        if (!warned && !signal.aborted)
+          logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
         warned = true;
       }
       await sleep(retryMs, signal).catch(() => undefined);
     }
+  }
+
+  async #connect(): Promise<NatsConnection> {
+    const { urls, security, name } = this.#options;
+    if (security !== undefined && this.#login === undefined) {
+      this.#login = await security.login(this.#closing.signal);
+      this.#id = this.#login.connectionId;
+      for (const unsubscribe of this.#inboxRoots.values()) unsubscribe();
+      this.#inboxRoots.clear();
+    }
+    return connectInBulk({ ...natsOptions(urls, security?.credentials, this.#login), name });
+  }
+
+  #dropRejectedLogin(error: unknown): void {
+    const isExpired = error instanceof errors.UserAuthenticationExpiredError;
+    if (isExpired || error instanceof errors.AuthorizationError) this.#login = undefined;
   }
 
   #attach(

@@ -3,9 +3,12 @@
  * (msgpack) | payload. Only `chunk` has a payload, the raw block bytes.
  *
  * Subjects, for cluster `C` and worker `W`:
- * - `weir.C.w.W.read`, `weir.C.w.W.open`: requests; the reply subject is the stream's inbox
+ * - `weir.C.w.W.read.CONNECTION.STREAM`, `weir.C.w.W.open.CONNECTION.STREAM`: requests
  * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
  * - `weir.C.r.CONNECTION.STREAM`: inboxes
+ *
+ * NATS lets a client use only its own CONNECTION (security/nats-account.ts). It does not check
+ * reply subjects, so a worker derives the inbox from the subject of the request.
  *
  * Read: `read`, then the worker sends `chunk`s as credit allows (`grant`), until one has `last`.
  * Write: `open` → `opened`, `chunk`s as credit allows, then `flush` or `close` → `done`. `error`

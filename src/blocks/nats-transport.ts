@@ -1,7 +1,7 @@
 /**
  * A NATS transport that avoids copying large messages: each is read into a buffer of its exact size
- * and written from the caller's buffer. The library still handles TLS (including TLS reads) and the
- * protocol, except for the PUB line of those messages.
+ * and written from the caller's buffer. The library still handles TLS and the protocol, except for
+ * the PUB line of those messages.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
@@ -9,9 +9,11 @@ import {
   type ConnectionOptions,
   type NatsConnection,
   NatsConnectionImpl,
+  type ServerInfo,
   setTransportFactory,
 } from "nats";
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
+import { WeirError } from "../lib/errors.ts";
 import { WholeMessages } from "./whole-messages.ts";
 
 /** Like the NATS library's `connect`, using this transport. */
@@ -61,6 +63,32 @@ class BulkTransport extends NodeTransport {
     this.#dialed = socket;
     await once(socket, "connect");
     return socket;
+  }
+
+  /**
+   * Checks the greeting, which precedes TLS and can be forged. The library would stay in plaintext
+   * after `"tls_available":1`, and would treat bytes behind the greeting as if they came over TLS.
+   */
+  override async peekInfo(): Promise<ServerInfo> {
+    const info = await super.peekInfo();
+    if (!this.options.tls) return info;
+    const greeting = Buffer.concat(this.yields);
+    if (info.tls_required !== true || greeting.indexOf("\n") !== greeting.length - 1) {
+      throw new WeirError(
+        "ProtocolError",
+        "the server does not start TLS. Hint: configure it with weir cert nats-config",
+      );
+    }
+    return info;
+  }
+
+  /** Joins TLS records, which hold at most 16 KiB, into whole messages. */
+  override setupHandlers(): void {
+    super.setupHandlers();
+    if (!this.isEncrypted()) return;
+    const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
+    const messages = new WholeMessages(deliver);
+    this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
   }
 
   /** The library would leak the socket if the server has not sent INFO yet. */

@@ -5,7 +5,13 @@ import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { createBlockClient } from "./client.ts";
 import type { BlockConnection } from "./connection.ts";
-import { decodeMessage, encodeMessage, streamOfInbox, workerSubject } from "./messages.ts";
+import {
+  decodeMessage,
+  encodeMessage,
+  inboxRoot,
+  streamOfInbox,
+  workerSubject,
+} from "./messages.ts";
 import { serveRead } from "./serve-read.ts";
 import { serveWrite } from "./serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
@@ -21,6 +27,9 @@ export interface ServeBlocksOptions {
   /** Timeout for one disk or UFS operation. Default: 5 min. */
   readonly attemptTimeoutMs?: number | undefined;
 }
+
+/** Lengths are bounded because NATS disconnects a worker that replies to an overlong subject. */
+const streamSubject = /^\.(read|open|flow)\.([\w-]{1,32}\.\d{1,16})$/;
 
 /** Serves a worker's reads and writes until closed, across NATS reconnects. */
 export function serveBlocks(
@@ -45,13 +54,15 @@ export function serveBlocks(
   };
 
   const onMessage = (received: Msg): void => {
-    // A message that expects no response, such as a cancel, has an empty reply subject.
-    const reply = received.reply === "" ? undefined : received.reply;
-    const action = received.subject.slice(root.length + 1);
+    const [, action, key] = streamSubject.exec(received.subject.slice(root.length)) ?? [];
+    if (key === undefined) return;
+    // A message that expects no response, such as a cancel, has an empty reply subject. Any other
+    // value is ignored, because the sender can forge it.
+    const reply = received.reply === "" ? undefined : `${inboxRoot(options.clusterName)}.${key}`;
     const message = decodeMessage(received.data);
     const { header } = message;
-    if (action.startsWith("flow.")) {
-      const entry = streams.get(action.slice("flow.".length));
+    if (action === "flow") {
+      const entry = streams.get(key);
       if (entry !== undefined) entry.stream.receive(message);
       else if (reply !== undefined) {
         const text = `worker ${worker} has already closed the stream`;

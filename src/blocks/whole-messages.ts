@@ -47,6 +47,15 @@ export class WholeMessages {
     }
   }
 
+  /** Processes bytes that were read into another buffer. */
+  push(bytes: Buffer): void {
+    for (let at = 0; at < bytes.length; ) {
+      const count = bytes.copy(this.#memory, this.#length, at);
+      at += count;
+      this.filled(count);
+    }
+  }
+
   /** Emits all complete messages and allocates a buffer for a trailing partial one. */
   #cut(): void {
     const received = this.#readBuffer.subarray(0, this.#length);

@@ -5,6 +5,7 @@ import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
@@ -61,7 +62,12 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     onPostOpAttributes: (postOpAttributes, options) =>
       cache.putPostOpAttributes(postOpAttributes, options),
   });
-  const blockConnection = await connectBlocks({ ...config.nats, name, logger });
+  const security = masters.credentials && {
+    credentials: masters.credentials,
+    login: (signal: AbortSignal) =>
+      masters.call(masterApi.natsLogin, {}, { deadlineMs: 5000, idempotent: true, signal }),
+  };
+  const blockConnection = await connectBlocks({ ...config.nats, security, name, logger });
   const blocks = createBlockClient(blockConnection, {
     ...{ clusterName: config.clusterName, logger },
     deadlineMs: attemptTimeoutMs(operationTimeoutMs),

@@ -34,6 +34,7 @@ import { serveBackup } from "./handlers/backup.ts";
 import { serveFlush } from "./handlers/flush.ts";
 import { serveFsck } from "./handlers/fsck.ts";
 import { serveCluster } from "./handlers/cluster.ts";
+import { serveNatsLogins } from "./handlers/nats.ts";
 import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
 import { serveLineage } from "./handlers/lineage.ts";
@@ -285,6 +286,7 @@ async function start(
   serveWorkers(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);
+  serveNatsLogins(server, parts);
   serveBackup(server, parts);
   serveFsck(server, parts);
 

@@ -14,6 +14,7 @@ import { stateDirOf } from "../lib/config/worker-state-dir.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
 import { decryptedOptions } from "../rpc/protocol/credentials.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
+import { NatsAccount } from "../security/nats-account.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { RpcServer } from "../rpc/transport/server.ts";
 import { openUfs } from "../ufs/open.ts";
@@ -127,7 +128,9 @@ export async function startWorker(
   try {
     ownRunner = await openRunner(own, scratchDir, logger);
     const name = `weir-worker-${uuid.slice(0, 8)}`;
-    connection = await connectBlocks({ ...config.nats, name, logger });
+    const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);
+    const security = credentials && { credentials, login };
+    connection = await connectBlocks({ ...config.nats, security, name, logger });
     // Do not await between here and `serveControl`, or early calls would get `NotSupported`.
     rpc = await RpcServer.listen({ host: own.host, port: own.port, logger, credentials });
   } catch (error) {

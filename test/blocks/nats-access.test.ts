@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
-import { writeFile } from "node:fs/promises";
+import { createSecretKey, randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { type AddressInfo, createServer } from "node:net";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
-import { nkeys } from "nats";
+import * as tls from "node:tls";
 import { createBlockClient } from "../../src/blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../../src/blocks/connection.ts";
 import type { NatsAccess } from "../../src/blocks/nats-access.ts";
@@ -11,25 +13,44 @@ import { serveBlocks } from "../../src/blocks/server.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { type Config, loadConfig } from "../../src/lib/config/config.ts";
+import { ensureCredentials, issueCertificate } from "../../src/security/authority.ts";
+import { certsLayout, Credentials, loadSecret } from "../../src/security/credentials.ts";
+import { NatsAccount } from "../../src/security/nats-account.ts";
+import { natsServerConfig } from "../../src/security/nats-config.ts";
+import { certificateRoles } from "../../src/security/principal.ts";
+import { clientTlsOptions } from "../../src/security/tls.ts";
 import { eventually } from "../support/eventually.ts";
 import { freePorts } from "../support/free-ports.ts";
 import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
-import { withTempDir } from "../support/temp-dir.ts";
 import { MemoryBlockService } from "./memory-service.ts";
-
-const tls = fileURLToPath(new URL("../support/tls", import.meta.url));
-const [caFile, certFile, keyFile] = ["authority", "local", "local-key"].map((name) =>
-  join(tls, `${name}.pem`),
-) as [string, string, string];
-const tlsOf = (verify: boolean) =>
-  `tls { cert_file: "${certFile}", key_file: "${keyFile}", ca_file: "${caFile}", verify: ${String(verify)} }`;
 
 describe("a NATS connection", () => {
   const opened: { close(): Promise<void> }[] = [];
   const servers: TestNatsServer[] = [];
+  const clusterName = "weir";
+  let config: Config;
+  let account: NatsAccount;
 
-  const server = async (config?: string): Promise<TestNatsServer> => {
-    const started = await startNatsServer({ config });
+  before(async () => {
+    const certsDir = mkdtempSync(join(tmpdir(), "weir-nats-certs-"));
+    await ensureCredentials(certsDir, clusterName);
+    const layout = certsLayout(certsDir);
+    const request = { clusterName, role: "nats", hosts: ["127.0.0.1"] } as const;
+    const pem = await issueCertificate(readFileSync(layout.caKey, "utf8"), request);
+    writeFileSync(layout.certificate("nats"), pem);
+    config = loadConfig({ flags: { "security.certsDir": certsDir } });
+    account = new NatsAccount(loadSecret(config)!, clusterName);
+  });
+
+  after(() => rmSync(config.security.certsDir, { recursive: true }));
+
+  const secure = (
+    urls: string[],
+    login = () => account.clientLogin("ann", Date.now() + 600_000),
+  ): NatsAccess => ({ urls, security: { credentials: new Credentials(config, "admin"), login } });
+  const server = async (text: string): Promise<TestNatsServer> => {
+    const started = await startNatsServer({ config: text });
     servers.push(started);
     return started;
   };
@@ -49,48 +70,72 @@ describe("a NATS connection", () => {
     for (const each of servers.splice(0)) await each.stop();
   });
 
-  it("accepts a user and password, also in the URL, and reveals neither", async () => {
-    const { port } = await server('authorization { user: "weir", password: "a/secret" }');
-    const urls = [`nats://127.0.0.1:${port}`];
-    await (await enter({ urls, user: "weir", password: "a/secret" })).ready(5000);
-    await (await enter({ urls: [`nats://weir:a%2Fsecret@127.0.0.1:${port}`] })).ready(5000);
-    const wrong = [`nats://weir:other@127.0.0.1:${port}`];
-    await isRefused({ urls: wrong }, /^NATS at nats:\/\/127\S+ cannot be reached: .*authoriz/i);
+  it("is refused with an expired login, or one from another cluster secret", async () => {
+    const { url } = await server(await natsServerConfig(config));
+    const expired = () => account.clientLogin("ann", Date.now() - 5000);
+    const foreign = () =>
+      new NatsAccount(createSecretKey(randomBytes(32)), clusterName).workerLogin("w");
+    for (const login of [expired, foreign]) await isRefused(secure([url], login), /authoriz/i);
   });
 
-  it("accepts an nkey, and names the file if it contains none", async () => {
-    const user = nkeys.createUser();
-    const { url } = await server(`authorization { users: [{ nkey: ${user.getPublicKey()} }] }`);
-    await withTempDir(async (directory) => {
-      const nkeyFile = join(directory, "weir.nk");
-      await assert.rejects(enter({ urls: [url], nkeyFile }), /"nats.nkeyFile" ".*weir.nk": ENOENT/);
-      await writeFile(nkeyFile, "no seed\n");
-      await assert.rejects(enter({ urls: [url], nkeyFile }), /holds no seed of a user's nkey/);
-      await writeFile(nkeyFile, `${new TextDecoder().decode(user.getSeed())}\n`);
-      await (await enter({ urls: [url], nkeyFile })).ready(5000);
+  it("gets a new login after expiry, but not after a restart of the server", async () => {
+    const nats = await server(await natsServerConfig(config));
+    let logins = 0;
+    const login = () => account.clientLogin("ann", Date.now() + (++logins > 1 ? 600_000 : 1200));
+    const connection = await enter(secure([nats.url], login));
+    await eventually("the second login", () => logins === 2 && connection.connected);
+    await nats.kill();
+    await eventually("the disconnect", () => !connection.connected);
+    await nats.start();
+    await connection.ready(10_000);
+    assert.equal(logins, 2);
+  });
+
+  it("rejects a server whose certificate has another role", async () => {
+    const { url } = await server(
+      (await natsServerConfig(config)).replaceAll("nats.pem", "mount.pem"),
+    );
+    await isRefused(secure([url]), /not that of a nats/);
+  });
+
+  for (const info of ["{}", '{"tls_available":1}', '{"tls_required":true}\r\nPONG']) {
+    it(`sends nothing after the forged greeting ${info.replace("\r\n", " ")}`, async () => {
+      let receivedBytes = 0;
+      const forger = createServer((socket) => {
+        socket.on("data", (bytes) => (receivedBytes += bytes.length)).on("error", () => {});
+        socket.write(`INFO ${info}\r\n`);
+      }).listen(0, "127.0.0.1");
+      opened.push({ close: async () => void forger.close() });
+      await once(forger, "listening");
+      const { port } = forger.address() as AddressInfo;
+      await isRefused(secure([`nats://127.0.0.1:${port}`]), /weir cert nats-config/);
+      assert.equal(receivedBytes, 0);
     });
-    await isRefused({ urls: [url] }, /authoriz/i);
-  });
+  }
 
-  it("uses TLS, with a client certificate if the server requires one", async () => {
-    const { port } = await server(tlsOf(true));
-    const urls = [`tls://127.0.0.1:${port}`];
-    await (await enter({ urls, caFile, certFile, keyFile })).ready(5000);
-    await isRefused({ urls, certFile, keyFile }, /certificate/i);
-    await assert.rejects(enter({ urls, caFile, certFile }), /go together/);
-  });
-
-  it("rejects a server without TLS when TLS is required", async () => {
-    const { port } = await server();
-    await isRefused({ urls: [`tls://127.0.0.1:${port}`] }, /does not support 'tls'/);
+  it("is accepted as a route only with a certificate of the nats role", async () => {
+    const [port] = (await freePorts(1)) as [number];
+    const listen = `127.0.0.1:${port}`;
+    await server(await natsServerConfig(config, { cluster: { listen, routes: [] } }));
+    for (const role of certificateRoles) {
+      const options = clientTlsOptions(new Credentials(config, role), "nats");
+      const socket = tls.connect({ host: "127.0.0.1", port, ...options });
+      const hello = { name: role, cluster: clusterName, user: "weir://weir/nats/nats" };
+      socket.write(`CONNECT ${JSON.stringify(hello)}\r\nPING\r\n`);
+      let answer = "";
+      for await (const bytes of socket) {
+        answer += String(bytes);
+        if (/^(PONG|-ERR.*)\r/m.test(answer)) break;
+      }
+      assert.match(answer, role === "nats" ? /^PONG/m : /Authorization Violation/);
+    }
   });
 
   it("fails over when one of three servers dies", async () => {
-    const routePorts = await freePorts(3);
-    const routes = routePorts.map((port) => `"nats://127.0.0.1:${port}"`).join(", ");
+    const routes = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
     const cluster = await Promise.all(
-      routePorts.map((port) =>
-        server(`cluster { name: weir, listen: "127.0.0.1:${port}", routes: [${routes}] }`),
+      routes.map(async (listen) =>
+        server(await natsServerConfig(config, { cluster: { listen, routes } })),
       ),
     );
     const [first, second, third] = cluster as [TestNatsServer, TestNatsServer, TestNatsServer];
@@ -99,10 +144,10 @@ describe("a NATS connection", () => {
     const bytes = randomBytes(3_000_000);
     const service = new MemoryBlockService();
     service.put(blockFile, bytes);
-    const own = await enter({ urls: [second.url, third.url] });
-    const options = { clusterName: "test", logger: silentLogger, deadlineMs: 2000 };
+    const own = await enter(secure([second.url, third.url], () => account.workerLogin("w")));
+    const options = { clusterName, logger: silentLogger, deadlineMs: 2000 };
     opened.push(serveBlocks(own, { ...options, worker, service }));
-    const reader = await enter({ urls: [first.url, third.url] });
+    const reader = await enter(secure([first.url, third.url]));
     const client = createBlockClient(reader, options);
     const signal = AbortSignal.timeout(30_000);
     const of = { blockFile, blockIndex: 0, blockLength: bytes.length, cache: false };

@@ -213,7 +213,7 @@ describe("the block protocol over NATS", () => {
 
   it("reports a corrupt byte instead of delivering it", async () => {
     const raw = await connect({ servers: nats.url });
-    raw.subscribe(`weir.${clusterName}.w.${w1}.read`, {
+    raw.subscribe(`weir.${clusterName}.w.${w1}.read.>`, {
       callback: (_, message) => {
         const payload = Buffer.alloc(1000, 1);
         const header = { kind: "chunk", offset: 0, crc: crc32(payload), last: true } as const;

@@ -25,6 +25,7 @@ import { freePorts } from "./free-ports.ts";
 import { damageAtTheEnd } from "./fsck.ts";
 import { ensureCredentials } from "../../src/security/authority.ts";
 import { type Credentials, loadCredentials } from "../../src/security/credentials.ts";
+import { natsServerConfig } from "../../src/security/nats-config.ts";
 import type { CertificateRole } from "../../src/security/principal.ts";
 
 const repository = fileURLToPath(new URL("../..", import.meta.url));
@@ -69,12 +70,7 @@ export class LocalCluster {
   readonly #hostOf: (name: string) => Host;
   readonly #environmentOf: LocalClusterOptions["environmentOf"];
 
-  private constructor(
-    options: LocalClusterOptions,
-    configPath: string,
-    config: Config,
-    natsPort: number,
-  ) {
+  private constructor(options: LocalClusterOptions, configPath: string, config: Config) {
     this.directory = options.directory;
     this.configPath = configPath;
     this.config = config;
@@ -83,7 +79,7 @@ export class LocalCluster {
     const natsHost = this.#hostOf("nats");
     this.nats = new ControlledProcess({
       name: "nats",
-      ...on(natsHost, [natsServer(), "-a", natsHost.address, "-p", String(natsPort)]),
+      ...on(natsHost, [natsServer(), "-c", join(options.directory, "nats.conf")]),
       logPath: join(options.directory, "nats.log"),
       // The same setting as in `weir start`.
       environment: { GOGC: "400" },
@@ -135,7 +131,10 @@ export class LocalCluster {
     const configPath = join(options.directory, "weir.yaml");
     await writeFile(configPath, text);
     const config = loadConfig({ file: { path: configPath, text } });
-    const cluster = new LocalCluster(options, configPath, config, natsPort);
+    const listen = `${hostOf("nats").address}:${natsPort}`;
+    const natsConfig = await natsServerConfig(config, { listen });
+    await writeFile(join(options.directory, "nats.conf"), natsConfig);
+    const cluster = new LocalCluster(options, configPath, config);
     const beside = options.beside?.(cluster) ?? [];
     try {
       cluster.nats.start();

@@ -168,6 +168,9 @@ async function prepare(from: {
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   const { ensureCredentials } = await import("../../security/authority.ts");
   await ensureCredentials(layout.certs, config.clusterName);
+  const { natsServerConfig } = await import("../../security/nats-config.ts");
+  const listen = `127.0.0.1:${ports.nats}`;
+  writeAtomically(layout.natsConfig, await natsServerConfig(config, { listen }));
   writeAtomically(layout.config, text);
   const child = (
     part: "master" | "worker" | "fuse",
@@ -198,7 +201,7 @@ async function prepare(from: {
       {
         name: "nats-server",
         program: from.nats,
-        args: ["-a", "127.0.0.1", "-p", String(ports.nats)],
+        args: ["-c", layout.natsConfig],
         // Make nats-server collect garbage less often; its heap is small for its traffic.
         environment: { GOGC: "400" },
         ready: /Server is ready/,

@@ -42,11 +42,8 @@ const tier = z.strictObject({
 });
 export type TierConfig = z.infer<typeof tier>;
 
-/** Accepts an optional percent-encoded user and password. */
 function isNatsUrl(text: string): boolean {
-  if (!/^(nats|tls):\/\/[^/?#]+\/?$/.test(text) || !URL.canParse(text)) return false;
-  const { host: address, username, password } = new URL(text);
-  return address !== "" && !/%(?![0-9a-f]{2})/i.test(username + password);
+  return /^nats:\/\/[^/?#@]+\/?$/.test(text) && URL.canParse(text);
 }
 
 function isPattern(text: string): boolean {
@@ -79,23 +76,11 @@ export const configSchema = z
     /** Connection to NATS, which carries block data between clients and workers. */
     nats: z
       .strictObject({
-        /** Servers of one NATS cluster. A `tls://` URL makes TLS mandatory. */
+        /** Servers of one NATS cluster, configured with `weir cert nats-config`. */
         urls: z
-          .array(z.string().refine(isNatsUrl, "expected nats://HOST:PORT or tls://HOST:PORT"))
+          .array(z.string().refine(isNatsUrl, "expected nats://HOST:PORT"))
           .min(1)
           .default(["nats://127.0.0.1:4222"]),
-        /** User name for NATS authentication. */
-        user: z.string().optional(),
-        /** Password for NATS authentication. */
-        password: z.string().optional(),
-        /** File with an NKey seed, used instead of a user and password. */
-        nkeyFile: z.string().startsWith("/").optional(),
-        /** PEM file of the CA that signed the server certificates, if it is private. */
-        caFile: z.string().startsWith("/").optional(),
-        /** PEM client certificate, for servers that require mutual TLS. */
-        certFile: z.string().startsWith("/").optional(),
-        /** PEM private key of the client certificate. */
-        keyFile: z.string().startsWith("/").optional(),
       })
       .prefault({}),
     /** Settings for masters, which store and replicate the metadata. */
@@ -566,11 +551,6 @@ function parseScalar(value: string): unknown {
   } catch {
     return value;
   }
-}
-
-/** `nats://user:password@host:port` → `nats://host:port`, for people and logs. */
-export function withoutCredentials(url: string): string {
-  return url.replace(/^([a-z]+:\/\/)[^@/]*@/, "$1");
 }
 
 /** WEIR_WORKER_BLOCK_SIZE_BYTES → ["worker", "blockSizeBytes"], for every key of the schema. */

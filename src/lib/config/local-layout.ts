@@ -15,6 +15,7 @@ export interface Layout {
   readonly config: string;
   /** The directory with the CA, all certificates and the cluster secret. */
   readonly certs: string;
+  readonly natsConfig: string;
   readonly logs: string;
   readonly run: string;
   readonly lock: string;
@@ -40,6 +41,7 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
     state,
     config: join(state, "weir.yaml"),
     certs: join(state, "certs"),
+    natsConfig: join(state, "nats.conf"),
     logs: join(state, "logs"),
     run,
     lock: join(run, "supervisor.pid"),

@@ -25,7 +25,7 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   locks: (text) => ({ "fuse.locks": text }),
   write_type: (text) => ({ "client.writeType": text }),
   read_type: (text) => ({ "client.readType": text }),
-  nats: (text) => ({ "nats.urls": [withoutPassword(text)] }),
+  nats: (text) => ({ "nats.urls": [text] }),
 };
 
 /** Ignored options: fixed behaviour, and /etc/fstab options meant for mount(8) or systemd. */
@@ -59,14 +59,6 @@ export function settingsOfOptions(text: string, isSloppy = false): Settings {
 
 function ownOf<T>(table: Readonly<Record<string, T>>, name: string): T | undefined {
   return Object.hasOwn(table, name) ? table[name] : undefined;
-}
-
-/** Rejects credentials, because mount options are visible to all local users. */
-function withoutPassword(url: string): string {
-  if (!url.includes("@")) return url;
-  const text =
-    "Cannot mount with a password in nats=…: all users would see it; put nats.urls in the configuration file";
-  throw new WeirError("InvalidArgument", text);
 }
 
 /** Returns non-numeric text unchanged, so that validation reports it. */

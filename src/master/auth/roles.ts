@@ -22,6 +22,7 @@ const members: Roles = [...readersAndWorkers, "master"];
 const methodRoles: Record<keyof typeof masterApi, Roles> = {
   status: members,
   otherLeader: members,
+  natsLogin: members,
   whoami: members,
 
   resolve: readersAndWorkers,

@@ -1,5 +1,4 @@
 /** RPC handlers for cluster status, membership and the change feed. */
-import { withoutCredentials } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
@@ -37,7 +36,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
         name,
         address: `${host}:${rpcPort}`,
       })),
-      natsUrl: withoutCredentials(config.nats.urls[0]!),
+      natsUrl: config.nats.urls[0]!,
       version: parts.version,
       hashIndex: metastore.flushedIndex,
       longestPauseMs: parts.pauses.longestMs,

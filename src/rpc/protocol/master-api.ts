@@ -585,6 +585,8 @@ export const masterApi = {
     struct({ than: text, waitMs: unsigned() }),
     struct({ leaderAddress: optional(text) }),
   ),
+  /** Issues a NATS login that expires no later than the caller's credential. Needs no leader. */
+  natsLogin: method("natsLogin", nothing, struct({ connectionId: text, jwt: text })),
   /** Returns the leader's active Raft configuration and each member's replication progress. */
   clusterMembers: method(
     "clusterMembers",

@@ -6,7 +6,7 @@ import { mkdtemp, readFile, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { memoryOf } from "../../../bench/process-figures.ts";
 import { createBlockClient } from "../../../src/blocks/client.ts";
-import { connectBlocks } from "../../../src/blocks/connection.ts";
+import { openBlockConnection } from "../../support/block-connection.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -37,9 +37,7 @@ describe("Slow readers", function () {
     });
     const { config } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
-    const connection = await connectBlocks({
-      ...{ ...config.nats, name: "readers", logger: silentLogger },
-    });
+    const connection = await openBlockConnection(config, cluster.credentials());
     try {
       const bytes = randomBytes(64 * MiB);
       const options = { writeType: "MUST_CACHE", writeReplicas: 1 } as const;

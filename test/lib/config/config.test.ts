@@ -25,13 +25,13 @@ describe("config", () => {
   it("reports the key, the invalid value and the expected form", () => {
     assert.throws(() => load("master: { tickMs: 0 }"), /"master.tickMs" is 0: .*>=1/);
     assert.throws(() => load("master: { electionTicks: 4 }"), /expected at least 3 × master.heart/);
-    for (const url of ["nats://", "host:4222", "nats://a b:1", "tls://u:%zz@host"]) {
+    for (const url of ["nats://", "host:4222", "nats://a b:1", "nats://u:p@host"]) {
       assert.throws(
         () => load(`nats: { urls: ["${url}"] }`),
         /"nats.urls.*expected nats:\/\/HOST:PORT/,
       );
     }
-    assert.equal(load('nats: { urls: ["tls://u:a%2Fb@[::1]:4222"] }').nats.urls.length, 1);
+    assert.equal(load('nats: { urls: ["nats://[::1]:4222"] }').nats.urls.length, 1);
   });
 
   it("requires a superuser when uid 0 is not one", () => {

@@ -39,7 +39,7 @@ describe("mount options", () => {
       );
       assert.deepEqual(settingsOfOptions(`ro,${wrong}`, true), { "fuse.readOnly": true });
     }
-    assert.throws(() => configOf("nats=nats://me:secret@host"), /put nats.urls in the config/);
+    assert.throws(() => configOf("nats=nats://me:secret@host"), /expected nats:..HOST:PORT/);
     assert.throws(() => configOf("uid=ann"), /"fuse.uid" is "ann"/);
     assert.throws(() => configOf("write_type=FAST"), /"client.writeType" is "FAST".*MUST_CACHE/);
   });

@@ -1,0 +1,21 @@
+/** The RPC handler that issues NATS logins to clients. It needs no leader. */
+import { WeirError } from "../../lib/errors.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RpcServer } from "../../rpc/transport/server.ts";
+import { NatsAccount } from "../../security/nats-account.ts";
+import type { MasterParts } from "./context.ts";
+
+/** NATS does not learn of revoked tokens, so their logins must run out. */
+const tokenLoginMs = 86_400_000;
+
+export function serveNatsLogins(server: RpcServer, { secret, config }: MasterParts): void {
+  const account = secret && new NatsAccount(secret, config.clusterName);
+
+  server.handle(masterApi.natsLogin, async (_, { principal }) => {
+    if (account === undefined || principal.kind === "insecure") {
+      throw new WeirError("NotSupported", "Cannot issue a NATS login: security is turned off");
+    }
+    const limitMs = principal.kind === "token" ? Date.now() + tokenLoginMs : Infinity;
+    return account.clientLogin(principal.name, Math.min(principal.expiresAtMs, limitMs));
+  });
+}

@@ -1,0 +1,99 @@
+/**
+ * The cluster's NATS operator and account, and the logins that the account issues. Both keys are
+ * derived from the cluster secret; nats-server gets only their public halves.
+ *
+ * The permissions refer to the subjects in blocks/messages.ts.
+ * Source: https://docs.nats.io/running-a-nats-service/nats_admin/security/jwt
+ */
+import { createPrivateKey, hkdfSync, randomBytes, sign } from "node:crypto";
+import { encodeAccount, encodeOperator, encodeUser, type User } from "@nats-io/jwt";
+import { type KeyPair, Prefix } from "@nats-io/nkeys";
+import { Codec } from "@nats-io/nkeys/lib/codec.js";
+import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
+
+export interface NatsLogin {
+  /** A random subject token. The holder's inboxes and streams are named after it. */
+  readonly connectionId: string;
+  /** A bearer JWT: send it only to a verified server. */
+  readonly jwt: string;
+}
+
+/** A client needs one. Each further subscription would multiply the traffic to its inboxes. */
+const clientSubscriptions = 2;
+const unlimited = -1;
+/** The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7). */
+const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
+
+export class NatsAccount {
+  readonly #clusterName: string;
+  readonly #operator: KeyPair;
+  readonly #account: KeyPair;
+
+  constructor(secret: ClusterSecret, clusterName: string) {
+    this.#clusterName = clusterName;
+    this.#operator = deriveKey(secret, "weir nats operator 1", Prefix.Operator);
+    this.#account = deriveKey(secret, "weir nats account 1", Prefix.Account);
+  }
+
+  /** Returns the public material with which nats-server verifies logins. */
+  async trust(): Promise<{ operatorJwt: string; accountKey: string; accountJwt: string }> {
+    const name = this.#clusterName;
+    // The server's configuration sets these limits. Omitted ones, such as leaf nodes, are zero.
+    const limits = { conn: unlimited, subs: unlimited, data: unlimited, payload: unlimited };
+    return {
+      operatorJwt: await encodeOperator(name, this.#operator),
+      accountKey: this.#account.getPublicKey(),
+      accountJwt: await encodeAccount(name, this.#account, { limits }, { signer: this.#operator }),
+    };
+  }
+
+  /** Issues a login that can only send on its own streams and receive in its own inboxes. */
+  clientLogin(name: string, expiresAtMs: number): Promise<NatsLogin> {
+    const root = `weir.${this.#clusterName}`;
+    return this.#login(name, { exp: Math.floor(expiresAtMs / 1000) }, (id) => ({
+      pub: { allow: [`${root}.w.*.*.${id}.*`] },
+      sub: { allow: [`${root}.r.${id}.*`] },
+      subs: clientSubscriptions,
+    }));
+  }
+
+  /** Issues a login for a worker. Like the worker's secret, it does not expire. */
+  workerLogin(name: string): Promise<NatsLogin> {
+    const root = `weir.${this.#clusterName}`;
+    return this.#login(name, {}, (id) => ({
+      pub: { allow: [`${root}.w.*.*.${id}.*`, `${root}.r.*.*`] },
+      sub: { allow: [`${root}.w.>`, `${root}.r.${id}.*`] },
+    }));
+  }
+
+  async #login(
+    name: string,
+    validity: { exp?: number },
+    permissionsOf: (connectionId: string) => Partial<User>,
+  ): Promise<NatsLogin> {
+    const connectionId = randomBytes(16).toString("base64url");
+    // A bearer never signs, so its key needs no private half.
+    const key = publicNkey(Prefix.User, randomBytes(32));
+    const user = { ...permissionsOf(connectionId), bearer_token: true };
+    return { connectionId, jwt: await encodeUser(name, key, this.#account, user, validity) };
+  }
+}
+
+function publicNkey(prefix: Prefix, key: Uint8Array): string {
+  return Buffer.from(Codec.encode(prefix, key)).toString();
+}
+
+/** Signs with node:crypto, because the library's pure JavaScript would stall the event loop. */
+function deriveKey(secret: ClusterSecret, purpose: string, prefix: Prefix): KeyPair {
+  const seed = Buffer.from(hkdfSync("sha256", secret, "", purpose, 32));
+  const der = Buffer.concat([pkcs8Prefix, seed]);
+  const key = createPrivateKey({ key: der, format: "der", type: "pkcs8" });
+  const publicKey = publicNkey(prefix, Buffer.from(key.export({ format: "jwk" }).x!, "base64url"));
+  const signer: Partial<KeyPair> = {
+    getPublicKey: () => publicKey,
+    // The JWT library calls this only to check that the key can sign.
+    getPrivateKey: () => new Uint8Array(),
+    sign: (input) => sign(undefined, input, key),
+  };
+  return signer as KeyPair;
+}

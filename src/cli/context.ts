@@ -40,6 +40,11 @@ export const configOption = [
   "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
 ] as const;
 
+export const insecureOption = [
+  "--insecure",
+  "Turn off TLS and authentication: anyone who can reach a port has full access",
+] as const;
+
 /** Adds --json and --config to a command. */
 export function withCommonOptions(command: Command): Command {
   return command.option("--json", "Print JSON instead of text").option(...configOption);

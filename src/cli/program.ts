@@ -2,6 +2,7 @@
 import { Command, CommanderError } from "commander";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { registerBackup } from "./commands/cluster/backup.ts";
+import { registerCert } from "./commands/cluster/cert.ts";
 import { registerCluster } from "./commands/cluster/cluster.ts";
 import { registerDestroy } from "./commands/cluster/destroy.ts";
 import { registerFs } from "./commands/fs/fs.ts";
@@ -48,6 +49,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerLineage(program, context);
   registerCluster(program, context);
   registerWorkers(program, context);
+  registerCert(program, context);
   registerBackup(program, context);
   registerJournal(program, context);
   registerFsck(program, context);

@@ -26,6 +26,7 @@ async function main(): Promise<void> {
   const { values } = parseArgs({
     options: {
       config: { type: "string" },
+      insecure: { type: "boolean" },
       masters: { type: "string" },
       mount: { type: "string" },
       options: { type: "string", short: "o" },
@@ -40,6 +41,7 @@ async function main(): Promise<void> {
   const config = await configOfProcess(values.config, {
     ...(values.masters === undefined ? {} : settingsOfMasters(values.masters)),
     "fuse.mountPoint": mount,
+    "security.insecure": values.insecure,
     "fuse.source": values.source,
     "client.writeType": values["write-type"],
     "client.readType": values["read-type"],

@@ -10,9 +10,13 @@ const dieAsMaster = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
   const { values } = parseArgs({
-    options: { config: { type: "string" }, name: { type: "string" } },
+    options: {
+      config: { type: "string" },
+      insecure: { type: "boolean" },
+      name: { type: "string" },
+    },
   });
-  const config = await configOfProcess(values.config);
+  const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   await lowerHelpers();
   const name = values.name ?? config.masters[0]!.name;
   const logger = createLogger(name, config.logLevel);

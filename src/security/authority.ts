@@ -1,14 +1,17 @@
 /** The cluster's certificate authority. Keys are ECDSA P-256, and all texts are PEM. */
 import "reflect-metadata";
 import { createPrivateKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import * as x509 from "@peculiar/x509";
-import { certsLayout } from "./credentials.ts";
+import { WeirError } from "../lib/errors.ts";
+import { replaceFile } from "../lib/os/private-files.ts";
+import { certificatesIn, dayMs, isSignedBy, remainingMs } from "./certificates.ts";
+import { certsLayout, credentialsError } from "./credentials.ts";
 import { type CertificateRole, certificateRoles } from "./principal.ts";
 
 const algorithm = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
-const dayMs = 86_400_000;
+const yearMs = 365 * dayMs;
 /** Certificates are backdated by this much, for machines whose clocks are behind. */
 const clockSkewMs = 3_600_000;
 
@@ -28,7 +31,7 @@ export async function createAuthority(
   const created = await x509.X509CertificateGenerator.createSelfSigned({
     // The random part distinguishes the old and the new CA during a rotation.
     name: `CN=${clusterName} CA ${randomBytes(4).toString("hex")}`,
-    ...validity(3650 * dayMs),
+    ...validity(10 * yearMs),
     keys,
     signingAlgorithm: algorithm,
     extensions: [
@@ -57,7 +60,13 @@ export async function issueCertificate(
   signer: string,
   request: CertificateRequest,
 ): Promise<string> {
-  const { clusterName, role, name = role, hosts = [], lifetimeMs = 365 * dayMs } = request;
+  const { clusterName, role, name = role, hosts = [], lifetimeMs = yearMs } = request;
+  if (!/^[\w.-]{1,64}$/.test(name)) {
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot issue a certificate for "${name}": expected up to 64 letters, digits, ".", "_" or "-"`,
+    );
+  }
   const issuer = new x509.X509Certificate(x509.PemConverter.decodeFirst(signer));
   const issuerKey = createPrivateKey(signer).export({ type: "pkcs8", format: "der" });
   const keys = await newKeys();
@@ -83,26 +92,140 @@ export async function issueCertificate(
   return `${certificate.toString("pem")}\n${keyText(keys.privateKey)}`;
 }
 
-/** Creates the missing files of a certificate directory that serves every role. */
-export async function ensureCredentials(directory: string, clusterName: string): Promise<void> {
-  const layout = certsLayout(directory);
-  mkdirSync(directory, { recursive: true, mode: 0o700 });
-  if (!existsSync(layout.secret))
-    writePrivate(layout.secret, `${randomBytes(32).toString("hex")}\n`);
-  if (!existsSync(layout.ca)) {
-    const { certificate, signer } = await createAuthority(clusterName);
-    writePrivate(layout.caKey, signer);
-    writePrivate(layout.ca, certificate);
+/**
+ * Creates a CA in a directory, and the cluster secret unless it exists. Returns the paths written.
+ * @throws WeirError `AlreadyExists`
+ */
+export async function initAuthority(directory: string, clusterName: string): Promise<string[]> {
+  const { ca, caKey } = certsLayout(directory);
+  if (existsSync(ca) || existsSync(caKey)) {
+    throw new WeirError(
+      "AlreadyExists",
+      `Cannot create a CA: "${directory}" already has one. Hint: replace it with weir cert rotate-ca`,
+    );
   }
-  for (const role of certificateRoles) {
-    if (existsSync(layout.certificate(role))) continue;
-    const signer = readFileSync(layout.caKey, "utf8");
-    writePrivate(layout.certificate(role), await issueCertificate(signer, { clusterName, role }));
-  }
+  return [...ensureSecret(directory), ...(await addAuthority(directory, clusterName))];
 }
 
-/** Atomically writes a file that only its owner can read. */
-function writePrivate(path: string, text: string): void {
-  writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
-  renameSync(`${path}.new`, path);
+/**
+ * Creates a CA that signs from now on. Earlier ones stay trusted, and their keys are not needed.
+ * Returns the paths written.
+ * @throws WeirError `NotFound`
+ */
+export async function rotateAuthority(directory: string, clusterName: string): Promise<string[]> {
+  readAuthorityFile(certsLayout(directory).ca);
+  return await addAuthority(directory, clusterName);
+}
+
+/**
+ * Stops trusting all CAs but the one that signs. Returns the paths written.
+ * @throws WeirError `NotFound`; `Busy` if a certificate in the directory still needs an old CA
+ */
+export function retireAuthorities(directory: string): string[] {
+  const layout = certsLayout(directory);
+  const current = certificatesIn(readSigner(directory))[0]!.toString();
+  for (const role of certificateRoles) {
+    const path = layout.certificate(role);
+    if (!existsSync(path) || isSignedBy(certificatesAt(path), current)) continue;
+    throw new WeirError(
+      "Busy",
+      `Cannot retire the old CA: it signed "${path}". Hint: first run weir cert issue ${role}`,
+    );
+  }
+  replaceFile(layout.ca, current);
+  return [layout.ca];
+}
+
+/**
+ * Writes the files that a process of the requested role needs to `out`, and returns their paths.
+ * @throws WeirError `NotFound` without a CA; `AlreadyExists` if `out` has a different secret
+ */
+export async function issueFiles(
+  { caDir, out }: { readonly caDir: string; readonly out: string },
+  request: CertificateRequest,
+): Promise<string[]> {
+  const [from, to] = [certsLayout(caDir), certsLayout(out)];
+  const files = new Map([
+    [to.ca, readAuthorityFile(from.ca)],
+    [to.certificate(request.role), await issueCertificate(readSigner(caDir), request)],
+  ]);
+  if (request.role === "master" || request.role === "worker") {
+    const secret = readAuthorityFile(from.secret);
+    // It may be the last copy of the key to a cluster's UFS credentials.
+    if (existsSync(to.secret) && readFileSync(to.secret, "utf8") !== secret) {
+      throw new WeirError(
+        "AlreadyExists",
+        `Cannot overwrite "${to.secret}": it is another cluster's secret. Hint: choose another --out`,
+      );
+    }
+    files.set(to.secret, secret);
+  }
+  mkdirSync(out, { recursive: true, mode: 0o700 });
+  for (const [path, text] of files) replaceFile(path, text);
+  return [...files.keys()];
+}
+
+/**
+ * Maintains a certificate directory that serves every role. Creates missing files, and replaces
+ * certificates that are unusable or expire within half a year. Returns whether it issued any.
+ */
+export async function ensureCredentials(certsDir: string, clusterName: string): Promise<boolean> {
+  const layout = certsLayout(certsDir);
+  const lasts = (path: string, durationMs: number) =>
+    certificatesAt(path).some((each) => remainingMs(each) > durationMs);
+  ensureSecret(certsDir);
+  const due = certificateRoles.filter(
+    (role) =>
+      credentialsError({ certsDir }, clusterName, role) !== undefined ||
+      !lasts(layout.certificate(role), yearMs / 2),
+  );
+  if (due.length === 0) return false;
+  if (!existsSync(layout.ca) || !lasts(layout.caKey, yearMs)) {
+    await addAuthority(certsDir, clusterName);
+  }
+  const signer = readSigner(certsDir);
+  for (const role of due) {
+    replaceFile(layout.certificate(role), await issueCertificate(signer, { clusterName, role }));
+  }
+  return true;
+}
+
+function ensureSecret(directory: string): string[] {
+  const { secret } = certsLayout(directory);
+  if (existsSync(secret)) return [];
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  replaceFile(secret, `${randomBytes(32).toString("hex")}\n`);
+  return [secret];
+}
+
+async function addAuthority(directory: string, clusterName: string): Promise<string[]> {
+  const { ca, caKey } = certsLayout(directory);
+  const { certificate, signer } = await createAuthority(clusterName);
+  // In this order, a crash cannot leave a signer that is not trusted.
+  replaceFile(ca, certificatesAt(ca).join("") + certificate);
+  replaceFile(caKey, signer);
+  return [ca, caKey];
+}
+
+function certificatesAt(path: string) {
+  return existsSync(path) ? certificatesIn(readFileSync(path, "utf8")) : [];
+}
+
+function readSigner(directory: string): string {
+  const { caKey } = certsLayout(directory);
+  const signer = readAuthorityFile(caKey);
+  const curve = certificatesIn(signer)[0]?.publicKey.asymmetricKeyDetails?.namedCurve;
+  if (curve === "prime256v1") return signer;
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot sign with "${caKey}": weir cert init did not create it. Hint: use that CA's own tools`,
+  );
+}
+
+function readAuthorityFile(path: string): string {
+  if (existsSync(path)) return readFileSync(path, "utf8");
+  throw new WeirError(
+    "NotFound",
+    `Cannot find "${path}". Hint: pass the CA's directory as --dir, or run weir cert init`,
+  );
 }

@@ -2,13 +2,15 @@
  * The credentials of this process: the CAs that it trusts, and its certificate or token. The files
  * are read again for each new connection, so replacing them needs no restart.
  */
-import { existsSync, readFileSync } from "node:fs";
+import { hkdfSync } from "node:crypto";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { decodeJwt } from "jose/jwt/decode";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { CertificateRole, TokenPrincipal } from "./principal.ts";
+import { certificateError, certificatesIn } from "./certificates.ts";
 import { type ClusterSecret, readClusterSecret } from "../lib/config/cluster-secret.ts";
 
 /** Returns the paths of the files in a certificate directory (`security.certsDir`). */
@@ -46,8 +48,16 @@ export function loadSecret({ security }: Settings): ClusterSecret | undefined {
     : readClusterSecret(path);
 }
 
+/** Returns a value that shows whether two processes have the same secret, without revealing it. */
+export function secretFingerprint(secret: ClusterSecret | undefined): string {
+  if (secret === undefined) return "none";
+  return Buffer.from(hkdfSync("sha256", secret, "", "weir secret fingerprint", 16)).toString("hex");
+}
+
+type Files = Pick<Config["security"], "certsDir" | "caFile" | "certFile" | "keyFile">;
+
 interface TlsSettings {
-  readonly options: SecureContextOptions;
+  readonly options: SecureContextOptions & { ca: string; cert: string | undefined };
   readonly context: SecureContext;
 }
 
@@ -59,13 +69,14 @@ export class Credentials {
   readonly user: TokenUser | undefined;
   readonly #security: Config["security"];
   #tls: TlsSettings;
+  #lastWarning: string | undefined;
 
   constructor({ clusterName, security }: Settings, role: CertificateRole) {
     const hasToken = (security.token ?? security.tokenFile) !== undefined;
     this.clusterName = clusterName;
     this.role = hasToken && (role === "admin" || role === "mount") ? undefined : role;
     this.#security = security;
-    this.#tls = this.#load(undefined);
+    this.#tls = loadTls(security, clusterName, this.role);
     this.user = claimedUser(this.token());
   }
 
@@ -78,22 +89,29 @@ export class Credentials {
   /** Returns the current TLS settings. The object is the same until a file changes. */
   tls(): TlsSettings {
     try {
-      this.#tls = this.#load(this.#tls);
-    } catch {
-      // A file may be in the middle of being replaced. Keep the last usable settings.
+      this.#tls = loadTls(this.#security, this.clusterName, this.role, this.#tls);
+      this.#lastWarning = undefined;
+    } catch (error) {
+      // A bad replacement must not take a running process down.
+      const warning = `Keeping the previous certificate. ${(error as Error).message}`;
+      if (warning !== this.#lastWarning) process.emitWarning(warning);
+      this.#lastWarning = warning;
     }
     return this.#tls;
   }
+}
 
-  #load(known: TlsSettings | undefined): TlsSettings {
-    const { certsDir, caFile, certFile, keyFile } = this.#security;
-    const layout = certsLayout(certsDir);
-    const ca = read(caFile ?? layout.ca);
-    const cert = this.role && read(certFile ?? layout.certificate(this.role));
-    const key = cert && (keyFile === undefined ? cert : read(keyFile));
-    if (known?.options.ca === ca && known.options.cert === cert) return known;
-    const options: SecureContextOptions = { ca, cert, key, minVersion: "TLSv1.3" };
-    return { options, context: createSecureContext(options) };
+/** Returns why a process of the role could not start with these files, or undefined. */
+export function credentialsError(
+  files: Files,
+  clusterName: string,
+  role: CertificateRole,
+): string | undefined {
+  try {
+    loadTls(files, clusterName, role);
+    return undefined;
+  } catch (error) {
+    return (error as Error).message;
   }
 }
 
@@ -110,6 +128,49 @@ function claimedUser(token: string | undefined): TokenUser | undefined {
     // The first call fails with the master's explanation.
     return undefined;
   }
+}
+
+/** Reads and checks the files. Returns `known` if they have not changed. */
+function loadTls(
+  files: Files,
+  clusterName: string,
+  role: CertificateRole | undefined,
+  known?: TlsSettings,
+): TlsSettings {
+  const layout = certsLayout(files.certsDir);
+  const { caFile = layout.ca, keyFile } = files;
+  const certFile = role && (files.certFile ?? layout.certificate(role));
+  const ca = read(caFile);
+  const cert = certFile && read(certFile);
+  if (known?.options.ca === ca && known.options.cert === cert) return known;
+  const key = cert && (keyFile === undefined ? cert : read(keyFile));
+  // Given an empty text, Node would trust the public CAs instead.
+  check(caFile, () =>
+    certificatesIn(ca).length > 0
+      ? undefined
+      : "it holds no PEM certificate. Hint: copy ca.crt from the cluster's CA",
+  );
+  if (role !== undefined) {
+    check(certFile!, () => certificateError({ ca, cert: cert!, key: key! }, clusterName, role));
+    check(keyFile ?? certFile!, (path) =>
+      (statSync(path).mode & 0o077) === 0
+        ? undefined
+        : `other users can access its private key. Hint: chmod 600 "${path}"`,
+    );
+  }
+  const options = { ca, cert, key, minVersion: "TLSv1.3" } as const;
+  return { options, context: createSecureContext(options) };
+}
+
+function check(path: string, findError: (path: string) => string | undefined): void {
+  let reason: string | undefined;
+  try {
+    reason = findError(path);
+  } catch (error) {
+    reason = `${(error as Error).message}. Hint: use intact PEM files, and a key without a passphrase`;
+  }
+  if (reason === undefined) return;
+  throw new WeirError("Unauthenticated", `Cannot use "${path}": ${reason}`);
 }
 
 function read(path: string): string {

@@ -17,7 +17,10 @@ import {
 const handshakeTimeoutMs = 5000;
 
 /** Returns the identity in a verified certificate, or undefined if it has none for the cluster. */
-function identityIn(certificate: tls.PeerCertificate, clusterName: string): Principal | undefined {
+export function identityIn(
+  certificate: tls.PeerCertificate,
+  clusterName: string,
+): Principal | undefined {
   // Node escapes commas inside a name, so one name cannot pose as two.
   for (const entry of certificate.subjectaltname?.split(", ") ?? []) {
     const [, cluster, claimed, name] = /^URI:weir:\/\/([^/]+)\/(\w+)\/([\w.-]+)$/.exec(entry) ?? [];

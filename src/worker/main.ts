@@ -19,8 +19,10 @@ const operation = "Cannot run the worker";
 const dieAsWorker = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
-  const { values } = parseArgs({ options: { config: { type: "string" } } });
-  const config = await configOfProcess(values.config);
+  const { values } = parseArgs({
+    options: { config: { type: "string" }, insecure: { type: "boolean" } },
+  });
+  const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
   const starting = startWorker(config, logger, { threads });

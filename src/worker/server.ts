@@ -42,7 +42,7 @@ import { TaskExecutor } from "./tasks/executor.ts";
 import { Pins } from "./tiers/pins.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
-import { loadCredentials, loadSecret } from "../security/credentials.ts";
+import { loadCredentials, loadSecret, secretFingerprint } from "../security/credentials.ts";
 import { hostBoundaryOf } from "./host-boundary.ts";
 
 export interface RunningWorker {
@@ -240,6 +240,7 @@ export async function startWorker(
     fail = resolve;
   });
   const heartbeat = new WorkerHeartbeat({
+    secretFingerprint: secretFingerprint(secret),
     masters,
     blockStore,
     identity: { uuid, host: hostname(), address: `${own.host}:${rpc.port}` },

@@ -13,6 +13,7 @@ import { sleep, systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
+import { inheritedEnvironment } from "./settings.ts";
 
 export interface ChildSpec {
   readonly name: string;
@@ -81,6 +82,11 @@ export class SupervisedChild {
     this.#cancelRestart?.();
   }
 
+  /** Asks the process to read its configuration again. */
+  reload(): void {
+    this.#process?.kill("SIGHUP");
+  }
+
   /** Simulates a crash with SIGKILL and waits for the process to exit. */
   async kill(): Promise<void> {
     const child = this.#process;
@@ -132,14 +138,14 @@ export class SupervisedChild {
   async #spawn(): Promise<void> {
     await this.spec.beforeStart?.();
     if (!this.#shouldRun) return;
-    const log = openSync(this.log, "a");
+    const log = openSync(this.log, "a", 0o600);
     try {
       this.#logOffset = fstatSync(log).size;
       this.#readiness = undefined;
       const startedMs = performance.now();
       const child = spawn(this.spec.program, this.spec.args, {
         cwd: this.#layout.home,
-        env: { ...process.env, ...this.spec.environment },
+        env: { ...inheritedEnvironment(), ...this.spec.environment },
         stdio: ["ignore", log, log],
         // Ctrl-C signals the whole process group, but the supervisor must control the stop order.
         detached: true,

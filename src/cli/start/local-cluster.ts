@@ -6,13 +6,15 @@
  * 1. This process holds the state directory's lock while the cluster runs.
  * 2. After `stop`, no process or mount remains. An ephemeral cluster also leaves no files.
  */
-import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
-import { sleep } from "../../lib/clock.ts";
+import { sleep, systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import { type ClusterView, connectMasters, viewThrough } from "../../client/admin/cluster-view.ts";
+import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
+import { keepRenewing, renewCertificates } from "./certificates.ts";
 import { SupervisedChild } from "./child.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "./leftovers.ts";
@@ -30,7 +32,7 @@ import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./pre
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
 import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
-import { readSettings } from "./settings.ts";
+import { readSettings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
 import { nodeArguments } from "../../lib/package.ts";
@@ -39,6 +41,8 @@ export interface LocalClusterOptions {
   readonly home: string;
   readonly ports: "default" | "auto";
   readonly fuse: boolean;
+  /** Run without TLS and authentication. The next start does not remember this. */
+  readonly insecure?: boolean;
   /** Use a temporary state, which is deleted when the cluster stops. */
   readonly ephemeral: boolean;
   /** Receives supervisor events, such as a process exit or the removal of leftovers. */
@@ -63,8 +67,9 @@ export class LocalCluster {
   /** Whether this start created the cluster. */
   readonly isNew: boolean;
   readonly #parts: Parts;
+  readonly #stopRenewing: () => void;
 
-  private constructor(parts: Parts, upAfterMs: number) {
+  private constructor(parts: Parts, upAfterMs: number, onEvent: (line: string) => void) {
     this.layout = parts.layout;
     this.config = parts.config;
     this.fuse = parts.mount !== undefined;
@@ -75,6 +80,12 @@ export class LocalCluster {
     this.isNew = parts.isNew;
     this.#parts = parts;
     this.upAfterMs = upAfterMs;
+    this.#stopRenewing = keepRenewing({
+      config: parts.config,
+      clock: systemClock,
+      onRenewed: () => parts.nats.reload(),
+      onError: onEvent,
+    });
   }
 
   /**
@@ -83,6 +94,7 @@ export class LocalCluster {
    */
   static async start(options: LocalClusterOptions, signal: AbortSignal): Promise<LocalCluster> {
     const layout = layoutOf(options.home, options);
+    makePrivateDirectory(dirname(layout.run));
     mkdirSync(layout.run, { recursive: true });
     const lock = takeLock(layout.lock);
     StopChannel.remove(layout);
@@ -105,7 +117,7 @@ export class LocalCluster {
         ...all.map((child) => child.ready(readyTimeoutMs, signal)),
       ]);
       await untilServing(parts, signal);
-      return new LocalCluster(parts, performance.now() - startedMs);
+      return new LocalCluster(parts, performance.now() - startedMs, options.onEvent);
     } catch (error) {
       if (parts === undefined) {
         // No process was started, so remove only empty directories.
@@ -130,6 +142,7 @@ export class LocalCluster {
 
   /** Saves dirty data and stops all processes. `keepLogs` keeps an ephemeral cluster's logs. */
   async stop(options: { keepLogs: boolean; shutdown: ShutdownOptions }): Promise<ShutdownReport> {
+    this.#stopRenewing();
     return await takeDown(this.#parts, options);
   }
 }
@@ -154,7 +167,7 @@ async function prepare(from: {
 }): Promise<Parts> {
   const { layout, lock, ports, options } = from;
   const isNew = !existsSync(layout.root) && !existsSync(layout.config);
-  const settings = readSettings(layout);
+  const settings = withSecurity(readSettings(layout), options.insecure === true);
   const saved = savedConfig(layout);
   const space = requireSpace(layout, isNew ? undefined : restartDiskBytes);
   const sizes = sizesFor(space, settings.worker?.tiers);
@@ -166,12 +179,13 @@ async function prepare(from: {
   if (saved !== undefined) changeTiers(layout, saved, config);
   recordStop(layout, undefined);
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
-  const { ensureCredentials } = await import("../../security/authority.ts");
-  await ensureCredentials(layout.certs, config.clusterName);
+  const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
+  if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
+  await renewCertificates(config);
   const { natsServerConfig } = await import("../../security/nats-config.ts");
   const listen = `127.0.0.1:${ports.nats}`;
-  writeAtomically(layout.natsConfig, await natsServerConfig(config, { listen }));
-  writeAtomically(layout.config, text);
+  replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));
+  replaceFile(layout.config, text);
   const child = (
     part: "master" | "worker" | "fuse",
     name: string,
@@ -227,12 +241,6 @@ async function prepare(from: {
         )
       : undefined,
   };
-}
-
-/** Atomically writes a file that only its owner can read. */
-function writeAtomically(path: string, text: string): void {
-  writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
-  renameSync(`${path}.new`, path);
 }
 
 /**

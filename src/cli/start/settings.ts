@@ -10,6 +10,7 @@ import {
   parseConfigFile,
   type TierConfig,
 } from "../../lib/config/config.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 
 /** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
@@ -21,6 +22,39 @@ export type Settings = {
 } & {
   readonly worker?: Partial<Omit<Config["worker"], "tiers">> & { tiers?: readonly TierSetting[] };
 };
+
+/** Security settings that `weir start` chooses itself, with their environment variables. */
+const managedKeys = {
+  insecure: ["WEIR_SECURITY_INSECURE"],
+  certsDir: ["WEIR_SECURITY_CERTS_DIR"],
+  caFile: ["WEIR_SECURITY_CA_FILE"],
+  certFile: ["WEIR_SECURITY_CERT_FILE"],
+  keyFile: ["WEIR_SECURITY_KEY_FILE"],
+  secretFile: ["WEIR_SECURITY_SECRET_FILE"],
+  token: ["WEIR_SECURITY_TOKEN", "WEIR_TOKEN"],
+  tokenFile: ["WEIR_SECURITY_TOKEN_FILE"],
+};
+
+/** Returns this process's environment without the credentials, which may be another cluster's. */
+export function inheritedEnvironment(): NodeJS.ProcessEnv {
+  const managed = new Set(Object.values(managedKeys).flat());
+  return Object.fromEntries(Object.entries(process.env).filter(([name]) => !managed.has(name)));
+}
+
+/**
+ * Drops the credentials from the settings, and turns security off only if `insecure` is set.
+ * @throws WeirError `ConfigInvalid` if only the file asks to turn it off
+ */
+export function withSecurity(settings: Settings, insecure: boolean): Settings {
+  if (!insecure && settings.security?.insecure === true && settings.masters === undefined) {
+    throw new WeirError(
+      "ConfigInvalid",
+      'Cannot start: weir.yaml sets "security.insecure". Hint: remove it, or pass --insecure',
+    );
+  }
+  const kept = Object.entries(settings.security ?? {}).filter(([key]) => !(key in managedKeys));
+  return { ...settings, security: { ...Object.fromEntries(kept), insecure } };
+}
 
 /**
  * Reads and validates the settings; empty if there is no file.

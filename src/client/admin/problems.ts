@@ -8,8 +8,10 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
+import { findExpiringCertificates } from "./expiring-certificates.ts";
 
 const mountTimeoutMs = 3000;
+const certificateTimeoutMs = 2000;
 
 /**
  * Returns all problems, with paths as text; none for a healthy cluster. A leader that does not
@@ -20,7 +22,11 @@ export async function listProblems(
   config: Config,
   deadlineMs = 5000,
 ): Promise<Problem[]> {
-  const found = await Promise.all([askLeader(masters, deadlineMs), findDeadMount(config)]);
+  const found = await Promise.all([
+    askLeader(masters, deadlineMs),
+    findDeadMount(config),
+    findExpiringCertificates(masters, config, Math.min(deadlineMs, certificateTimeoutMs)),
+  ]);
   return found.flat();
 }
 

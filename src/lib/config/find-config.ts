@@ -20,12 +20,20 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
   const own = join(place.cwd, "weir.yaml");
-  const { config: saved, lock } = layoutOf(place.cwd);
+  const { config: saved, lock, state } = layoutOf(place.cwd);
   const running =
     lockHolder(lock) === undefined ? [] : [layoutOf(place.cwd, { ephemeral: true }).config, saved];
   const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
   const found = [...running, ...candidates].find((file) => existsSync(file));
   if (found !== undefined) return found;
+  // The directory exists, but this user cannot enter it.
+  if (existsSync(state) && !existsSync(`${state}/.`)) {
+    throw new WeirError(
+      "ConfigInvalid",
+      `Cannot use "${state}": it belongs to another user. Hint: ask its owner for WEIR_CONFIG ` +
+        "(weir cert issue client) and WEIR_TOKEN (weir token create)",
+    );
+  }
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +

@@ -11,6 +11,7 @@ const flags: Readonly<Record<string, Settings>> = {
   root_squash: { "fuse.rootSquash": true },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },
+  insecure: { "security.insecure": true },
 };
 
 const values: Readonly<Record<string, (text: string) => Settings>> = {
@@ -26,6 +27,9 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   write_type: (text) => ({ "client.writeType": text }),
   read_type: (text) => ({ "client.readType": text }),
   nats: (text) => ({ "nats.urls": [text] }),
+  cluster: (text) => ({ clusterName: text }),
+  certs: (text) => ({ "security.certsDir": text }),
+  token_file: (text) => ({ "security.tokenFile": text }),
 };
 
 /** Ignored options: fixed behaviour, and /etc/fstab options meant for mount(8) or systemd. */
@@ -44,6 +48,10 @@ export function settingsOfOptions(text: string, isSloppy = false): Settings {
   const settings: Record<string, unknown> = {};
   for (const option of text.match(/(?:"[^"]*"|[^,"])+/g) ?? []) {
     const [, name, value] = /^([^=]*)(?:=([^]*))?$/.exec(option.replaceAll('"', ""))!;
+    if (name === "token") {
+      const reason = "all users would see it; use token_file=FILE";
+      throw new WeirError("InvalidArgument", `Cannot mount with token=…: ${reason}`);
+    }
     const known = value === undefined ? ownOf(flags, name!) : ownOf(values, name!)?.(value);
     if (known !== undefined) Object.assign(settings, known);
     else if (!isSloppy && !ignored.has(option) && !ignoredPrefix.test(option)) {

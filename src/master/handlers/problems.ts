@@ -21,6 +21,12 @@ import { requireSuperuser } from "../auth/read-permissions.ts";
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
 
+const insecure = newProblem({
+  kind: "insecure",
+  message: "Security is off: anyone who can reach a port has full access to files and hosts",
+  hint: "Restart all processes without --insecure and security.insecure; see weir cert --help",
+});
+
 export interface ProblemSources {
   readonly reader: StateReader;
   readonly registry: WorkerRegistry;
@@ -52,6 +58,7 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
     const { writeback, staging } = await confirmedLeader(parts, signal);
     const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
+    if (config.security.insecure) problems.push(insecure);
     if (caller === undefined) return { problems };
     return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
   });

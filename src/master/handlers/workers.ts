@@ -5,6 +5,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { writebackLeasePart } from "../../rpc/protocol/tasks.ts";
+import { secretFingerprint } from "../../security/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
   clusterOf,
@@ -28,8 +29,15 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
 
   server.handle(masterApi.registerWorker, async (request, { signal }) => {
-    const { blockSizeBytes: own, ...command } = request;
+    const { blockSizeBytes: own, secretFingerprint: fingerprint, ...command } = request;
     await leadership.whenLeading(signal);
+    if (fingerprint !== undefined && fingerprint !== secretFingerprint(parts.secret)) {
+      throw new WeirError(
+        "PermissionDenied",
+        `Cannot register worker "${request.uuid}": its cluster secret differs from the leader's. ` +
+          'Hint: copy the file "secret" from a master, or run weir cert issue worker',
+      );
+    }
     const { clusterId, blockSizeBytes } = clusterOf(metastore)!;
     if (own !== undefined && own !== blockSizeBytes) {
       throw new WeirError(

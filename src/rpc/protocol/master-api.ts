@@ -667,6 +667,8 @@ export const masterApi = {
       tiers: list(struct({ medium, quotaBytes: unsigned() })),
       /** The worker's block size. A mismatch fails with `ConfigInvalid` and assigns no id. */
       blockSizeBytes: optional(unsigned()),
+      /** Detects a worker that was given the wrong secret. It does not authenticate the worker. */
+      secretFingerprint: appended(text),
     }),
     struct({
       worker: unsigned<WorkerId>(),

@@ -13,7 +13,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { mountId, workerId } from "./ids.ts";
 
-/** Kinds of problem. Clients detect `noQuorum` and `deadMount`; the leader detects the rest. */
+/** Clients detect `noQuorum`, `deadMount` and `expiringCertificate`; the leader the other kinds. */
 const problemKind = word(
   "noQuorum",
   "noWorkers",
@@ -24,6 +24,8 @@ const problemKind = word(
   "conflicts",
   "failingSpill",
   "deadMount",
+  "insecure",
+  "expiringCertificate",
 );
 
 /** A problem lists at most this many of the paths that it affects. */

@@ -26,6 +26,7 @@ export interface HeartbeatOptions {
   readonly masters: MasterConnection;
   readonly blockStore: BlockStore;
   readonly identity: { readonly uuid: string; readonly host: string; readonly address: string };
+  readonly secretFingerprint?: string;
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   /** Maximum number of concurrent tasks, excluding jobs. */
@@ -117,6 +118,7 @@ export class WorkerHeartbeat {
           masterApi.registerWorker,
           {
             ...identity,
+            secretFingerprint: this.#options.secretFingerprint,
             tiers: blockStore.usage.map(({ medium, quotaBytes }) => ({ medium, quotaBytes })),
             blockSizeBytes: this.#options.blockSizeBytes,
           },

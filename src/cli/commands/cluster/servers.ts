@@ -1,7 +1,12 @@
 /** `weir master` and `weir worker`: run a single server process in the foreground. */
 import type { Command } from "commander";
-import { type CliContext, configOption } from "../../context.ts";
+import { type CliContext, configOption, insecureOption } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
+
+interface ServerOptions {
+  readonly config?: string;
+  readonly insecure?: true;
+}
 
 export function registerServers(program: Command, context: CliContext): void {
   const part = (name: "master" | "worker", description: string) =>
@@ -9,20 +14,20 @@ export function registerServers(program: Command, context: CliContext): void {
       .command(name)
       .description(description)
       .option(...configOption)
+      .option(...insecureOption)
       .option("--json", "Has no effect: the log is always JSON lines");
+  const argsOf = (options: ServerOptions) => [
+    ...["--config", findConfig(context, options.config)],
+    ...(options.insecure === true ? ["--insecure"] : []),
+  ];
 
   part("master", "Run one master in the foreground, until SIGTERM")
     .requiredOption("-n, --name <name>", "Name of this master in the configuration")
     .addHelpText("after", "\nExamples:\n  $ weir master --config weir.yaml --name master-1")
-    .action((options: { config?: string; name: string }) =>
-      context.runPart("master", [
-        ...["--config", findConfig(context, options.config)],
-        ...["--name", options.name],
-      ]),
+    .action((options: ServerOptions & { name: string }) =>
+      context.runPart("master", [...argsOf(options), "--name", options.name]),
     );
   part("worker", "Run one worker in the foreground, until SIGTERM")
     .addHelpText("after", "\nExamples:\n  $ weir worker --config weir.yaml")
-    .action((options: { config?: string }) =>
-      context.runPart("worker", ["--config", findConfig(context, options.config)]),
-    );
+    .action((options: ServerOptions) => context.runPart("worker", argsOf(options)));
 }

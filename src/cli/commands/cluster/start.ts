@@ -4,7 +4,7 @@ import { type Command, InvalidArgumentError } from "commander";
 import { WeirClient } from "../../../client/client.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
-import { type CliContext, type CommonOptions, outputOf } from "../../context.ts";
+import { type CliContext, type CommonOptions, insecureOption, outputOf } from "../../context.ts";
 import { type Output, paint } from "../../output.ts";
 import { EventLog } from "../../start/event-log.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
@@ -14,6 +14,7 @@ interface StartOptions extends CommonOptions {
   readonly tour?: true;
   readonly once?: true;
   readonly ephemeral?: true;
+  readonly insecure?: true;
   readonly s3?: true;
   readonly fuse: boolean;
   readonly data?: string;
@@ -38,6 +39,7 @@ export function registerStart(program: Command, context: CliContext): void {
       parsePorts,
       context.environment["WEIR_START_PORTS"] === "0" ? "auto" : "default",
     )
+    .option(...insecureOption)
     .option("--json", "Print events and the tour's steps as JSON lines")
     .addHelpText(
       "after",
@@ -65,6 +67,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
         home: context.cwd,
         ports: options.ports,
         fuse: options.fuse,
+        insecure: options.insecure === true,
         ephemeral: options.ephemeral === true || options.once === true,
         onEvent: (line) => events.add(line),
       },
@@ -74,6 +77,9 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
     throw diskFull(error, context.cwd) ?? error;
   }
   events.writeTo(cluster.layout);
+  if (options.insecure === true) {
+    printEvent(output, "Security is off: every user of this machine can act as you through Weir.");
+  }
 
   let outcome: TourOutcome = "passed";
   try {

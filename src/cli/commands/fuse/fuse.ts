@@ -9,6 +9,7 @@ import {
   commandsBelow,
   outputOf,
   configOption,
+  insecureOption,
 } from "../../context.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
@@ -21,6 +22,7 @@ import { mountAt } from "../../../lib/os/mount-table.ts";
 import { readTypes, writeTypes } from "../../units.ts";
 
 interface ServeFlags extends CommonOptions {
+  readonly insecure?: true;
   readonly mount?: string;
   readonly options?: string;
   readonly writeType?: string;
@@ -29,6 +31,7 @@ interface ServeFlags extends CommonOptions {
 
 interface MountFlags extends CommonOptions {
   readonly options?: string;
+  readonly insecure?: true;
   readonly log?: string;
   readonly foreground?: true;
 }
@@ -47,6 +50,7 @@ export function registerFuse(program: Command, context: CliContext): void {
     "mount /mnt/weir --foreground",
   ])
     .option(...optionsFlag)
+    .option(...insecureOption)
     .option("--log <file>", "Log file (default: in /var/log/weir or ~/.local/state/weir)")
     .option("--foreground", "Stay in the foreground until SIGTERM, for service managers")
     .action(async (dir: string | undefined, options: MountFlags) => {
@@ -58,6 +62,7 @@ export function registerFuse(program: Command, context: CliContext): void {
         dir === undefined ? readConfig(context, config).fuse.mountPoint : resolve(cwd, dir);
       const args = [
         ...["--config", config, "--mount", mountPoint],
+        ...(options.insecure === true ? ["--insecure"] : []),
         ...(options.options === undefined ? [] : ["--options", options.options]),
       ];
       if (options.foreground === true) {
@@ -119,6 +124,7 @@ function registerServing(program: Command, context: CliContext): Command {
     .enablePositionalOptions()
     .option(...configOption)
     .option("--json", "Has no effect: the log is always JSON lines")
+    .option(...insecureOption)
     .option("-m, --mount <dir>", "Mount point (default: fuse.mountPoint of the configuration)")
     .option(...optionsFlag)
     .addOption(
@@ -146,6 +152,7 @@ Examples:
     .action((options: ServeFlags) =>
       context.runPart("fuse", [
         ...["--config", findConfig(context, options.config)],
+        ...(options.insecure === true ? ["--insecure"] : []),
         ...(options.mount === undefined ? [] : ["--mount", options.mount]),
         ...(options.options === undefined ? [] : ["--options", options.options]),
         ...(options.writeType === undefined ? [] : ["--write-type", options.writeType]),

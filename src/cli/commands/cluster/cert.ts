@@ -1,0 +1,179 @@
+/** `weir cert`: manages the cluster's CA and certificates. It works on files, without a cluster. */
+import { chmodSync, existsSync, mkdirSync, readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { Argument, type Command } from "commander";
+import { stringify } from "yaml";
+import type { Config } from "../../../lib/config/config.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import { replaceFile } from "../../../lib/os/private-files.ts";
+import { certificatesIn, isExpiring } from "../../../security/certificates.ts";
+import { certsLayout, credentialsError } from "../../../security/credentials.ts";
+import { type CertificateRole, certificateRoles } from "../../../security/principal.ts";
+import {
+  addGroup,
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  configOf,
+  outputOf,
+} from "../../context.ts";
+import { printResult, table } from "../../output.ts";
+import { parseDuration } from "../../units.ts";
+
+interface CertOptions extends CommonOptions {
+  readonly dir?: string;
+}
+
+interface IssueOptions extends CertOptions {
+  readonly out: string;
+  readonly name?: string;
+  readonly host?: string[];
+  readonly ttl?: number;
+}
+
+const dirOption = ["--dir <dir>", "Directory of the CA (default: security.certsDir)"] as const;
+const clientHeader = "# Written by weir cert issue client. Also set WEIR_TOKEN.\n";
+
+/** Loaded on demand, because the X.509 library would slow down every command. */
+const authority = () => import("../../../security/authority.ts");
+
+export function registerCert(program: Command, context: CliContext): void {
+  const group = addGroup(program, "cert", "Manage the cluster's CA and certificates", [
+    "init --dir ca",
+    "issue worker --dir ca --name worker-1 --out worker-1",
+  ]);
+  const command = commandsBelow(group);
+  const configWithDir = (options: CertOptions): Config => {
+    const config = configOf(context, options);
+    const certsDir = resolve(context.cwd, options.dir ?? config.security.certsDir);
+    return { ...config, security: { ...config.security, certsDir } };
+  };
+  const report = (options: CertOptions, files: string[], next: string) =>
+    printResult(outputOf(context, options), { files }, () => `Wrote ${files.join(", ")}\n${next}`);
+
+  command("init", "Create a CA and the cluster secret; never overwrites either", ["init --dir ca"])
+    .option(...dirOption)
+    .action(async (options: CertOptions) => {
+      const { clusterName, security } = configWithDir(options);
+      const files = await (await authority()).initAuthority(security.certsDir, clusterName);
+      report(options, files, "Back them up, and keep ca.key off the hosts. Next: weir cert issue");
+    });
+
+  command("issue", "Write the credentials that one process needs, or renew them", [
+    "issue master --dir ca --name master-1 --out master-1",
+    "issue nats --dir ca --host 10.0.0.1 --out nats-1",
+    "issue client --out /srv/weir-client",
+  ])
+    .addArgument(
+      new Argument("<role>", "client writes only public files, for users with a token").choices([
+        ...certificateRoles,
+        "client",
+      ]),
+    )
+    .requiredOption("--out <dir>", "Directory to write to")
+    .option("--name <name>", "The holder's name in logs (default: the role)")
+    .option("--host <host...>", "Host names and addresses, which NATS servers verify of each other")
+    .option("--ttl <duration>", "Lifetime (default: 365d)", parseDuration)
+    .option(...dirOption)
+    .action(async (role: CertificateRole | "client", options: IssueOptions) => {
+      const config = configWithDir(options);
+      const out = resolve(context.cwd, options.out);
+      if (role === "client") {
+        const next = `Users set WEIR_CONFIG=${out}/weir.yaml and WEIR_TOKEN (weir token create)`;
+        report(options, writeClientFiles(config, out), next);
+        return;
+      }
+      if (role === "nats" && (options.name ?? role) !== role) {
+        const reason = 'NATS servers admit each other by the name "nats". Hint: omit --name';
+        throw new WeirError("InvalidArgument", `Cannot issue the certificate: ${reason}`);
+      }
+      const { name, host: hosts, ttl: lifetimeMs } = options;
+      const request = { clusterName: config.clusterName, role, name, hosts, lifetimeMs };
+      const { issueFiles } = await authority();
+      const files = await issueFiles({ caDir: config.security.certsDir, out }, request);
+      const reload = role === "nats" ? ", and send SIGHUP to a running nats-server" : "";
+      report(options, files, `Put them in security.certsDir on the host${reload}`);
+    });
+
+  command("ls", "List and check certificates; exit status 1 if one is unusable or expiring", ["ls"])
+    .option("--dir <dir>", "Directory to list (default: security.certsDir)")
+    .action((options: CertOptions) => {
+      const rows = listCertificates(configWithDir(options));
+      printResult(
+        outputOf(context, options),
+        rows,
+        () =>
+          table(
+            ["ROLE", "NAME", "ISSUER", "EXPIRES", "STATE"],
+            rows.map((row) => [row.role, row.name, row.issuer, row.expires, row.state]),
+          ) + rows.map(({ error }) => (error === undefined ? "" : `${error}\n`)).join(""),
+      );
+      context.setExitCode(rows.every(({ state }) => state === "valid") ? 0 : 1);
+    });
+
+  command("rotate-ca", "Create a new CA, and trust it together with the old one", [
+    "rotate-ca --dir ca",
+    "rotate-ca --dir ca --retire",
+  ])
+    .option("--retire", "Finish the rotation: stop trusting the old CA")
+    .option(...dirOption)
+    .action(async (options: CertOptions & { retire?: true }) => {
+      const { clusterName, security } = configWithDir(options);
+      const { retireAuthorities, rotateAuthority } = await authority();
+      const copy = "Next: copy ca.crt to every host and client, and send SIGHUP to nats-server";
+      if (options.retire === true) {
+        report(options, retireAuthorities(security.certsDir), copy);
+        return;
+      }
+      const then = "Only then issue every certificate again, and run weir cert rotate-ca --retire";
+      report(options, await rotateAuthority(security.certsDir, clusterName), `${copy}.\n${then}`);
+    });
+}
+
+/** Writes the CA certificate and the cluster's addresses, readable by everyone. */
+function writeClientFiles({ clusterName, masters, nats, security }: Config, out: string): string[] {
+  const ca = readCa(security);
+  const path = join(out, "weir.yaml");
+  if (existsSync(path) && !readFileSync(path, "utf8").startsWith(clientHeader)) {
+    throw new WeirError("AlreadyExists", `Cannot overwrite "${path}". Hint: choose another --out`);
+  }
+  if (mkdirSync(out, { recursive: true }) !== undefined) chmodSync(out, 0o755);
+  const values = { clusterName, masters, nats, security: { certsDir: out } };
+  replaceFile(certsLayout(out).ca, ca, 0o644);
+  replaceFile(path, clientHeader + stringify(values), 0o644);
+  return [certsLayout(out).ca, path];
+}
+
+function readCa({ certsDir, caFile = certsLayout(certsDir).ca }: Config["security"]): string {
+  if (existsSync(caFile)) return readFileSync(caFile, "utf8");
+  throw new WeirError(
+    "NotFound",
+    `Cannot find "${caFile}". Hint: pass --dir, or run weir cert init`,
+  );
+}
+
+function listCertificates({ clusterName, security }: Config) {
+  const commonName = (name = "") => /^CN=(.*)$/m.exec(name)?.[1] ?? "-";
+  const row = (role: string, pem: string, error?: string) => {
+    const [certificate] = certificatesIn(pem);
+    const isUsable = error === undefined && certificate !== undefined;
+    return {
+      role,
+      name: commonName(certificate?.subject),
+      issuer: commonName(certificate?.issuer),
+      expires: certificate === undefined ? "-" : new Date(certificate.validTo).toISOString(),
+      state: !isUsable ? "unusable" : isExpiring(certificate) ? "expiring" : "valid",
+      error,
+    };
+  };
+  const rows = certificatesIn(readCa(security)).map((each) => row("CA", each.toString()));
+  for (const role of certificateRoles) {
+    const path = security.certFile ?? certsLayout(security.certsDir).certificate(role);
+    if (!existsSync(path)) continue;
+    const pem = readFileSync(path, "utf8");
+    const isOfRole = () => certificatesIn(pem)[0]?.subjectAltName?.includes(`/${role}/`) === true;
+    if (security.certFile !== undefined && !isOfRole()) continue;
+    rows.push(row(role, pem, credentialsError(security, clusterName, role)));
+  }
+  return rows;
+}

@@ -1,0 +1,29 @@
+/** Creates files and directories that other local users cannot read. */
+import { chmodSync, lstatSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { WeirError } from "../errors.ts";
+
+/** Atomically creates or replaces a file. By default only its owner can read it. */
+export function replaceFile(path: string, text: string, mode = 0o600): void {
+  const draft = `${path}.new`;
+  // An existing draft could be a symbolic link, or be open in another user's process.
+  rmSync(draft, { force: true });
+  writeFileSync(draft, text, { mode, flag: "wx", flush: true });
+  if (mode !== 0o600) chmodSync(draft, mode);
+  renameSync(draft, path);
+}
+
+/**
+ * Creates a directory if needed, and closes it to other users.
+ * @throws WeirError `PermissionDenied` if another user created it, as anyone can in /dev/shm
+ */
+export function makePrivateDirectory(path: string): void {
+  mkdirSync(path, { recursive: true, mode: 0o700 });
+  const { uid } = lstatSync(path);
+  if (uid !== process.geteuid?.()) {
+    throw new WeirError(
+      "PermissionDenied",
+      `Cannot use "${path}": it belongs to uid ${uid}. Hint: run as that user, or change its owner`,
+    );
+  }
+  chmodSync(path, 0o700);
+}

@@ -1,0 +1,58 @@
+/** Parses and checks certificate files. */
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import type { CertificateRole } from "./principal.ts";
+import { identityIn } from "./tls.ts";
+
+export const dayMs = 86_400_000;
+
+/** Returns the certificates of a PEM text, in order. Throws if one is malformed. */
+export function certificatesIn(text: string): X509Certificate[] {
+  const blocks = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  return blocks.map((block) => new X509Certificate(block));
+}
+
+export function remainingMs({ validTo }: X509Certificate): number {
+  return Date.parse(validTo) - Date.now();
+}
+
+/** Returns whether less than 30 days and less than a quarter of the lifetime remain. */
+export function isExpiring(certificate: X509Certificate): boolean {
+  const lifetimeMs = Date.parse(certificate.validTo) - Date.parse(certificate.validFrom);
+  return remainingMs(certificate) < Math.min(30 * dayMs, lifetimeMs / 4);
+}
+
+/** Returns whether a CA in the PEM text `ca` signed a certificate of the chain. */
+export function isSignedBy(chain: readonly X509Certificate[], ca: string): boolean {
+  return certificatesIn(ca).some((issuer) =>
+    chain.some((each) => each.checkIssued(issuer) && each.verify(issuer.publicKey)),
+  );
+}
+
+/**
+ * Returns why peers would refuse a certificate and how to fix that, or undefined. This is only a
+ * diagnosis for its holder; peers verify it with TLS. Throws if a PEM text is malformed.
+ */
+export function certificateError(
+  { ca, cert, key }: { readonly ca: string; readonly cert: string; readonly key: string },
+  clusterName: string,
+  role: CertificateRole,
+): string | undefined {
+  const hint = `Hint: replace it with weir cert issue ${role}`;
+  const chain = certificatesIn(cert);
+  const [own] = chain;
+  if (own === undefined) return `it holds no PEM certificate. ${hint}`;
+  if (identityIn(own.toLegacyObject(), clusterName)?.role !== role) {
+    const names = `"${own.subjectAltName ?? ""}", expected "URI:weir://${clusterName}/${role}/NAME"`;
+    return `its alternative name is ${names}. ${hint}, or correct clusterName`;
+  }
+  const expired = chain.find((each) => remainingMs(each) < 0);
+  if (expired !== undefined) return `it has expired (${expired.validTo}). ${hint}`;
+  if (Date.parse(own.validFrom) > Date.now()) {
+    return `it is not valid before ${own.validFrom}. Hint: check this machine's clock`;
+  }
+  if (!key.includes("PRIVATE KEY") || !own.checkPrivateKey(createPrivateKey(key))) {
+    return `its private key is missing or does not match. ${hint}, or correct security.keyFile`;
+  }
+  if (isSignedBy(chain, ca)) return undefined;
+  return `no trusted CA signed it. ${hint}, update ca.crt, or append the intermediate certificates`;
+}

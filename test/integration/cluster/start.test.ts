@@ -8,6 +8,7 @@ import {
   readFileSync,
   renameSync,
   rmSync,
+  statSync,
   writeFileSync,
 } from "node:fs";
 import { join } from "node:path";
@@ -123,6 +124,28 @@ before(function () {
 
 describe("weir start", function () {
   this.timeout(120 * seconds);
+
+  it("keeps its state private, and is insecure only while --insecure is given", () =>
+    withHome(async (home, starts) => {
+      const layout = layoutOf(home);
+      const problemsWith = async (...args: string[]) => {
+        const start = new Start(home, "--no-fuse", ...args);
+        starts.push(start);
+        await start.up();
+        for (const path of [layout.state, layout.memory, join(layout.logs, "master-1.log")]) {
+          assert.equal(statSync(path).mode & 0o077, 0, path);
+        }
+        const { output } = weir(home, "status", "--json");
+        assert.equal(await start.end("SIGTERM"), 0, start.output);
+        return (JSON.parse(output) as { problems: { kind: string }[] }).problems.map(
+          ({ kind }) => kind,
+        );
+      };
+      assert.deepEqual(await problemsWith("--insecure"), ["insecure"]);
+      assert.deepEqual(await problemsWith(), []);
+      writeFileSync(join(home, "weir.yaml"), "security: { insecure: true }");
+      assert.match(weir(home, "start", "--no-fuse", "--ports", "auto").output, /pass --insecure/);
+    }));
 
   it("serves, rejects a second start, survives process crashes, and cleans up if ephemeral", () =>
     withHome(async (home, starts) => {

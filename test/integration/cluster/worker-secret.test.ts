@@ -1,10 +1,9 @@
 /** Tests with real processes that only workers with the shared secret get UFS credentials. */
 import assert from "node:assert/strict";
-import { mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
-import { parse, stringify } from "yaml";
 import { connectMasters, viewCluster } from "../../../src/client/admin/cluster-view.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
@@ -14,7 +13,6 @@ import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
-import { writeSecret } from "../../support/secrets.ts";
 
 const bucket = "weir-worker-secret";
 const planted = "planted-token-that-nobody-shall-see";
@@ -60,7 +58,7 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
 
   it("protects credentials and worker identities from other callers on every master", async () => {
     await client.mounts.add("/s3", `s3://${bucket}/p`, { options: keys() });
-    await write("/s3/a", "through a worker that proved itself");
+    await write("/s3/a", "through a worker");
     const connection = connectMasters(cluster.config);
     try {
       const within = { deadlineMs: 5000 };
@@ -97,7 +95,7 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
     assert.deepEqual((await viewCluster(cluster.config)).workers.length, 1);
   });
 
-  it("is proved again to each new leader", async () => {
+  it("lets workers decrypt credentials from each new leader", async () => {
     for (const round of [1, 2]) {
       const { leader } = await eventually("a leader", async () => {
         const view = await viewCluster(cluster.config);
@@ -128,35 +126,6 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
     assert(journals >= 3, "each master has the mount");
   });
 
-  it("makes a worker exit with a hint if it is wrong or missing", async () => {
-    const secretFile = join(directory, "other-secret");
-    await writeSecret(secretFile);
-    const tiersOf = async (name: string) => {
-      const tier = join(directory, name);
-      await mkdir(tier);
-      return JSON.stringify([{ medium: "SSD", directories: [tier], quotaBytes: 2 ** 20 }]);
-    };
-    const bare = join(directory, "bare.yaml");
-    const values = parse(await readFile(cluster.configPath, "utf8")) as Record<string, unknown>;
-    delete values["security"];
-    await writeFile(bare, stringify(values));
-    const strays = [
-      { name: "stray-wrong", args: [], own: { WEIR_SECURITY_SECRET_FILE: secretFile } },
-      { name: "stray-none", args: ["--config", bare], own: {} },
-    ];
-    for (const { name, args, own } of strays) {
-      const stray = cluster.process(name, "worker", args, {
-        WEIR_WORKER_TIERS: await tiersOf(`${name}-tier`),
-        WEIR_WORKER_SCRATCH_DIR: join(directory, `${name}-scratch`),
-        ...own,
-      });
-      stray.start();
-      assert.notEqual(await stray.gone(), 0);
-      const log = await readFile(join(directory, `${name}.log`), "utf8");
-      assert.match(log, /^Cannot .*Hint: set the worker's "security.secretFile"/m);
-    }
-  });
-
   it("keeps credentials out of logs and errors on any failure", async () => {
     const errors: string[] = [];
     const failing = async (call: Promise<unknown>) => {
@@ -174,7 +143,7 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
     const away = { ...wrong, endpoint: "http://127.0.0.1:1" };
     await failing(client.mounts.add("/away", `s3://${bucket}/q`, { options: away }));
     await write("/s3/last", "still with the old ones");
-    const secret = (await readFile(join(directory, "secret"), "utf8")).trim();
+    const secret = (await readFile(join(directory, "certs", "secret"), "utf8")).trim();
     const logs = (await readdir(directory)).filter((name) => name.endsWith(".log"));
     assert(logs.length >= 5);
     const texts = await Promise.all(logs.map((name) => readFile(join(directory, name), "utf8")));

@@ -23,6 +23,12 @@ describe("mount options", () => {
     assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
   });
 
+  it("name credential files, and refuse a token without repeating it", () => {
+    const { clusterName, security } = configOf("cluster=prod,certs=/c,token_file=/t");
+    assert.deepEqual([clusterName, security.certsDir, security.tokenFile], ["prod", "/c", "/t"]);
+    assert.throws(() => settingsOfOptions("token=abc", true), /token=…: .* use token_file=FILE$/);
+  });
+
   it("may include generic fstab options, which are ignored", () => {
     const others =
       "defaults,_netdev,nofail,noauto,x-systemd.automount,comment=ours,nosuid,user=ann";

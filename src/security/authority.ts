@@ -1,9 +1,9 @@
 /** The cluster's certificate authority. Keys are ECDSA P-256, and all texts are PEM. */
-import "reflect-metadata";
 import { createPrivateKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { isIP } from "node:net";
-import * as x509 from "@peculiar/x509";
+import type * as X509 from "@peculiar/x509";
 import { WeirError } from "../lib/errors.ts";
 import { replaceFile } from "../lib/os/private-files.ts";
 import { certificatesIn, dayMs, isSignedBy, remainingMs } from "./certificates.ts";
@@ -14,6 +14,16 @@ const algorithm = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const yearMs = 365 * dayMs;
 /** Certificates are backdated by this much, for machines whose clocks are behind. */
 const clockSkewMs = 3_600_000;
+
+/**
+ * Loads the library on first use, because that is slow. It always uses the CommonJS build: the ES
+ * build shares a global registry with it, and a process that has both cannot sign.
+ */
+function loadX509(): typeof X509 {
+  const load = createRequire(import.meta.url);
+  load("reflect-metadata");
+  return load("@peculiar/x509") as typeof X509;
+}
 
 const newKeys = () => webcrypto.subtle.generateKey(algorithm, true, ["sign", "verify"]);
 const keyText = (key: webcrypto.CryptoKey) =>
@@ -27,6 +37,7 @@ const validity = (lifetimeMs: number) => ({
 export async function createAuthority(
   clusterName: string,
 ): Promise<{ certificate: string; signer: string }> {
+  const x509 = loadX509();
   const keys = await newKeys();
   const created = await x509.X509CertificateGenerator.createSelfSigned({
     // The random part distinguishes the old and the new CA during a rotation.
@@ -67,6 +78,7 @@ export async function issueCertificate(
       `Cannot issue a certificate for "${name}": expected up to 64 letters, digits, ".", "_" or "-"`,
     );
   }
+  const x509 = loadX509();
   const issuer = new x509.X509Certificate(x509.PemConverter.decodeFirst(signer));
   const issuerKey = createPrivateKey(signer).export({ type: "pkcs8", format: "der" });
   const keys = await newKeys();

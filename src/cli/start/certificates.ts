@@ -1,15 +1,10 @@
-/** Creates and renews the certificates of a local cluster. */
+/** Renews the certificates of a running local cluster. */
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { ensureCredentials } from "../../security/authority.ts";
 
 const checkIntervalMs = 3_600_000;
-
-/** Creates missing certificates and renews aging ones. Returns whether any was written. */
-export async function renewCertificates({ security, clusterName }: Config): Promise<boolean> {
-  const { ensureCredentials } = await import("../../security/authority.ts");
-  return await ensureCredentials(security.certsDir, clusterName);
-}
 
 /** Renews certificates periodically until the returned function is called. */
 export function keepRenewing(options: {
@@ -21,7 +16,7 @@ export function keepRenewing(options: {
   const { config, clock, onRenewed, onError } = options;
   const check = () => {
     cancel = clock.after(checkIntervalMs, check);
-    renewCertificates(config)
+    ensureCredentials(config.security.certsDir, config.clusterName)
       .then((isRenewed) => (isRenewed ? onRenewed() : undefined))
       .catch((error: unknown) => onError(toWeirError(error, "Cannot renew certificates").message));
   };

@@ -14,7 +14,8 @@ import { WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import { type ClusterView, connectMasters, viewThrough } from "../../client/admin/cluster-view.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
-import { keepRenewing, renewCertificates } from "./certificates.ts";
+import { ensureCredentials } from "../../security/authority.ts";
+import { keepRenewing } from "./certificates.ts";
 import { SupervisedChild } from "./child.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "./leftovers.ts";
@@ -181,7 +182,7 @@ async function prepare(from: {
   for (const directory of [layout.logs, layout.root]) mkdirSync(directory, { recursive: true });
   const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
   if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
-  await renewCertificates(config);
+  await ensureCredentials(layout.certs, config.clusterName);
   const { natsServerConfig } = await import("../../security/nats-config.ts");
   const listen = `127.0.0.1:${ports.nats}`;
   replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));

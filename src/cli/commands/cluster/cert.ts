@@ -6,6 +6,12 @@ import { stringify } from "yaml";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { replaceFile } from "../../../lib/os/private-files.ts";
+import {
+  initAuthority,
+  issueFiles,
+  retireAuthorities,
+  rotateAuthority,
+} from "../../../security/authority.ts";
 import { certificatesIn, isExpiring } from "../../../security/certificates.ts";
 import { certsLayout, credentialsError } from "../../../security/credentials.ts";
 import { type CertificateRole, certificateRoles } from "../../../security/principal.ts";
@@ -34,9 +40,6 @@ interface IssueOptions extends CertOptions {
 const dirOption = ["--dir <dir>", "Directory of the CA (default: security.certsDir)"] as const;
 const clientHeader = "# Written by weir cert issue client. Also set WEIR_TOKEN.\n";
 
-/** Loaded on demand, because the X.509 library would slow down every command. */
-const authority = () => import("../../../security/authority.ts");
-
 export function registerCert(program: Command, context: CliContext): void {
   const group = addGroup(program, "cert", "Manage the cluster's CA and certificates", [
     "init --dir ca",
@@ -55,7 +58,7 @@ export function registerCert(program: Command, context: CliContext): void {
     .option(...dirOption)
     .action(async (options: CertOptions) => {
       const { clusterName, security } = configWithDir(options);
-      const files = await (await authority()).initAuthority(security.certsDir, clusterName);
+      const files = await initAuthority(security.certsDir, clusterName);
       report(options, files, "Back them up, and keep ca.key off the hosts. Next: weir cert issue");
     });
 
@@ -89,7 +92,6 @@ export function registerCert(program: Command, context: CliContext): void {
       }
       const { name, host: hosts, ttl: lifetimeMs } = options;
       const request = { clusterName: config.clusterName, role, name, hosts, lifetimeMs };
-      const { issueFiles } = await authority();
       const files = await issueFiles({ caDir: config.security.certsDir, out }, request);
       const reload = role === "nats" ? ", and send SIGHUP to a running nats-server" : "";
       report(options, files, `Put them in security.certsDir on the host${reload}`);
@@ -119,7 +121,6 @@ export function registerCert(program: Command, context: CliContext): void {
     .option(...dirOption)
     .action(async (options: CertOptions & { retire?: true }) => {
       const { clusterName, security } = configWithDir(options);
-      const { retireAuthorities, rotateAuthority } = await authority();
       const copy = "Next: copy ca.crt to every host and client, and send SIGHUP to nats-server";
       if (options.retire === true) {
         report(options, retireAuthorities(security.certsDir), copy);

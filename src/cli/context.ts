@@ -2,7 +2,7 @@
 import type { Command } from "commander";
 import type { WeirClient } from "../client/client.ts";
 import type { Config } from "../lib/config/config.ts";
-import { actingAs } from "./users.ts";
+import { localUsers, parseCaller } from "./users.ts";
 import { findConfig, readConfig } from "../lib/config/find-config.ts";
 import { type Output, outputTo } from "./output.ts";
 
@@ -54,7 +54,7 @@ export function withCommonOptions(command: Command): Command {
 export function withActingAs(command: Command): Command {
   return command.option(
     "--as <user>",
-    "Act as another user (requires root): name, UID, or UID:GID[,GID…]",
+    "Act as another user (admins only): name, UID, or UID:GID[,GID…]",
   );
 }
 
@@ -114,7 +114,7 @@ export async function withClient<T>(
   options: CommonOptions,
   use: (client: WeirClient, output: Output) => Promise<T>,
 ): Promise<T> {
-  const caller = options.as === undefined ? undefined : await actingAs(options.as);
+  const caller = options.as === undefined ? undefined : parseCaller(options.as, await localUsers());
   const client = await context.connect(configOf(context, options));
   try {
     const acting = caller === undefined ? client : client.as(caller);

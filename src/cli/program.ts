@@ -19,6 +19,7 @@ import { registerStart } from "./commands/cluster/start.ts";
 import { registerStatus } from "./commands/cluster/status.ts";
 import { registerStop } from "./commands/cluster/stop.ts";
 import { registerTree } from "./commands/policy/tree.ts";
+import { registerUsers } from "./commands/cluster/users.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
 import { type CliContext, fullName } from "./context.ts";
 import { showMessage } from "./paths.ts";
@@ -50,6 +51,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerCluster(program, context);
   registerWorkers(program, context);
   registerCert(program, context);
+  registerUsers(program, context);
   registerBackup(program, context);
   registerJournal(program, context);
   registerFsck(program, context);

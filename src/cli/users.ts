@@ -2,9 +2,7 @@
 import { WeirError } from "../lib/errors.ts";
 import { readUserFiles, type Users, usersOf } from "../lib/os/user-files.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
-
-/** The largest uid or gid. */
-const maxId = 0xffff_fffe;
+import { maxId } from "../rpc/protocol/users.ts";
 
 /** Reads this machine's users and groups. */
 export async function localUsers(): Promise<Users> {
@@ -41,19 +39,7 @@ function parseUser(text: string, users: Users): number {
   return users.uidOfName.get(text) ?? numberOf(text) ?? fail(text, "user");
 }
 
-/**
- * Resolves `--as`: `USER` with that user's local groups, or `USER:GROUP[,GROUP…]`.
- * @throws WeirError `NotPermitted` unless run by root. The check is here because masters trust the
- *   identity that a client sends.
- */
-export async function actingAs(text: string): Promise<Caller> {
-  if (process.geteuid?.() !== 0) {
-    throw new WeirError("NotPermitted", `Cannot act as "${text}": --as requires root`);
-  }
-  return parseCaller(text, await localUsers());
-}
-
-/** Parses the value of `--as`. Exported for tests. */
+/** Parses `USER`, which has that user's local groups, or `USER:GROUP[,GROUP…]`. */
 export function parseCaller(text: string, users: Users): Caller {
   const [user = "", groups] = text.split(":", 2);
   const uid = parseUser(user, users);

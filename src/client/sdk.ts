@@ -58,7 +58,9 @@ export interface ConnectOptions {
   readonly settings?: Readonly<Record<string, unknown>> | undefined;
   /** Client name shown with the session. Default: "sdk". */
   readonly name?: string | undefined;
-  /** Identity for permission checks, subject to `security.*`. Default: this process's user. */
+  /** A user's token. Default: `$WEIR_TOKEN`, `security.tokenFile`, then the admin certificate. */
+  readonly token?: string | undefined;
+  /** Lets an admin act as this user, without admin rights. Default: the credential's identity. */
   readonly user?: User | undefined;
   /**
    * Progress callback, called while a read waits for lineage recovery of a lost file, three times
@@ -129,7 +131,9 @@ export interface JobOptions {
  * ```
  */
 export async function connect(options: ConnectOptions = {}): Promise<Weir> {
-  const { configFile, settings, name, user } = options;
+  const { configFile, name, user, token } = options;
+  const settings =
+    token === undefined ? options.settings : { ...options.settings, "security.token": token };
   const place = { cwd: process.cwd(), environment: process.env };
   const namesMasters = (settings?.["masters"] ?? process.env["WEIR_MASTERS"]) !== undefined;
   const config =
@@ -155,7 +159,10 @@ export class Weir {
     this.#client = client;
   }
 
-  /** Returns a client that acts as `user` on the same connection. Closing either closes both. */
+  /**
+   * Returns a client that acts as `user` on the same connection. Closing either closes both.
+   * @throws WeirError `NotPermitted` unless this client is an admin
+   */
   as(user: User): Weir {
     return new Weir(this.#client.as(callerOf(user)));
   }

@@ -4,9 +4,10 @@
  * Invariants
  * 1. The subdirectory appears as the root inode, and no request can reach above it.
  * 2. A remapped caller has only the mapped user's permissions, and that user owns its new files.
+ * 3. A mount with a user's token maps every caller to that user.
  */
 import type { AttributeChanges, FileHandle, FileSystem } from "../client/file-system.ts";
-import { processCaller } from "../client/caller.ts";
+import { callerOfUser, processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
@@ -15,6 +16,7 @@ import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "./derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { fromText } from "../client/path-names.ts";
+import { loadCredentials } from "../security/credentials.ts";
 
 export interface View {
   /** The namespace inode that serves as the mount's root. */
@@ -24,30 +26,52 @@ export interface View {
   readonly gid: number | undefined;
   /** The identity that root is squashed to. */
   readonly rootAs: Pick<Caller, "uid" | "gid"> | undefined;
+  /** The user of the mount's token. If set, `uid` and `gid` affect only the displayed owner. */
+  readonly user?: Caller;
 }
 
 /**
  * Wraps `files` according to the mount options, if any apply. `self` is the mounting user.
  * @throws WeirError `NotFound` or `NotDirectory` for a bad subdirectory, `NotPermitted` if a
- *   non-root user specifies a foreign uid or gid
+ *   non-root user specifies a foreign uid or gid, `InvalidArgument` for `allowOther` with a token
  */
 export async function viewOf(
   files: FileSystem,
-  { fuse, security }: Pick<Config, "fuse" | "security">,
+  config: Pick<Config, "clusterName" | "fuse" | "security">,
   self: Caller = processCaller(),
   state = new SavedState(),
 ): Promise<FileSystem> {
+  const { fuse, security } = config;
   const { uid, gid, subdirectory, rootSquash } = fuse;
   requireOwnIds(self, { uid, gid });
+  const user = tokenUserOf(config);
+  if (user !== undefined && fuse.allowOther) {
+    throw new WeirError(
+      "InvalidArgument",
+      "Cannot mount with allow_other and a token: every local user would act as the token's user. " +
+        "Hint: use a mount certificate (see weir cert issue)",
+    );
+  }
+  const mounter = user ?? (self.uid === 0 ? undefined : self);
   // The directory may have been renamed since an earlier serving process mounted it.
   const saved = state.value<InodeId>("root");
-  const root =
-    saved.inherited ?? (await rootOf(self.uid === 0 ? files : files.as(self), subdirectory));
+  const root = saved.inherited ?? (await rootOf(mounter ? files.as(mounter) : files, subdirectory));
   saved.set(root);
+  if (user !== undefined) {
+    // The kernel checks the local uid against the displayed owner, and would lock another uid out.
+    const shownUid = uid ?? (self.uid === 0 || self.uid === user.uid ? undefined : self.uid);
+    return new MountView(files, { root, uid: shownUid, gid, rootAs: undefined, user }).as(user);
+  }
   const { anonymousUid, anonymousGid } = security;
   const rootAs = rootSquash ? { uid: anonymousUid, gid: anonymousGid } : undefined;
   if (root === rootInodeId && (uid ?? gid ?? rootAs) === undefined) return files;
   return new MountView(files, { root, uid, gid, rootAs });
+}
+
+function tokenUserOf(config: Pick<Config, "clusterName" | "security">): Caller | undefined {
+  if ((config.security.token ?? config.security.tokenFile) === undefined) return undefined;
+  const user = loadCredentials(config, "mount")?.user;
+  return user && callerOfUser(user);
 }
 
 function requireOwnIds(self: Caller, { uid, gid }: Pick<View, "uid" | "gid">): void {
@@ -86,6 +110,8 @@ export class MountView extends DerivedFiles {
   }
 
   as(caller: Caller | undefined): MountView {
+    const { user } = this.#view;
+    if (user !== undefined) return new MountView(this.below.as(user), this.#view, user);
     const mapped = caller && this.#mapCaller(caller);
     const owner = mapped === caller ? undefined : mapped;
     return new MountView(this.below.as(mapped), this.#view, owner);

@@ -33,6 +33,12 @@ export type Principal =
 
 export type TokenPrincipal = Extract<Principal, { kind: "token" }>;
 
+/** Returns whether both are tokens of one user, so that one may renew the other. */
+export function isSameUser(a: Principal, b: Principal): boolean {
+  if (a.kind !== "token" || b.kind !== "token") return false;
+  return a.name === b.name && a.uid === b.uid && a.role === b.role;
+}
+
 /** Returns the error for an unusable token. `reason` completes "the token …". */
 export function refusedToken(reason: string): WeirError {
   return new WeirError(

@@ -44,6 +44,7 @@ import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
 import { loadCredentials, loadSecret, secretFingerprint } from "../security/credentials.ts";
 import { hostBoundaryOf } from "./host-boundary.ts";
+import { tokenChecks } from "./user-tokens.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -132,7 +133,13 @@ export async function startWorker(
     const security = credentials && { credentials, login };
     connection = await connectBlocks({ ...config.nats, security, name, logger });
     // Do not await between here and `serveControl`, or early calls would get `NotSupported`.
-    rpc = await RpcServer.listen({ host: own.host, port: own.port, logger, credentials });
+    rpc = await RpcServer.listen({
+      host: own.host,
+      port: own.port,
+      logger,
+      credentials,
+      ...tokenChecks(() => masters, systemClock),
+    });
   } catch (error) {
     await connection?.close();
     await ownRunner?.runner.close?.();

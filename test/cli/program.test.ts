@@ -124,6 +124,9 @@ describe("the weir command", () => {
       "run",
       "cluster",
       "workers",
+      "user",
+      "token",
+      "whoami",
       "backup",
     ].map((name) => [name]),
     ...["ls", "cat", "put", "get", "mkdir", "mv", "rm", "stat", "mount", "unmount", "mounts"].map(
@@ -168,7 +171,9 @@ describe("the weir command", () => {
       const help = await weir([...path, "--help"]);
       assert.equal(help.status, 0);
       assert.match(help.stdout, new RegExp(`Examples:\n {2}\\$ weir ${path.join(" ")}`));
-      const isGroup = ["fs", "lineage", "cluster", "workers", "backup"].includes(path[0]!);
+      const isGroup = ["fs", "lineage", "cluster", "workers", "user", "token", "backup"].includes(
+        path[0]!,
+      );
       if (path.length === 2 || !isGroup) assert.match(help.stdout, /--json/);
     });
   }

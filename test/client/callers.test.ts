@@ -257,7 +257,8 @@ describe("a client's caller", () => {
     assert.equal(callerToMasters(ann, security({})), ann);
     assert.equal(callerToMasters(ann, security({ "security.superusers": [1] })), undefined);
     assert.equal(callerToMasters(ann, security({ "security.supergroup": 10 })), undefined);
-    assert.equal(callerToMasters(ann, security({ "security.permissionChecks": false })), undefined);
+    const token = { ...ann, name: "ann", role: "user" } as const;
+    assert.deepEqual(callerToMasters(ann, security({ "security.superusers": [1] }), token), ann);
     assert.equal(callerToMasters(root, security({ "security.squash": "all" })), "unknown");
     assert.equal(callerToMasters(ann, security({ "security.groupMapping": "system" })), "unknown");
   });

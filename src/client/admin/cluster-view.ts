@@ -2,7 +2,7 @@
 import { defaultCaller } from "../caller.ts";
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import { type ErrorCode, toWeirError } from "../../lib/errors.ts";
+import { type ErrorCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/transport/client.ts";
@@ -40,7 +40,10 @@ export interface ClusterView {
   readonly underReplicatedPaths: number | undefined;
 }
 
-/** Queries every master, then the leader, each within `deadlineMs`. Tolerates a down cluster. */
+/**
+ * Queries every master, then the leader, each within `deadlineMs`. Tolerates a down cluster.
+ * @throws WeirError `Unauthenticated` if the masters refuse the credential
+ */
 export async function viewCluster(config: Config, deadlineMs = 1000): Promise<ClusterView> {
   const connection = connectMasters(config);
   try {
@@ -139,6 +142,7 @@ export async function viewThrough(
     .filter(({ master }) => master.role === "leader")
     .sort((a, b) => b.master.term! - a.master.term!)[0];
   const answered = responses.find((response) => !(response instanceof Error));
+  if (answered === undefined) responses.forEach(throwIfAuthenticationFailed);
   const asked = leading && connection.each[leading.index];
   const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
     asked?.call(method, request, { deadlineMs }).catch(() => undefined);
@@ -157,4 +161,15 @@ export async function viewThrough(
     mounts: mounts?.mounts ?? [],
     underReplicatedPaths: underReplicated?.count,
   };
+}
+
+/** Keeps a credential that either side refused from being reported as an outage. */
+function throwIfAuthenticationFailed(response: unknown): void {
+  if (!(response instanceof WeirError)) return;
+  if (response.code === "Unauthenticated") throw response;
+  // These are OpenSSL's codes for a failed verification.
+  const { code = "" } = (response.cause ?? {}) as { code?: string };
+  if (!/CERT|SIGNATURE/.test(code)) return;
+  const hint = "Hint: check that ca.crt is this cluster's, and the master's certificate is current";
+  throw new WeirError("Unauthenticated", `${response.message}. ${hint}`, { cause: response });
 }

@@ -94,6 +94,8 @@ export class Draft {
 }
 
 function isTransient(error: unknown): boolean {
+  // A lapsed token may be renewed while the session lives.
+  if (hasCode(error, "Unauthenticated")) return true;
   return hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy", "NoSpace");
 }
 

@@ -311,7 +311,7 @@ export const configSchema = z
         keyFile: z.string().startsWith("/").optional(),
         /** A user's token, usually given as `WEIR_TOKEN`. Clients prefer it to a certificate. */
         token: z.string().min(1).optional(),
-        /** File that holds a user's token. It is read again for each new connection. */
+        /** File that holds a user's token. A running client picks up a replacement. */
         tokenFile: z.string().startsWith("/").optional(),
         /** File with the secret of masters and workers. Default: `secret` in `certsDir`. */
         secretFile: z.string().startsWith("/").optional(),
@@ -333,22 +333,20 @@ export const configSchema = z
             rotatedFiles: z.number().int().min(1).max(1000).default(4),
           })
           .prefault({}),
-        /** Enforces file permissions. If false, every caller is a superuser. */
-        permissionChecks: z.boolean().default(true),
-        /** Uids of superusers. The user that a master runs as is also a superuser. */
+        /** Uids that bypass file permissions on trusted mounts. They are not admins. */
         superusers: z.array(userId).default([0]),
-        /** Gid of a group whose members are superusers. */
+        /** Gid of a group whose members are superusers on trusted mounts. */
         supergroup: userId.optional(),
         /**
-         * Source of group memberships: the client, the master's /etc/group (`system`), or
-         * `staticGroups` (`static`).
+         * Source of group memberships on trusted mounts: the client, the master's /etc/group
+         * (`system`), or `staticGroups` (`static`).
          */
         groupMapping: z.enum(["client", "system", "static"]).default("client"),
         /** How long a master caches /etc/passwd and /etc/group. */
         groupCacheMs: milliseconds.default(60_000),
         /** Maps each uid to its gids, with the primary group first. */
         staticGroups: z.record(z.string().regex(/^\d{1,10}$/), z.array(userId).min(1)).default({}),
-        /** Callers treated as the anonymous user: none, uid 0, or all except superusers. */
+        /** Callers on trusted mounts who become anonymous: none, uid 0, or all but superusers. */
         squash: z.enum(["none", "root", "all"]).default("none"),
         /** Uid of the anonymous user. */
         anonymousUid: userId.default(65_534),
@@ -399,7 +397,7 @@ export const configSchema = z
       .prefault({}),
   })
   .check((context) => {
-    const { masters, master, worker, security } = context.value;
+    const { masters, master, worker } = context.value;
     const addIssue = (path: (string | number)[], input: unknown, message: string) => {
       context.issues.push({ code: "custom", path, input, message });
     };
@@ -433,14 +431,6 @@ export const configSchema = z
         ["worker", "jobNetwork"],
         false,
         "expected true with worker.engine: the engine controls network and file access, so this key and worker.jobPaths cannot be enforced",
-      );
-    }
-    const { squash, superusers, supergroup } = security;
-    if (squash === "root" && superusers.every((uid) => uid === 0) && supergroup === undefined) {
-      addIssue(
-        ["security", "squash"],
-        squash,
-        "expected another superuser in security.superusers, or a security.supergroup, because uid 0 is squashed",
       );
     }
   });

@@ -3,8 +3,8 @@
  * a write before logging it, so all masters apply it as the same user. A read is mapped by the
  * master that serves it.
  *
- * As with NFS AUTH_SYS, the identity that a client sends is trusted. Any program that can reach the
- * masters can impersonate any user.
+ * Only claimed identities are mapped: those from mounts, gateways and admins. A user's token fixes
+ * its identity instead (gate.ts).
  *
  * Invariant: a mapped request has no caller if and only if it comes from the superuser.
  */
@@ -17,9 +17,7 @@ import { isMember } from "../../rpc/posix/access.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";
-
-/** The largest valid uid or gid. The kernel reserves 0xffffffff. */
-const maxId = 0xffff_fffe;
+import { maxId } from "../../rpc/protocol/users.ts";
 
 export class Identities {
   readonly #security: SecurityConfig;
@@ -28,7 +26,7 @@ export class Identities {
   readonly #groupsOf: ((uid: number) => UserGroups | undefined) | undefined;
 
   /**
-   * @param options.ownUid The uid of this process, which is always a superuser.
+   * @param options.ownUid The uid of this process, a superuser only with `security.insecure`.
    * @throws WeirError if system groups are configured and cannot be read
    */
   static async open(options: {
@@ -58,7 +56,7 @@ export class Identities {
     groupsOf: ((uid: number) => UserGroups | undefined) | undefined,
   ) {
     this.#security = security;
-    this.#superusers = new Set([...security.superusers, ownUid]);
+    this.#superusers = new Set([...security.superusers, ...(security.insecure ? [ownUid] : [])]);
     this.#groupsOf = groupsOf;
   }
 
@@ -67,7 +65,7 @@ export class Identities {
    * @throws WeirError `InvalidArgument`
    */
   of(sent: Caller | undefined): Caller | undefined {
-    if (sent === undefined || !this.#security.permissionChecks) return undefined;
+    if (sent === undefined) return undefined;
     const { squash, supergroup, anonymousUid: uid, anonymousGid: gid } = this.#security;
     if (squash === "root" && sent.uid === 0) return { uid, gid, groups: [] };
     if (this.#superusers.has(sent.uid)) return undefined;

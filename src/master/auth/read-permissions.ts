@@ -87,10 +87,7 @@ export function requireReachable(
 /** Throws `NotPermitted` unless the caller is the superuser. */
 export function requireSuperuser(caller: Caller | undefined, operation: string): void {
   if (caller === undefined) return;
-  throw new WeirError(
-    "NotPermitted",
-    `${operation}: ${nameOf(caller)} is not the superuser (security.superusers)`,
-  );
+  throw new WeirError("NotPermitted", `${operation}: ${nameOf(caller)} is not the superuser`);
 }
 
 /** Describes the caller for error messages. */

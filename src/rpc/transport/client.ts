@@ -38,6 +38,7 @@ const silenceProbes = 5;
  */
 const firstFrameProbes = 60;
 const authenticateTimeoutMs = firstFrameProbes * probeEveryMs;
+const renewEveryMs = 1000;
 const watchEveryMs = 100;
 /** Consecutive checks without a frame from the peer (about 300 ms) before `onSilent` is called. */
 const silentChecks = 3;
@@ -305,6 +306,7 @@ class Link {
   /** Whether a frame arrived since the last silence check. */
   #wasHeard = false;
   #silentChecks = 0;
+  #renewer: NodeJS.Timeout | undefined;
   #watcher: NodeJS.Timeout | undefined;
 
   constructor(
@@ -335,6 +337,7 @@ class Link {
         clearTimeout(connecting);
         clearInterval(this.#prober);
         clearInterval(this.#watcher);
+        clearInterval(this.#renewer);
         this.#deadlines.stop();
         callbacks.onClose(error);
         const { message, code } = error;
@@ -344,17 +347,38 @@ class Link {
         for (const each of pending) each.fail(lost);
       },
     });
-    if (token !== undefined) this.#authenticate(token);
+    if (token === undefined) return;
+    this.#authenticate(token);
+    this.#renewFrom(credentials!, token);
+  }
+
+  #present(token: string): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      const limits = { deadlineMs: authenticateTimeoutMs, isWatched: false, isFirst: true };
+      const known = authenticate as Method<unknown, unknown>;
+      new PendingCall(this, known, limits, resolve, reject).start({ token }, undefined);
+    });
+  }
+
+  /**
+   * Presents a replaced token, so that the connection and its open block files outlive the old one.
+   * If that fails, the client reconnects when the old token lapses, and reports any error then.
+   */
+  #renewFrom(credentials: Credentials, first: string): void {
+    let presented = first;
+    const renew = async () => {
+      const token = credentials.token()!;
+      if (token === presented || this.#held !== undefined) return;
+      presented = token;
+      await this.#present(token);
+    };
+    this.#renewer = setInterval(() => void renew().catch(() => undefined), renewEveryMs).unref();
   }
 
   /** Presents the token. Other calls wait for the result, and fail if it is refused. */
   #authenticate(token: string): void {
     this.#held = [];
-    new Promise((resolve, reject) => {
-      const limits = { deadlineMs: authenticateTimeoutMs, isWatched: false, isFirst: true };
-      const known = authenticate as Method<unknown, unknown>;
-      new PendingCall(this, known, limits, resolve, reject).start({ token }, undefined);
-    }).then(
+    this.#present(token).then(
       () => {
         const held = this.#held ?? [];
         this.#held = undefined;

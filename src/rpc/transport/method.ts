@@ -31,5 +31,5 @@ export function streamMethod<Request, Item>(
   return { name, request, item };
 }
 
-/** Presents a user's token. It is the first call on a connection that has no certificate. */
+/** Presents a user's token. A connection without a certificate starts with it, and may renew. */
 export const authenticate = method("authenticate", struct({ token: text }), struct({}));

@@ -27,7 +27,12 @@ import {
   streamWindow,
 } from "./wire.ts";
 import type { Credentials } from "../../security/credentials.ts";
-import { type Principal, refusedToken, type TokenPrincipal } from "../../security/principal.ts";
+import {
+  isSameUser,
+  type Principal,
+  refusedToken,
+  type TokenPrincipal,
+} from "../../security/principal.ts";
 import { createListener } from "../../security/tls.ts";
 
 export interface CallContext {
@@ -134,11 +139,17 @@ export class RpcServer {
     this.#handlers.set(authenticate.name, {
       kind: "call",
       run: async (body, { connection, signal }) => {
-        if (verifyToken === undefined || !(connection.identity instanceof WeirError)) {
+        if (verifyToken === undefined) {
           throw new WeirError("Unauthenticated", "Cannot accept a token on this connection");
         }
         const { token } = decodeBody(authenticate.request, body, authenticate.name);
-        connection.identity = await verifyToken(token, signal);
+        const holder = await verifyToken(token, signal);
+        if (
+          !(connection.identity instanceof WeirError || isSameUser(connection.identity, holder))
+        ) {
+          throw new WeirError("Unauthenticated", "Cannot change the user of a connection");
+        }
+        connection.identity = holder;
         connection.watchToken(isRevoked);
       },
       encode: () => encodeBody(authenticate.response, {}),

@@ -52,8 +52,12 @@ describe("Masters of a new cluster", function () {
   it("refuse to register a worker with a different block size", async () => {
     const status = { deadlineMs: 20_000, idempotent: true };
     const identity = { uuid: "odd", host: "here", address: "127.0.0.1:1", tiers: [] };
-    const register = (blockSizeBytes: number | undefined) =>
-      connection.call(masterApi.registerWorker, { ...identity, blockSizeBytes }, status);
+    const register = (blockSizeBytes: number | undefined) => {
+      const asWorker = cluster.connect("worker");
+      return asWorker
+        .call(masterApi.registerWorker, { ...identity, blockSizeBytes }, status)
+        .finally(() => asWorker.close());
+    };
     await assert.rejects(register(12_345), (error) => hasCode(error, "ConfigInvalid"));
     const { workers } = await connection.call(
       masterApi.workers,

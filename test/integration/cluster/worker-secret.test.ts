@@ -84,7 +84,7 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
         ];
         for (const call of calls) {
           await assert.rejects(call(), (thrown) => {
-            assert(hasCode(thrown, "PermissionDenied"), String(thrown));
+            assert(hasCode(thrown, "NotPermitted"), String(thrown));
             return true;
           });
         }

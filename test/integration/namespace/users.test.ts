@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { chmod, mkdtemp, rm } from "node:fs/promises";
+import { chmod, copyFile, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -26,6 +26,7 @@ describe("users of a cluster [needs: root]", function () {
   let directory: string;
   let cluster: LocalCluster;
   let client: WeirClient;
+  const environments = new Map<Caller, NodeJS.ProcessEnv>();
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-users-"));
@@ -40,6 +41,14 @@ describe("users of a cluster [needs: root]", function () {
     });
     const { config } = cluster;
     client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    const caFile = join(directory, "ca.crt");
+    await copyFile(join(config.security.certsDir, "ca.crt"), caFile);
+    await chmod(caFile, 0o644);
+    for (const [name, user] of Object.entries({ ann, bob, mate })) {
+      await client.users.add({ name, role: "user", ...user });
+      const { token } = await client.users.createToken(name);
+      environments.set(user, { ...process.env, WEIR_TOKEN: token, WEIR_SECURITY_CA_FILE: caFile });
+    }
     await client.mkdir("/home");
     await client.setAttributes("/home", { mode: 0o1777 });
   });
@@ -58,7 +67,7 @@ describe("users of a cluster [needs: root]", function () {
   ): Promise<{ status: number | null; stdout: string; stderr: string }> {
     const { uid, gid } = by;
     const all = [...programOf("cli"), ...args, "--config", cluster.configPath];
-    const child = spawn(process.execPath, all, { uid, gid });
+    const child = spawn(process.execPath, all, { uid, gid, env: environments.get(by) });
     let [stdout, stderr] = ["", ""];
     child.stdout.on("data", (chunk: Buffer) => (stdout += chunk.toString()));
     child.stderr.on("data", (chunk: Buffer) => (stderr += chunk.toString()));
@@ -125,9 +134,9 @@ describe("users of a cluster [needs: root]", function () {
     assert.ok(!(await client.exists("/home/tree")));
   });
 
-  it("cannot administer the cluster or impersonate others unless they are root", async () => {
+  it("cannot administer the cluster or impersonate others unless they are admins", async () => {
     await refused(ann, ["fs", "mount", "/home/store", `file://${directory}`]);
-    await refused(ann, ["lineage", "ls"]);
+    await refused(ann, ["user", "ls"]);
     await refused(ann, ["cluster", "transfer"]);
     await refused(ann, ["fs", "ls", "--as", "0", "/"]);
     const backup = await weir(ann, [

@@ -34,8 +34,7 @@ describe("config", () => {
     assert.equal(load('nats: { urls: ["nats://[::1]:4222"] }').nats.urls.length, 1);
   });
 
-  it("requires a superuser when uid 0 is not one", () => {
-    assert.throws(() => load("security: { squash: root }"), /expected another superuser/);
+  it("validates the mapping of users", () => {
     assert.equal(load("security: { squash: root, supergroup: 4 }").security.supergroup, 4);
     assert.equal(load("security: { squash: root, superusers: [0, 7] }").security.squash, "root");
     const environment = { WEIR_SECURITY_SUPERGROUP: "27", WEIR_SECURITY_SQUASH: "all" };

@@ -33,11 +33,11 @@ async function identitiesOf(
 }
 
 describe("identities", () => {
-  it("grant superuser only by uid, by group, or to the master's own user", async () => {
+  it("grant superuser only by uid or by group", async () => {
     const plain = await identitiesOf({});
     assert.equal(plain.of(undefined), undefined);
     assert.equal(plain.of(root), undefined);
-    assert.equal(plain.of({ ...ann, uid: 500 }), undefined);
+    assert.equal(plain.of({ ...ann, uid: 500 })?.uid, 500);
     assert.deepEqual(plain.of(ann), ann);
     const named = await identitiesOf({ superusers: [1000] });
     assert.equal(named.of(ann), undefined);
@@ -48,8 +48,8 @@ describe("identities", () => {
     assert.deepEqual((await identitiesOf({ supergroup: 28 })).of(ann), ann);
   });
 
-  it("treat everyone as superuser when permissions are off", async () => {
-    assert.equal((await identitiesOf({ permissionChecks: false })).of(ann), undefined);
+  it("treat the master's own user as superuser without security", async () => {
+    assert.equal((await identitiesOf({ insecure: true })).of({ ...ann, uid: 500 }), undefined);
   });
 
   it("reject invalid ids and too many groups", async () => {

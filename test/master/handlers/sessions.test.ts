@@ -8,6 +8,7 @@ import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
 import type { RpcServer } from "../../../src/rpc/transport/server.ts";
 import { requestOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
+import { insecurePrincipal } from "../../../src/security/principal.ts";
 
 interface Answered {
   readonly position: Position;
@@ -61,6 +62,7 @@ describe("a mount with an unreadable UFS", () => {
     const mount = { kind: "mount" as const, ...asked, options: {} };
     const answered = await handlers.get("mutate")!(requestOf([mount], { session, sequence: 1 }), {
       signal,
+      principal: insecurePrincipal,
     });
     assert(!machine.exists("/m"));
     return answered.results[0]!;

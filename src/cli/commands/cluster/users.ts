@@ -1,0 +1,130 @@
+/** `weir user`, `weir token` and `weir whoami`. */
+import { type Command, Option } from "commander";
+import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { type UserRole, userRoles } from "../../../security/principal.ts";
+import {
+  addGroup,
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+} from "../../context.ts";
+import { printResult, table } from "../../output.ts";
+import { parseDuration, spanText } from "../../units.ts";
+import { localUsers, parseCaller } from "../../users.ts";
+
+export function registerUsers(program: Command, context: CliContext): void {
+  registerUser(program, context);
+  registerToken(program, context);
+  commandsBelow(program)("whoami", "Show the name and role of your credential", ["whoami"]).action(
+    (options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        printResult(
+          output,
+          await client.users.whoami(),
+          ({ kind, name, role, user, expiresAtMs }) => {
+            if (expiresAtMs === undefined) return `${name}: the cluster runs without security`;
+            const ids = user === undefined ? "" : `, ids ${idsText(user)}`;
+            return `${name}: role ${role}${ids}, ${kind} valid until ${timeText(expiresAtMs)}`;
+          },
+        );
+      }),
+  );
+}
+
+function registerUser(program: Command, context: CliContext): void {
+  const command = commandsBelow(
+    addGroup(program, "user", "Add, list and remove users", ["add ann", "ls"]),
+  );
+
+  command("add <name>", "Add a user, who can then be given tokens", [
+    "add ann",
+    "add reports --ids 1200:1200,50 --role read-only",
+  ])
+    .option("--ids <ids>", "UID:GID[,GID…] (default: those of the local account with this name)")
+    .addOption(new Option("--role <role>", "The user's role").choices(userRoles).default("user"))
+    .action((name: string, options: CommonOptions & { ids?: string; role: UserRole }) =>
+      withClient(context, options, async (client, output) => {
+        const local = await localUsers();
+        if (options.ids === undefined && !local.uidOfName.has(name)) {
+          const reason = "this machine has no such account. Hint: pass --ids UID:GID";
+          throw new WeirError("InvalidArgument", `Cannot add user "${name}": ${reason}`);
+        }
+        const user = { name, role: options.role, ...parseCaller(options.ids ?? name, local) };
+        await client.users.add(user);
+        printResult(output, user, () => `Added user ${name}. Next: weir token create ${name}`);
+      }),
+    );
+
+  command("ls", "List users", ["ls"]).action((options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      printResult(output, await client.users.list(), (users) =>
+        table(
+          ["USER", "ROLE", "UID:GIDS", "TOKENS"],
+          users.map((user) => [user.name, user.role, idsText(user), user.tokens.length]),
+        ),
+      );
+    }),
+  );
+
+  command("rm <name>", "Remove a user and revoke the user's tokens; files remain", [
+    "rm ann",
+  ]).action((name: string, options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      await client.users.remove(name);
+      printResult(output, { name }, () => `Removed user ${name}`);
+    }),
+  );
+}
+
+function registerToken(program: Command, context: CliContext): void {
+  const command = commandsBelow(
+    addGroup(program, "token", "Create, list and revoke users' tokens", ["create ann", "ls"]),
+  );
+
+  command("create <user>", "Print a new token, for WEIR_TOKEN or security.tokenFile", [
+    "create ann",
+    "create ann --ttl 12h",
+  ])
+    .option("--ttl <duration>", `Lifetime (default: ${spanText(defaultTokenTtlMs)})`, parseDuration)
+    .action((name: string, options: CommonOptions & { ttl?: number }) =>
+      withClient(context, options, async (client, output) => {
+        const created = await client.users.createToken(name, { ttlMs: options.ttl });
+        printResult(output, created, ({ token }) => token);
+      }),
+    );
+
+  command("ls", "List the ids of valid tokens", ["ls"]).action((options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      const users = await client.users.list();
+      const all = users.flatMap(({ name, tokens }) =>
+        tokens.map((token) => ({ user: name, ...token })),
+      );
+      printResult(output, all, () =>
+        table(
+          ["ID", "USER", "EXPIRES"],
+          all.map(({ id, user, expiresAtMs }) => [id, user, timeText(expiresAtMs)]),
+        ),
+      );
+    }),
+  );
+
+  command("revoke <id>", "Revoke a token and end its connections", [
+    "revoke ann-5f0c1e9a7b42",
+  ]).action((id: string, options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      await client.users.revokeToken(id);
+      printResult(output, { id }, () => `Revoked token ${id}`);
+    }),
+  );
+}
+
+function idsText({ uid, gid, groups }: Caller): string {
+  return `${uid}:${[gid, ...groups].join(",")}`;
+}
+
+function timeText(timeMs: number): string {
+  return new Date(timeMs).toISOString().replace(".000", "");
+}

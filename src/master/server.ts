@@ -49,6 +49,8 @@ import { contentOf } from "./state/ranges.ts";
 import { openMetastore } from "./metastore/level-store.ts";
 import type { Command } from "../rpc/protocol/commands.ts";
 import { loadCredentials, loadSecret } from "../security/credentials.ts";
+import { AuditLog } from "../security/audit-log.ts";
+import { auditCall } from "./auth/audit.ts";
 
 /** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
@@ -136,6 +138,8 @@ async function start(
   });
   opened.push(metastore);
 
+  const audit = new AuditLog(config.security.audit, { name: own.name, directory }, logger);
+  opened.push(audit);
   const feed = new ChangeFeed(metastore.appliedIndex);
   const locations = new Locations();
   const registry = new WorkerRegistry({ clock, locations });
@@ -227,6 +231,7 @@ async function start(
     snapshotDirectory: join(directory, "incoming"),
     onStatus: (status) => leadership.update(status),
     onFatal: end,
+    onDenied: (event) => audit.record("denied", event),
   });
   late.raft = node;
   opened.push({ close: () => node.stop() });
@@ -245,6 +250,7 @@ async function start(
     logger,
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    onOutcome: (call) => auditCall(audit, metastore, call),
     verifyToken: (token, signal) => verifyToken(parts, token, signal),
     isRevoked: (principal) => isRevoked(metastore, principal),
   });
@@ -304,6 +310,7 @@ async function start(
       await node.stop();
       await metastore.close();
       await journal.close();
+      await audit.close();
     },
   };
 }

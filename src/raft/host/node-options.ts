@@ -6,6 +6,7 @@ import type { Stage } from "./handshake.ts";
 import type { Peer } from "./link.ts";
 import type { Journal } from "../journal.ts";
 import type { Entry, Index, NodeId, Role, Term } from "../types.ts";
+import type { AuditEvent } from "../../security/audit-log.ts";
 
 /** The log position and format of a snapshot. */
 export interface SnapshotMeta {
@@ -73,6 +74,8 @@ export interface RaftNodeOptions {
   readonly listen: { readonly host: string; readonly port: number };
   /** The master's certificate for mutual TLS. Undefined with `security.insecure`. */
   readonly credentials?: Credentials | undefined;
+  /** Reports a peer without a master's certificate. */
+  readonly onDenied?: ((event: AuditEvent) => void) | undefined;
   /** An open journal. The caller closes it after `stop`. */
   readonly journal: Journal;
   readonly machine: StateMachineHost;

@@ -77,6 +77,7 @@ export class RaftNode {
       listen,
       peers,
       credentials,
+      onDenied: options.onDenied,
       clock,
       logger,
       identity: () => node.#bootstrapper.identity,

@@ -40,6 +40,7 @@ import { decodeMessage, encodeMessage, haveSameBytes } from "../messages.ts";
 import type { Message, NodeId } from "../types.ts";
 
 export type { Peer } from "./link.ts";
+import type { AuditEvent } from "../../security/audit-log.ts";
 
 const handshakeTimeoutMs = 2000;
 /** Limit on connections awaiting a handshake, and separately on non-member connections. */
@@ -56,6 +57,8 @@ export interface TransportOptions {
   readonly peers: readonly Peer[];
   /** Undefined with `security.insecure`. */
   readonly credentials?: Credentials | undefined;
+  /** Reports a peer without a master's certificate. */
+  readonly onDenied?: ((event: AuditEvent) => void) | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly identity: () => Identity;
@@ -377,8 +380,14 @@ export class Transport {
   ): Promise<void> {
     const { identity, roster, peers } = this.#options;
     const { onSnapshot, onBootstrap, onAdmission } = this.#options;
+    const known = principal instanceof WeirError ? undefined : principal;
+    const isMaster = known !== undefined && hasRole(known, "master");
+    if (!isMaster) {
+      const result = known === undefined ? "Unauthenticated" : "NotPermitted";
+      this.#options.onDenied?.({ principal: known, peer: from, operation: "raft", result });
+    }
     const encoded = await socket.next(handshakeTimeoutMs);
-    if (principal instanceof WeirError || !hasRole(principal, "master")) {
+    if (!isMaster) {
       const reason = `it has no valid master certificate. ${certificateHint}`;
       this.logPeerProblem(from, reason);
       // Not permanent: the caller must keep running until its certificate is replaced.

@@ -1,0 +1,108 @@
+/**
+ * Turns the outcomes of a master's calls into audit records, one per method call or command.
+ *
+ * Invariant: only the request fields that are listed here are recorded, so a new field that holds
+ * a secret stays out of the log.
+ */
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { redactUri } from "../../lib/redact-uri.ts";
+import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { CallOutcome } from "../../rpc/transport/server.ts";
+import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { pathOf } from "../state/core/queries.ts";
+import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** Calls that change nothing, and that monitoring tools repeat. */
+const routine = new Set([
+  "authenticate",
+  "writeback",
+  "conflicts",
+  "dataPolicies",
+  "policies",
+  "users",
+]);
+/** A request with one of these fields is a file operation. */
+const fileFields = ["path", "inode", "parent", "directory", "sourceParent", "outputs"];
+const plainFields = [
+  ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
+  ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
+  ...["user", "ttlMs", "host", "to"],
+];
+
+export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {
+  const { method, principal, peer, result: response } = call;
+  const error = response instanceof WeirError ? response : undefined;
+  // The client repeats this call on the leader.
+  if (error?.code === "NotLeader" && error.outcome !== "unknown") return;
+  const request = (call.request ?? {}) as { caller?: Caller; commands?: ClientCommand[] };
+  const record = (operation: string, fields: Fields, roles: Roles, result: string) => {
+    let category: AuditCategory;
+    // Only admins can add to admin.log, so nobody else can rotate its records away.
+    if (principal?.role === "admin" && isAdministration(operation, roles)) category = "admin";
+    else if (isDenial(result)) category = "denied";
+    else if (log.hasFileOperations && fileFields.some((key) => key in fields)) category = "files";
+    else return;
+    const isFixed = principal?.kind === "token" && principal.role !== "admin";
+    const details = () => ({
+      uid: isFixed ? principal.uid : request.caller?.uid,
+      target: { ...targetOf(reader, fields), id: tokenIdOf(operation, fields, response, result) },
+      uncertain: error?.outcome === "unknown" || undefined,
+    });
+    log.record(category, { principal, peer, operation, result, details });
+  };
+  if (request.commands === undefined) {
+    record(method, request, rolesOfMethod(method), error?.code ?? "ok");
+    return;
+  }
+  const { results } = response as { results?: readonly CommandResult[] };
+  for (const [place, command] of request.commands.entries()) {
+    const own = results?.[place];
+    const result = own === undefined ? (error?.code ?? "Cancelled") : own.ok ? "ok" : own.code;
+    record(command.kind, command, rolesOfCommand(command), result);
+  }
+}
+
+/** Also covers operations such as quotas and jobs, which users may run with fewer rights. */
+function isAdministration(operation: string, roles: Roles): boolean {
+  return roles.every((role) => role === "admin" || role === "user") && !routine.has(operation);
+}
+
+/** A failed revocation has no id, because the admin may have given the token itself by mistake. */
+function tokenIdOf(operation: string, fields: Fields, response: unknown, result: string): unknown {
+  if (result !== "ok") return undefined;
+  if (operation === "createToken") return (response as Fields)["id"];
+  return operation === "revokeToken" ? fields["id"] : undefined;
+}
+
+function targetOf(reader: PointReader, fields: Fields): Fields {
+  const { inode, directory, parent, name, path, uri, options, set, layers, outputs } = fields;
+  const textOf = (latin1: string) => Buffer.from(latin1, "latin1").toString();
+  const pathAt = (id: unknown, child?: unknown) => {
+    if (typeof id !== "number") return undefined;
+    const own = pathOf(reader, id as InodeId) ?? `inode ${id}`;
+    return textOf(typeof child === "string" ? `${own === "/" ? "" : own}/${child}` : own);
+  };
+  const each = (list: unknown) =>
+    (list as (Fields | number)[] | undefined)
+      ?.slice(0, 32)
+      .map((item) => (typeof item === "number" ? pathAt(item) : targetOf(reader, item)));
+  const entry = pathAt(parent, name);
+  const source = pathAt(inode ?? directory) ?? pathAt(fields["sourceParent"], fields["sourceName"]);
+  const given = (options ?? set) as Fields | undefined;
+  return {
+    ...Object.fromEntries(plainFields.map((key) => [key, fields[key]])),
+    ...(entry === undefined ? {} : { name: undefined }),
+    path: source ?? entry ?? (typeof path === "string" ? textOf(path) : undefined),
+    newPath: source && (entry ?? pathAt(fields["targetParent"], fields["targetName"])),
+    uri: typeof uri === "string" ? redactUri(uri) : undefined,
+    optionNames: given && Object.keys(given),
+    layers: each(layers),
+    outputs: each(outputs),
+  };
+}

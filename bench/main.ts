@@ -13,6 +13,7 @@ const benches: Readonly<
   "raft-core": () => import("./raft-core.ts"),
   apply: () => import("./apply.ts"),
   metadata: () => import("./metadata.ts"),
+  security: async () => ({ run: (await import("./metadata.ts")).runSecurity }),
   failover: () => import("./failover.ts"),
   scale: () => import("./scale/scale.ts"),
   stream: () => import("./stream.ts"),

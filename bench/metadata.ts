@@ -23,6 +23,9 @@ import { measureEtcd } from "./etcd.ts";
 import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 import { cpuUs } from "./process-figures.ts";
+import { loadCredentials } from "../src/security/credentials.ts";
+import { configOfUser } from "../test/support/users.ts";
+import { WeirClient } from "../src/client/client.ts";
 
 /** Matches the client count of etcd's load generator at its largest load. */
 const outstanding = 1000;
@@ -45,7 +48,34 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   });
 }
 
-async function measureOurs(options: BenchOptions): Promise<Figure[]> {
+/** The `security` benchmark: each rate with security on, against the same cluster without it. */
+export async function runSecurity(options: BenchOptions): Promise<Figure[]> {
+  const only = options.only.length > 0 ? options.only : ["create", "stat"];
+  const runs: Record<Access, Figure[]> = { insecure: [], certificate: [], token: [] };
+  for (let round = 0; round < 3; round++) {
+    for (const access of ["insecure", "certificate", "token"] as const) {
+      runs[access].push(...(await measureOurs({ ...options, only }, access)));
+    }
+  }
+  const median = (access: Access, name: string) =>
+    runs[access].filter((row) => row.figure === name).sort((a, b) => a.value - b.value)[1]!;
+  const rates = runs.insecure.filter(({ unit }) => unit.endsWith("/s"));
+  return [...new Set(rates.map((row) => row.figure))].flatMap((name) => {
+    const peer = { name: "Weir with --insecure", value: median("insecure", name).value };
+    return (["certificate", "token"] as const).map((access) =>
+      compare({ ...median(access, name), bench: "security", figure: `${name}-${access}` }, peer),
+    );
+  });
+}
+
+/** The client's credential: none, the admin certificate, or the token of an ordinary user. */
+type Access = "insecure" | "certificate" | "token";
+const tokenUid = 15_001;
+
+async function measureOurs(
+  options: BenchOptions,
+  access: Access = "certificate",
+): Promise<Figure[]> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-metadata-"));
   if (options.profile !== undefined) {
     // Read by this process and inherited by the masters.
@@ -53,11 +83,18 @@ async function measureOurs(options: BenchOptions): Promise<Figure[]> {
     process.env["NODE_OPTIONS"] = "--import tsx --import ./bench/profile-preload.ts";
     await import("./profile-preload.ts");
   }
-  return await withCluster({ directory, masters: 3, workers: 1 }, async (cluster) => {
+  const overrides = { security: { insecure: access === "insecure" } };
+  return await withCluster({ directory, masters: 3, workers: 1, overrides }, async (cluster) => {
+    let { config } = cluster;
+    if (access === "token") {
+      const admin = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
+      await admin.setAttributes("/", { uid: tokenUid }).finally(() => admin.close());
+      config = await configOfUser(cluster, { uid: tokenUid });
+    }
     const masters = cluster.config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
     const shared = {
       masters,
-      credentials: cluster.credentials(),
+      credentials: loadCredentials(config, "admin"),
       logger: silentLogger,
       clock: systemClock,
     };
@@ -251,8 +288,8 @@ function create(parent: InodeId, name: string): Extract<ClientCommand, { kind: "
     name,
     fileKind: "file",
     mode: 0o644,
-    uid: 0,
-    gid: 0,
+    uid: tokenUid,
+    gid: tokenUid,
     target: undefined,
     lease: false,
     exclusive: true,

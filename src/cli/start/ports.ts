@@ -1,4 +1,5 @@
 /** Chooses a local cluster's ports: the defaults, or free ones to run several clusters. */
+import { createSocket } from "node:dgram";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import { WeirError } from "../../lib/errors.ts";
@@ -29,12 +30,24 @@ export function isFree(port: number): Promise<boolean> {
   });
 }
 
-/** Returns `count` distinct free ports below the kernel's ephemeral port range. */
+/**
+ * Reserves a port number for the life of this process, by binding the UDP port of that number. This
+ * keeps other callers of `freePorts` away while the TCP server is starting or restarting.
+ */
+function reserve(port: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = createSocket("udp4").unref();
+    socket.once("error", () => socket.close(() => resolve(false)));
+    socket.bind(port, "127.0.0.1", () => resolve(true));
+  });
+}
+
+/** Reserves `count` free ports below the range from which the kernel assigns ports itself. */
 export async function freePorts(count: number): Promise<number[]> {
   const found = new Set<number>();
   for (let attempt = 0; attempt < 1000 && found.size < count; attempt++) {
     const port = 20_200 + Math.floor(Math.random() * 12_000);
-    if (!found.has(port) && (await isFree(port))) found.add(port);
+    if ((await reserve(port)) && (await isFree(port))) found.add(port);
   }
   if (found.size < count) {
     throw new WeirError(

@@ -26,6 +26,9 @@ import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 import { peerSubjects, sendAll, source } from "./nats-peer.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
+import { BlockTokens } from "../src/security/block-tokens.ts";
+import { loadSecret } from "../src/security/credentials.ts";
+import { systemClock } from "../src/lib/clock.ts";
 
 /** The worker's quota fits this file and a second one being written. */
 const fileBytes = 128 * 1024 * 1024;
@@ -119,7 +122,7 @@ class Stream {
 
   constructor(parts: Parts) {
     this.#parts = parts;
-    const { segments, status } = parts.file;
+    const { segments, status, tokens } = parts.file;
     this.#worker = segments[0]!.locations[0]!;
     this.#reads = segments.map(({ block }) => ({
       blockFile: { inode: status.inode, writeId: block!.writeId },
@@ -128,6 +131,7 @@ class Stream {
       offset: 0,
       length: block!.length,
       cache: false,
+      token: tokens?.find(({ grants }) => grants.some((each) => each.writeId === block!.writeId)),
     }));
   }
 
@@ -237,11 +241,15 @@ class Stream {
   }
 
   async #write(): Promise<void> {
-    const { blocks, file } = this.#parts;
+    const { blocks, file, cluster } = this.#parts;
     // The write is aborted at the end, so the masters never see this id.
     const writeId = (2 ** 40 + Math.floor(performance.now())) as WriteId;
     const blockFile: BlockFileId = { inode: file.status.inode, writeId };
-    const options = { resumeAt: 0, signal };
+    // Sign the token as a master would, because only the transfer is measured.
+    const tokens = BlockTokens.of(cluster.config, loadSecret(cluster.config), systemClock);
+    const grants = [{ ...blockFile, size: 0, ufs: undefined }];
+    const token = tokens?.issue({ mode: "write", owner: "bench", grants });
+    const options = { resumeAt: 0, token, signal };
     const writer = await blocks.openBlockFile([this.#worker], blockFile, options);
     for (let at = 0; at < fileBytes; at += writtenBytes) {
       const from = at % source.length;

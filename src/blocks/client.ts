@@ -33,13 +33,14 @@ export function createBlockClient(
         signal,
         closing: closing.signal,
       }),
-    openBlockFile: (chain, blockFile, { resumeAt, signal, degrade, silenceMs }) =>
+    openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs }) =>
       openWriter({
         connection,
         clusterName,
         chain,
         blockFile,
         resumeAt,
+        token,
         degrade: degrade ?? false,
         deadlineMs: silenceMs ?? deadlineMs,
         signal,

@@ -7,12 +7,15 @@ import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
 import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "./types.ts";
+import type { BlockToken } from "../security/block-tokens.ts";
+import { allowsRead } from "./access.ts";
 
 /** The subset of the RPC type `FileLayout` needed for reading. */
 export interface Layout {
   readonly status: { readonly inode: InodeId; readonly size: number };
   readonly blockSizeBytes: number;
   readonly segments: readonly LayoutSegment[];
+  readonly tokens?: readonly BlockToken[] | undefined;
   readonly ufs?: (Omit<UfsSource, "blockOffset"> & { readonly writeId: WriteId }) | undefined;
 }
 
@@ -148,7 +151,8 @@ async function* readSegment(
       cache: sources.cache ?? true,
       ...(sources.promote === true ? { promote: true } : {}),
     };
-    return sources.client.read(place.worker, request, { signal });
+    const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
+    return sources.client.read(place.worker, token ? { ...request, token } : request, { signal });
   };
   let failures: WeirError[] = [];
   for (let left = places; left.length > 0; ) {

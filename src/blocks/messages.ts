@@ -31,6 +31,7 @@ import {
   unsigned,
 } from "../lib/codec/schema.ts";
 import { WeirError } from "../lib/errors.ts";
+import { blockToken } from "../security/block-tokens.ts";
 
 const worker = unsigned<WorkerId>();
 const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
@@ -54,6 +55,7 @@ const header = union({
     /** Initial credit, in bytes. */
     credit: unsigned(),
     promote: appended(boolean),
+    token: appended(blockToken),
   },
   /** `chain`: the downstream workers. `silenceMs`: the idle timeout after which one is dropped. */
   open: {
@@ -61,6 +63,7 @@ const header = union({
     resumeAt: unsigned(),
     chain: list(worker),
     silenceMs: optional(unsigned()),
+    token: appended(blockToken),
   },
   /** `holders`: the workers in the chain. `trouble`: why any others were dropped. */
   opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },

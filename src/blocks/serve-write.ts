@@ -94,14 +94,20 @@ class ServedWrite {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, chain, silenceMs } = this.#request;
+    const { blockFile, resumeAt, token, chain, silenceMs } = this.#request;
     this.#stream.startIoTimeout();
-    this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt });
+    this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt, token });
     this.#stream.stopIoTimeout();
     if (chain.length > 0) {
       const { signal } = this.#stream;
       await this.#withNext(async () => {
-        const options = { resumeAt, signal, degrade: true, silenceMs };
+        const options = {
+          resumeAt,
+          token: this.#sink!.downstreamToken?.(),
+          signal,
+          degrade: true,
+          silenceMs,
+        };
         this.#next = await this.#server.client.openBlockFile(chain, blockFile, options);
       });
     }

@@ -4,6 +4,7 @@
  * signal. A dead peer causes `Unavailable`; data received before that stays valid.
  */
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
+import type { BlockToken } from "../security/block-tokens.ts";
 
 export interface BlockFileId {
   readonly inode: InodeId;
@@ -37,6 +38,8 @@ export interface BlockRead {
   readonly cache: boolean;
   /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
+  /** Required unless the cluster is insecure. */
+  readonly token?: BlockToken | undefined;
 }
 
 /**
@@ -57,12 +60,17 @@ export interface BlockService {
    * Opens a block file for appending; one writer at a time, the latest wins. `resumeAt` must equal
    * its length.
    */
-  openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink>;
+  openBlockFile(
+    blockFile: BlockFileId,
+    options: { resumeAt: number; token?: BlockToken | undefined },
+  ): Promise<BlockFileSink>;
 }
 
 /** A block file being written on this worker. */
 export interface BlockFileSink {
   readonly length: number;
+  /** Returns the token for the next worker of the chain. */
+  downstreamToken?(): BlockToken;
   append(chunk: Uint8Array): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;
@@ -105,6 +113,7 @@ export interface BlockClient {
     blockFile: BlockFileId,
     options: {
       resumeAt: number;
+      token?: BlockToken | undefined;
       signal: AbortSignal;
       degrade?: boolean | undefined;
       silenceMs?: number | undefined;

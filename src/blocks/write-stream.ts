@@ -15,6 +15,7 @@ import {
   type BlockFileWriter,
   type FlushOptions,
 } from "./types.ts";
+import type { BlockToken } from "../security/block-tokens.ts";
 
 export interface OpenOptions {
   readonly connection: BlockConnection;
@@ -22,6 +23,7 @@ export interface OpenOptions {
   readonly chain: readonly WorkerId[];
   readonly blockFile: BlockFileId;
   readonly resumeAt: number;
+  readonly token?: BlockToken | undefined;
   readonly degrade: boolean;
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
@@ -93,11 +95,11 @@ class StreamWriter implements BlockFileWriter {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, chain, deadlineMs } = this.#options;
+    const { blockFile, resumeAt, token, chain, deadlineMs } = this.#options;
     await this.#call((id) => {
       if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is open`);
       const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
-      this.#stream.request("open", { kind: "open", blockFile, resumeAt, ...next });
+      this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, ...next });
     });
   }
 

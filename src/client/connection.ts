@@ -15,6 +15,7 @@ import { MetadataCache } from "./metadata/cache.ts";
 import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
 import { loadCredentials } from "../security/credentials.ts";
+import { withTokenRenewal } from "./token-renewal.ts";
 
 export interface ClientOptions {
   readonly config: Config;
@@ -68,9 +69,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       masters.call(masterApi.natsLogin, {}, { deadlineMs: 5000, idempotent: true, signal }),
   };
   const blockConnection = await connectBlocks({ ...config.nats, security, name, logger });
-  const blocks = createBlockClient(blockConnection, {
+  const transport = createBlockClient(blockConnection, {
     ...{ clusterName: config.clusterName, logger },
     deadlineMs: attemptTimeoutMs(operationTimeoutMs),
+  });
+  const blocks = withTokenRenewal(transport, async (token) => {
+    const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
+    return (await masters.call(masterApi.renewBlockToken, { token }, limits)).token;
   });
   const inodes = new InodeClient({
     masters,

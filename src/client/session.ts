@@ -216,11 +216,11 @@ export class Session {
       };
       const deadlineMs = Math.max(1, endMs - this.#clock.monotonicMs());
       try {
-        const { position, results, postOpAttributes } = await this.#options.masters.call(
-          masterApi.mutate,
-          request,
-          { deadlineMs, idempotent: mayBeApplied },
-        );
+        const { position, results, postOpAttributes, writeTokens } =
+          await this.#options.masters.call(masterApi.mutate, request, {
+            deadlineMs,
+            idempotent: mayBeApplied,
+          });
         // The state machine reports an expired session as a command result.
         const [first] = results;
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
@@ -232,7 +232,13 @@ export class Session {
             requestedAtMs,
           });
         }
-        return { index: indexOfPosition(position), requestedAtMs, position, results };
+        const withTokens = writeTokens?.map((token, place) => ({ ...results[place]!, token }));
+        return {
+          index: indexOfPosition(position),
+          requestedAtMs,
+          position,
+          results: withTokens ?? results,
+        };
       } catch (error) {
         if (!(error instanceof WeirError)) throw error;
         const retry =

@@ -51,6 +51,8 @@ import type { Command } from "../rpc/protocol/commands.ts";
 import { loadCredentials, loadSecret } from "../security/credentials.ts";
 import { AuditLog } from "../security/audit-log.ts";
 import { auditCall } from "./auth/audit.ts";
+import { BlockTokens } from "../security/block-tokens.ts";
+import { serveBlockTokens } from "./handlers/block-tokens.ts";
 
 /** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
@@ -269,6 +271,7 @@ async function start(
     registry,
     pauses,
     secret,
+    blockTokens: BlockTokens.of(config, secret, clock),
     tokenKeys: secret && new TokenKeys(secret, config.clusterName),
     clock,
     logger,
@@ -287,6 +290,7 @@ async function start(
   serveSessions(server, parts);
   serveUsers(server, parts);
   serveNamespace(server, parts);
+  serveBlockTokens(server, parts);
   servePaths(server, parts);
   serveSync(server, parts);
   serveWorkers(server, parts);

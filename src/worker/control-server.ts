@@ -5,7 +5,7 @@
 import { timingSafeEqual } from "node:crypto";
 import { stat } from "node:fs/promises";
 import { type BlockClient, blockFileName } from "../blocks/types.ts";
-import { hasCode } from "../lib/errors.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { RpcServer } from "../rpc/transport/server.ts";
@@ -17,6 +17,9 @@ import { readReplicas } from "./read/layout-source.ts";
 import type { BlockLeases } from "./leases.ts";
 import { serveLocalWrites } from "./local-writes.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
+import type { BlockTokens } from "../security/block-tokens.ts";
+import { hasRole } from "../security/principal.ts";
+import { maySeeTiers } from "./control-access.ts";
 
 export interface ControlOptions {
   readonly blockStore: BlockStore;
@@ -25,6 +28,8 @@ export interface ControlOptions {
   readonly leases: BlockLeases;
   /** Reads blocks from other workers. */
   readonly client: Pick<BlockClient, "read">;
+  /** Absent in an insecure cluster. */
+  readonly tokens?: BlockTokens | undefined;
   readonly uuid: string;
   readonly logger: Logger;
   /** Returns the worker's id, or undefined before registration. */
@@ -38,8 +43,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   /** Connection id → the tier directories that the client has proved it can access. */
   const proved = new Map<number, Set<TierDirectory>>();
 
-  server.handle(workerApi.tiers, async () => ({
-    directories: directories.map(({ path }) => path),
+  server.handle(workerApi.tiers, async (_, { principal }) => ({
+    directories: maySeeTiers(principal) ? directories.map(({ path }) => path) : [],
   }));
 
   server.handle(workerApi.proveLocal, async ({ nonces }, { connection }) => {
@@ -85,7 +90,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     const { end, ufs, from = [], promote, ...block } = request;
     const none = { address: undefined };
     const directories = proved.get(connection.id);
-    if (!isKnown() || directories === undefined || blockStore.isFull) return none;
+    if (!isKnown() || directories === undefined || directories.size === 0 || blockStore.isFull)
+      return none;
     if (block.blockLength > blockStore.blockSizeBytes) return none;
     await blockStore.lookUp(block.blockFile);
     // Load errors are ignored here: the client falls back to a stream, which reports them.
@@ -118,7 +124,16 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return {};
   });
 
-  server.handle(workerApi.syncBlockFiles, async ({ blockFiles, ends, toDisk = false }) => {
+  server.handle(workerApi.syncBlockFiles, async (request, { principal }) => {
+    const { blockFiles, ends, toDisk = false, tokens = [] } = request;
+    if (!hasRole(principal, "mount", "gateway", "admin")) {
+      // Expiry is ignored: a sync reveals and changes no data, and fsync must not fail over it.
+      const authentic = tokens.filter((token) => options.tokens?.isAuthentic(token) === true);
+      const granted = new Set(authentic.flatMap(({ grants }) => grants.map(blockFileName)));
+      if (!blockFiles.every((blockFile) => granted.has(blockFileName(blockFile)))) {
+        throw new WeirError("PermissionDenied", "Cannot sync a block file without its token");
+      }
+    }
     const failed: number[] = [];
     // Sync sequentially: concurrent syncs on one disk are no faster.
     for (const [index, blockFile] of blockFiles.entries()) {
@@ -137,7 +152,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return { leaseMs: leases.leaseMs };
   });
 
-  server.handle(workerApi.status, async () => ({
+  server.handle(workerApi.status, async (_, { principal }) => ({
     uuid: options.uuid,
     worker: options.worker() ?? 0,
     tiers: [...blockStore.usage],
@@ -145,7 +160,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     dirtyBytes: blockStore.dirtyBytes,
     isFull: blockStore.isFull,
     counters: [...options.counters()],
-    disks: blockStore.diskTrouble,
+    disks: maySeeTiers(principal) ? blockStore.diskTrouble : undefined,
   }));
 }
 

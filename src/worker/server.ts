@@ -1,6 +1,6 @@
 /** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
 import { hostname } from "node:os";
-import { join } from "node:path";
+import { join, resolve as resolvePath } from "node:path";
 import { createBlockClient } from "../blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../blocks/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
@@ -45,6 +45,9 @@ import { outputStager } from "./writeback/staging-tasks.ts";
 import { loadCredentials, loadSecret, secretFingerprint } from "../security/credentials.ts";
 import { hostBoundaryOf } from "./host-boundary.ts";
 import { tokenChecks } from "./user-tokens.ts";
+import { BlockTokens } from "../security/block-tokens.ts";
+import { BlockGuard, withOwnTokens } from "./block-guard.ts";
+import { authorizeControl } from "./control-access.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -76,6 +79,7 @@ const ufsTaskSlots = 32;
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
+const writeStateDeadlineMs = 3000;
 const layoutDeadlineMs = 30_000;
 /** Timeout for looking up a staging object. It is short because a reader is waiting. */
 const stagedObjectDeadlineMs = 2000;
@@ -139,6 +143,7 @@ export async function startWorker(
       logger,
       credentials,
       ...tokenChecks(() => masters, systemClock),
+      authorize: authorizeControl,
     });
   } catch (error) {
     await connection?.close();
@@ -155,7 +160,9 @@ export async function startWorker(
     clock: systemClock,
     credentials,
   });
-  const client = createBlockClient(connection, { clusterName, logger });
+  const tokens = BlockTokens.of(config, secret, systemClock);
+  const transport = createBlockClient(connection, { clusterName, logger });
+  const client = tokens ? withOwnTokens(transport, tokens, own.blockSizeBytes) : transport;
   const mounts = new UfsMounts({
     targets: async () => {
       const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
@@ -177,6 +184,22 @@ export async function startWorker(
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
     return (await masters.call(masterApi.stagedObject, blockFile, options)).staged;
   });
+  const guard =
+    tokens &&
+    new BlockGuard({
+      service,
+      tokens,
+      blockSizeBytes: own.blockSizeBytes,
+      clock: systemClock,
+      tierPaths: own.tiers.flatMap(({ directories }) =>
+        directories.map((path) => resolvePath(path)),
+      ),
+      writeState: (blockFile) =>
+        masters.call(masterApi.writeState, blockFile, {
+          deadlineMs: writeStateDeadlineMs,
+          idempotent: true,
+        }),
+    });
   const leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: own.blockLeaseMs });
 
   let id: WorkerId | undefined;
@@ -216,6 +239,7 @@ export async function startWorker(
     loader,
     leases,
     client,
+    tokens,
     uuid,
     logger,
     worker: () => id,
@@ -278,7 +302,7 @@ export async function startWorker(
     await bindToCluster(blockStore, clusterId, logger);
     if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
-    served = serveBlocks(connection, { clusterName, worker, service, logger });
+    served = serveBlocks(connection, { clusterName, worker, service: guard ?? service, logger });
     heartbeat.start();
     void pins.watch(stopping.signal);
     const disks = { blockStore, clock: systemClock, logger };

@@ -97,8 +97,12 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       const within = { deadlineMs: operationTimeoutMs, idempotent: true };
       return masters.call(masterApi.spaceOutlook, { inode }, within);
     },
-    moveToDisk: (blockFile, end, holders) =>
-      moveToDisk(blockFile, { end, holders: new Set(holders) }, { workers, operationTimeoutMs }),
+    moveToDisk: (blockFile, end, holders, token) =>
+      moveToDisk(
+        blockFile,
+        { end, holders: new Set(holders), token },
+        { workers, operationTimeoutMs },
+      ),
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),
     recoverIfLost: async (inode) => {

@@ -66,14 +66,14 @@ export class OpenFiles {
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
     const { writeReplicas, append, followsCuts } = options;
-    const { status, writeId } = await retryWhileBusy(this.#host.writes, () =>
+    const { status, writeId, token } = await retryWhileBusy(this.#host.writes, () =>
       this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
     );
     const file = this.#file(status.inode);
     const session = this.#session.current;
     const usable = writeId !== undefined && !this.#spent.has(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
-      const lease = { session, writeId };
+      const lease = { session, writeId, token };
       file.writer = new InodeWriter(this.#host.writes, status, { writeReplicas, lease });
     }
     const draft = status.draft === "new" ? status.draft : undefined;

@@ -15,6 +15,7 @@ import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
@@ -54,7 +55,11 @@ export class InodeCommands {
     parent: InodeId,
     name: string,
     options: NewInode,
-  ): Promise<{ readonly status: FileStatus; readonly writeId: WriteId | undefined }> {
+  ): Promise<{
+    readonly status: FileStatus;
+    readonly writeId: WriteId | undefined;
+    readonly token: BlockToken | undefined;
+  }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
     const { writeType = own } = options;
@@ -66,12 +71,12 @@ export class InodeCommands {
       },
       `Cannot create "${name}" in directory ${parent}`,
     );
-    const { status, writeId, ...at } = await created.catch((error: unknown) => {
+    const { status, writeId, token, ...at } = await created.catch((error: unknown) => {
       // Drop any negative cache entry now, because the caller will look the name up next.
       if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
       throw error;
     });
-    return { status: this.#cacheNewName(parent, name, status, at), writeId };
+    return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

@@ -13,6 +13,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Bytes of a file whose layout is fetched at once. */
 export const layoutWindowBytes = 256 * 1024 ** 2;
@@ -49,6 +50,7 @@ export interface DirtyBlockFile {
   readonly holders: ReadonlySet<WorkerId>;
   /** End offset of the last byte that the file references in it. */
   readonly end: number;
+  readonly token?: BlockToken | undefined;
 }
 
 export class Layouts {
@@ -148,10 +150,17 @@ export class Layouts {
     readonly blockFiles: ReadonlyMap<WriteId, DirtyBlockFile>;
   }> {
     const all = { offset: 0, length: Number.MAX_SAFE_INTEGER };
-    const { status, segments, ufs, blockSizeBytes } = await inPages(all, (page) =>
-      this.#request({ inode, opened: true, ...page }),
-    );
-    const blockFiles = new Map<WriteId, { holders: Set<WorkerId>; end: number }>();
+    const {
+      status,
+      segments,
+      ufs,
+      blockSizeBytes,
+      tokens = [],
+    } = await inPages(all, (page) => this.#request({ inode, opened: true, ...page }));
+    const blockFiles = new Map<
+      WriteId,
+      { holders: Set<WorkerId>; end: number; token?: BlockToken }
+    >();
     if (status.persistence === "persisted") return { status, blockFiles };
     for (const { block, length, locations } of segments) {
       if (block === undefined || block.writeId === ufs?.writeId) continue;
@@ -160,6 +169,12 @@ export class Layouts {
       blockFiles.set(block.writeId, known);
       for (const worker of locations) known.holders.add(worker);
       known.end = Math.max(known.end, block.blockIndex * blockSizeBytes + block.offset + length);
+    }
+    for (const token of tokens) {
+      for (const { writeId } of token.grants) {
+        const known = blockFiles.get(writeId);
+        if (known !== undefined) known.token = token;
+      }
     }
     return { status, blockFiles };
   }
@@ -234,20 +249,26 @@ export async function inPages(
     const max = restarts < maxRestarts ? layoutPageExtents : undefined;
     const first = await ask({ offset, length, max });
     const segments = [...first.segments];
+    const tokens = first.tokens?.slice();
     let last = first;
     while (last.end !== undefined && isSame(first, last)) {
       last = await ask({ offset: last.end, length: offset + length - last.end, max });
       for (const segment of last.segments) segments.push(segment);
+      tokens?.push(...(last.tokens ?? []));
     }
     // Data may have moved between pages, so the layout is only as fresh as its first page.
     const status = { ...last.status, placement: first.status.placement };
-    if (isSame(first, last)) return { ...last, status, segments };
+    if (isSame(first, last)) return { ...last, status, segments, ...(tokens && { tokens }) };
   }
 }
 
-/** Returns whether two pages describe the same content. */
+/** Returns whether two pages describe the same content at the same UFS location. */
 function isSame(a: FileLayout, b: FileLayout): boolean {
-  return a.status.version === b.status.version && a.ufs?.fingerprint === b.ufs?.fingerprint;
+  return (
+    a.status.version === b.status.version &&
+    a.ufs?.fingerprint === b.ufs?.fingerprint &&
+    a.ufs?.path === b.ufs?.path
+  );
 }
 
 /** Returns the index of the first segment that ends after `offset`. */

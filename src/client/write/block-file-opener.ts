@@ -22,6 +22,7 @@ import {
   type ColocatedWorker,
   type ColocatedWorkers,
 } from "../short-circuit/colocated-workers.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Timeout for a single-RPC write, which may include an fsync on a busy disk. */
 const wholeTimeoutMs = 30_000;
@@ -31,6 +32,7 @@ const disabledMs = 30_000;
 export interface OpeningOptions {
   /** Bytes already written by an earlier writer. */
   readonly resumeAt: number;
+  readonly token?: BlockToken | undefined;
   /** Aborts only the open, not later writes. */
   readonly signal: AbortSignal;
   /**

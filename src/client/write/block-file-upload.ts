@@ -297,8 +297,9 @@ export class BlockFileUpload {
   async #makeDurable(blockFile: BlockFile): Promise<boolean> {
     const { writer, onDisk = [] } = blockFile;
     if (this.#isMemoryOnly() || writer.workers.some((each) => onDisk.includes(each))) return true;
-    const id = { inode: this.#inode, writeId: this.#lease.held!.writeId };
-    blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers);
+    const { writeId, token } = this.#lease.held!;
+    const id = { inode: this.#inode, writeId };
+    blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers, token);
     return blockFile.onDisk.length > 0;
   }
 
@@ -368,7 +369,7 @@ export class BlockFileUpload {
     }: { resumeAt: number; endMs: number; whole?: WholeContent | undefined },
   ): Promise<BlockFileWriter> {
     const { clock, blockFiles } = this.#targets;
-    const { writeId } = this.#lease.held!;
+    const { writeId, token } = this.#lease.held!;
     const abort = new AbortController();
     const cancelTimer = clock.after(Math.max(1, endMs - clock.monotonicMs()), () =>
       abort.abort(deadlineExceeded(this.#inode)),
@@ -377,7 +378,7 @@ export class BlockFileUpload {
       return await blockFiles.openBlockFile(
         chain,
         { inode: this.#inode, writeId },
-        { resumeAt, signal: abort.signal, whole },
+        { resumeAt, token, signal: abort.signal, whole },
       );
     } catch (error) {
       // A call aborted at the deadline reports only `Cancelled`.
@@ -415,8 +416,8 @@ export class BlockFileUpload {
       "replication chain failed; retrying with another one",
     );
     await sleep(backoffMs(attempt, 20, 1000));
-    // A block file that never opened is empty, so its write id can be reused.
-    if (old === undefined && !this.#isWriteIdSpent) return;
+    // A block file that never opened is empty, so its write id can be reused if its token works.
+    if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;
     if (old !== undefined) {
       this.#hasUnsyncedSealed ||= old.unsynced;
       await this.#targets.examine(old.chain);
@@ -481,7 +482,7 @@ function discard({ writer, named }: BlockFile): void {
 function isRetryable(failure: WeirError): boolean {
   return hasCode(
     failure,
-    ...(["Unavailable", "DeadlineExceeded", "Busy"] as const),
+    ...(["Unavailable", "DeadlineExceeded", "Busy", "Unauthenticated"] as const),
     ...(["NotFound", "Stale", "Corrupt", "ProtocolError", "Internal"] as const),
   );
 }

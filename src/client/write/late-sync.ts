@@ -141,10 +141,11 @@ async function syncAt(
       const page = writeIds.slice(from, from + pageLength);
       const blockFiles = page.map((writeId) => ({ inode, writeId }));
       const ends = page.map((writeId) => dirty.get(writeId)!.end);
+      const tokens = [...new Set(page.flatMap((writeId) => dirty.get(writeId)!.token ?? []))];
       const connection = workers.connection(info);
       const response = await connection.call(
         workerApi.syncBlockFiles,
-        { blockFiles, ends, toDisk: options.toDisk },
+        { blockFiles, ends, toDisk: options.toDisk, tokens },
         { deadlineMs },
       );
       const failed = new Set(response.failed);

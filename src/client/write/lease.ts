@@ -13,6 +13,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import type { WriteTargets } from "./targets.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** After this much idle time, a writer commits and releases the lease. */
 const idleMs = 5000;
@@ -22,6 +23,7 @@ const watchMs = 1000;
 export interface Lease {
   readonly session: SessionId;
   readonly writeId: WriteId;
+  readonly token?: BlockToken | undefined;
 }
 
 /** The result of a command that changed the file. */
@@ -75,13 +77,13 @@ export class WriteLease {
       if (taken.writeId !== undefined && spent.has(taken.writeId)) {
         taken = await this.#exchange({ session: id, writeId: taken.writeId }, operation);
       }
-      const { writeId, status } = taken;
+      const { writeId, token, status } = taken;
       if (writeId === undefined) {
         throw new WeirError("ProtocolError", "Cannot write: the lease has no id");
       }
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       // No await between these: an append that sees the lease must also see the current size.
-      this.#held = { session: id, writeId };
+      this.#held = { session: id, writeId, token };
       this.#options.onTaken(fresh);
     });
     this.#watch();
@@ -100,9 +102,9 @@ export class WriteLease {
     );
     const leased = unwrap(results[0]!, operation);
     const { status } = unwrap(results[1]!, operation);
-    const { writeId } = leased;
+    const { writeId, token } = leased;
     if (writeId !== undefined && !spent.has(writeId)) {
-      this.#held = { session: id, writeId };
+      this.#held = { session: id, writeId, token };
       this.#lastUseMs = clock.monotonicMs();
       this.#watch();
     }
@@ -113,9 +115,9 @@ export class WriteLease {
   async renew(): Promise<void> {
     const { session } = this.#held!;
     const operation = `Cannot continue writing inode ${this.#inode}`;
-    const { writeId } = await this.#exchange(this.#held!, operation);
+    const { writeId, token } = await this.#exchange(this.#held!, operation);
     if (writeId === undefined) throw new WeirError("ProtocolError", `${operation}: no write id`);
-    this.#held = { session, writeId };
+    this.#held = { session, writeId, token };
   }
 
   /** Resets the idle timer. */

@@ -11,6 +11,7 @@ import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { Session } from "../session.ts";
 import type { WriteBudget } from "./budget.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 export interface WriteTargets {
   readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
@@ -41,6 +42,7 @@ export interface WriteTargets {
     blockFile: BlockFileId,
     length: number,
     workers: readonly WorkerId[],
+    token: BlockToken | undefined,
   ): Promise<WorkerId[]>;
   blockSizeBytes(inode: InodeId): Promise<number>;
   getStatus(inode: InodeId): Promise<FileStatus>;

@@ -333,6 +333,8 @@ export const configSchema = z
             rotatedFiles: z.number().int().min(1).max(1000).default(4),
           })
           .prefault({}),
+        /** Lifetime of block access tokens. Server clocks must differ by less than half of it. */
+        blockTokenLifetimeMs: z.int().min(1000).default(300_000),
         /** Uids that bypass file permissions on trusted mounts. They are not admins. */
         superusers: z.array(userId).default([0]),
         /** Gid of a group whose members are superusers on trusted mounts. */

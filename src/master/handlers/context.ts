@@ -22,6 +22,7 @@ import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { TokenKeys } from "../auth/tokens.ts";
+import type { BlockTokens } from "../../security/block-tokens.ts";
 
 type Consistency = "linearizable" | "stale";
 
@@ -44,6 +45,8 @@ export interface MasterParts {
   readonly secret: ClusterSecret | undefined;
   /** Absent if there is no secret. */
   readonly tokenKeys: TokenKeys | undefined;
+  /** Absent in an insecure cluster. */
+  readonly blockTokens?: BlockTokens | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
   /**

@@ -67,6 +67,7 @@ import {
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
+import { listedLayouts, withReadTokens } from "./block-tokens.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -179,7 +180,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     return { appliedIndex: readAtIndex, names: names.filter((name) => isListed(caller, name)) };
   });
 
-  server.handle(masterApi.list, async (request, { signal }) => {
+  server.handle(masterApi.list, async (request, { signal, principal }) => {
     const { directory, after, consistency, caller } = request;
     await readBarrier(parts, consistency, { signal });
     if (caller !== undefined) await loadAttributes(parts, [directory], signal);
@@ -215,11 +216,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       }
       // The known entries were deleted. Wait for more: clients treat an empty page as the end.
       if (entries.length === 0 && upTo !== undefined) continue;
-      return { appliedIndex: readAtIndex, entries, more: more || upTo !== undefined };
+      const page = { appliedIndex: readAtIndex, entries, more: more || upTo !== undefined };
+      if (request.withLayouts !== true) return page;
+      return { ...page, ...(await listedLayouts(parts, entries, caller, { signal, principal })) };
     }
   });
 
-  server.handle(masterApi.layout, async (request, { signal }) => {
+  server.handle(masterApi.layout, async (request, { signal, principal }) => {
     const { inode, offset, length, consistency, caller, opened, changed, max, access } = request;
     const { attemptTimeoutMs } = request;
     await readBarrier(parts, consistency, { signal });
@@ -237,7 +240,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
       if (length === 0 || !leader.layouts.isLost(layout)) {
-        return { appliedIndex: readAtIndex, layout };
+        return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
       }
       const leftMs = untilMs - clock.monotonicMs();
       const waitsFor =

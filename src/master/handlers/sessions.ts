@@ -23,6 +23,7 @@ import type { Outcome } from "../runtime/proposer.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
+import { writeTokensOf } from "./block-tokens.ts";
 
 /** Maximum rounds of loading a request's directories from the UFS before it is proposed anyway. */
 const loadRounds = 8;
@@ -104,6 +105,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
         position,
         results,
         postOpAttributes: isCacheable === true ? postOpAttributes : undefined,
+        writeTokens: writeTokensOf(parts, results, request.session, call.principal),
       };
     });
   });

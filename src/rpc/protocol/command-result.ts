@@ -5,6 +5,7 @@ import { needsSlowPath } from "../../lib/codec/msgpack.ts";
 import { type Infer, optional, type Schema, struct, unsigned } from "../../lib/codec/schema.ts";
 import { writeId } from "./ids.ts";
 import { fileStatus } from "./namespace.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** The result of a command. Each command documents the meaning of `id` and `writeId`. */
 export type CommandResult =
@@ -12,6 +13,8 @@ export type CommandResult =
       readonly ok: true;
       readonly status?: Infer<typeof fileStatus> | undefined;
       readonly writeId?: WriteId | undefined;
+      /** The token for `writeId`. It is not stored: the client adds it from `writeTokens`. */
+      readonly token?: BlockToken | undefined;
       readonly id?: number | undefined;
     }
   | {

@@ -30,7 +30,7 @@ import { backupItem } from "./backup-items.ts";
 import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
 import { fsckItem } from "./fsck-items.ts";
-import { inodeId as inode, sessionId as session } from "./ids.ts";
+import { blockFileId, inodeId as inode, sessionId as session } from "./ids.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
@@ -58,6 +58,7 @@ import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "./durability.ts";
 import { userFields, userInfo } from "./users.ts";
+import { blockToken } from "../../security/block-tokens.ts";
 
 /** `linearizable` reads see all acknowledged writes; `stale` reads use the master's own state. */
 export const consistency = word("linearizable", "stale");
@@ -137,6 +138,8 @@ export const masterApi = {
       position: unsigned<Position>(),
       results: list(commandResult),
       postOpAttributes: appended(postOpAttributes),
+      /** For each result that grants a write lease, the token for its block file. */
+      writeTokens: appended(list(optional(blockToken))),
     }),
   ),
 
@@ -207,11 +210,17 @@ export const masterApi = {
       caller: optionalCaller,
       /** Do not fetch attributes that would cost a UFS request for each name. */
       namesOnly: appended(boolean),
+      /** Also return `layouts` and `token`. Only the leader can do this. */
+      withLayouts: appended(boolean),
     }),
     struct({
       appliedIndex,
       entries: list(struct({ name, status: fileStatus })),
       more: boolean,
+      /** The first extents of readable files. Call `layout` for any that are missing. */
+      layouts: appended(list(fileLayout)),
+      /** Allows reading all of `layouts`. */
+      token: appended(blockToken),
     }),
   ),
   /**
@@ -240,6 +249,18 @@ export const masterApi = {
       attemptTimeoutMs: appended(unsigned()),
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
+  ),
+  /** Renews the client's own block token, even after expiry. A write token needs its lease. */
+  renewBlockToken: method(
+    "renewBlockToken",
+    struct({ token: blockToken }),
+    struct({ token: blockToken }),
+  ),
+  /** Tells a worker whether a block file's write lease exists, and how much of it is committed. */
+  writeState: method(
+    "writeState",
+    blockFileId,
+    struct({ isLeased: boolean, committedBytes: unsigned() }),
   ),
   /** Returns the path of an inode's primary link. */
   pathOf: method("pathOf", struct({ inode, caller: optionalCaller }), struct({ path: name })),

@@ -20,6 +20,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../posix/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
+import { blockToken } from "../../security/block-tokens.ts";
 
 /** Linux's NAME_MAX. */
 export const maxNameBytes = 255;
@@ -403,6 +404,8 @@ export const fileLayout = struct({
   end: appended(unsigned()),
   /** Whether reads promote data to the fastest tier. If absent, the client's setting applies. */
   promote: appended(boolean),
+  /** Together, these allow reading all segments. Absent in an insecure cluster and for workers. */
+  tokens: appended(list(blockToken)),
 });
 export type FileLayout = Infer<typeof fileLayout>;
 

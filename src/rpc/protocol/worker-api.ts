@@ -17,6 +17,7 @@ import {
 import { method } from "../transport/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
+import { blockToken } from "../../security/block-tokens.ts";
 
 /** The location of data in a tier file, valid while the block lease lasts. */
 const localFile = struct({
@@ -36,7 +37,10 @@ const writer = unsigned();
 const ownFile = { path: text, fileId: unsigned() };
 
 export const workerApi = {
-  /** Lists the tier directories. Each has a `nonce` file that only co-located clients can read. */
+  /**
+   * Lists the tier directories. Each has a `nonce` file that only co-located clients can read.
+   * Ordinary users get an empty list.
+   */
   tiers: method("tiers", struct({}), struct({ directories: list(text) })),
   /**
    * Enables short-circuit I/O on this connection. Takes each tier directory's nonce (empty if
@@ -148,6 +152,8 @@ export const workerApi = {
       ends: appended(list(unsigned())),
       /** Move them out of memory tiers first, and fail those that cannot be moved. */
       toDisk: appended(boolean),
+      /** Ordinary users need a token for each block file. It may have expired. */
+      tokens: appended(list(blockToken)),
     }),
     struct({ failed: list(unsigned()) }),
   ),

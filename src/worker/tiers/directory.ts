@@ -2,15 +2,26 @@
  * One directory of a tier: its lock, nonce, free space and disk health.
  *
  * Invariants
- * 1. The directory has mode 0700. The nonce has mode 0600 and changes at each start, so reading it
- *    proves that a client shares this storage.
+ * 1. The directory belongs to the worker's uid and has mode 0700. The nonce has mode 0600 and
+ *    changes at each start, so reading it proves that a client shares this storage.
  * 2. At most one worker on this host uses the directory.
  * 3. All file I/O goes through `call` or `openFile`, which enforce a timeout on disks.
  */
 import { createHash, randomBytes } from "node:crypto";
-import { chmod, mkdir, open, readFile, rename, stat, statfs, writeFile } from "node:fs/promises";
+import {
+  chmod,
+  lstat,
+  mkdir,
+  open,
+  readFile,
+  rename,
+  rm,
+  stat,
+  statfs,
+  writeFile,
+} from "node:fs/promises";
 import { createServer, type Server } from "node:net";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
@@ -54,7 +65,8 @@ export class TierDirectory {
 
   /**
    * Opens and locks a directory. On a failed or hung disk it starts out of service.
-   * @throws WeirError `Busy` if another worker uses it; other file system errors propagate
+   * @throws WeirError `Busy` if another worker uses it; `PermissionDenied` if another user
+   *   controls it; other file system errors propagate
    */
   static async open(
     path: string,
@@ -68,7 +80,7 @@ export class TierDirectory {
     let failure: unknown;
     try {
       await calls.run(async () => {
-        await mkdir(path, { recursive: true, mode: 0o700 });
+        await makeOwnDirectory(path);
         lock = await takeLock(path);
         await prepare(path, nonce);
       });
@@ -219,12 +231,38 @@ export class TierDirectory {
   }
 }
 
+/**
+ * Creates a directory, or accepts an existing one of this user. In a world-writable place such as
+ * /dev/shm, another user could create the directory or a parent first, and then read or replace it.
+ */
+async function makeOwnDirectory(path: string): Promise<void> {
+  const ownUid = process.geteuid?.();
+  const foreign = (entry: string, uid: number) =>
+    new WeirError(
+      "PermissionDenied",
+      `Cannot use the tier directory "${path}": "${entry}" belongs to user ${uid}. Hint: remove it, chown it, or choose another directory in worker.tiers`,
+    );
+  const make = async (entry: string): Promise<void> => {
+    const parent = dirname(entry);
+    if (parent === entry) return;
+    await make(parent);
+    await mkdir(entry, { recursive: true, mode: 0o700 });
+    const { uid } = await lstat(entry);
+    if (uid !== ownUid && uid !== 0 && ((await stat(parent)).mode & 0o002) !== 0)
+      throw foreign(entry, uid);
+  };
+  await make(path);
+  const { uid } = await stat(path);
+  if (uid !== ownUid) throw foreign(path, uid);
+}
+
 async function prepare(path: string, nonce: string): Promise<void> {
   await chmod(path, 0o700);
   for (const below of ["block-files", "quarantine"]) {
-    await mkdir(join(path, below), { recursive: true, mode: 0o700 });
+    await makeOwnDirectory(join(path, below));
   }
   const file = join(path, "nonce");
+  await rm(`${file}.new`, { force: true });
   await writeFile(`${file}.new`, nonce, { mode: 0o600 });
   await rename(`${file}.new`, file);
 }

@@ -84,6 +84,7 @@ describe("Slow readers", function () {
         const request = {
           ...{ blockFile: { inode, writeId: block!.writeId }, blockIndex: 0 },
           ...{ blockLength: block!.length, offset, length, cache: false },
+          token: layout.tokens?.[0],
         };
         let at = offset;
         for await (const chunk of blocks.read(worker!, request, { signal })) {

@@ -1,0 +1,27 @@
+/** Relates block reads to the grants of block tokens. */
+import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
+import type { BlockRead } from "./types.ts";
+
+/** Returns the grant for reading a block file up to the end of the given block. */
+export function readGrant(
+  { blockFile, blockIndex, blockLength, ufs }: Omit<BlockRead, "offset" | "length" | "cache">,
+  blockSizeBytes: number,
+): Grant {
+  const { inode, writeId } = blockFile;
+  const size = blockIndex * blockSizeBytes + blockLength;
+  return { inode, writeId, size, ufs: ufs && locationDigest(ufs) };
+}
+
+/** Returns whether the token's claims allow the read. Does not verify the token. */
+export function allowsRead(token: BlockToken, read: BlockRead, blockSizeBytes: number): boolean {
+  const grant = token.mode === "read" ? grantFor(token, read.blockFile) : undefined;
+  const blockOffset = read.blockIndex * blockSizeBytes;
+  if (grant === undefined || blockOffset + read.offset + read.length > grant.size) return false;
+  // The worker caches a loaded block for all readers, so it must not be shifted or cut short.
+  return (
+    read.ufs === undefined ||
+    (read.ufs.blockOffset === blockOffset &&
+      read.blockLength === Math.min(blockSizeBytes, grant.size - blockOffset) &&
+      locationDigest(read.ufs) === grant.ufs)
+  );
+}

@@ -1,0 +1,167 @@
+/**
+ * Issues and renews block tokens. They are added to responses outside the state machine, so they
+ * never reach the journal, and a retried request gets a new one.
+ */
+import { readGrant } from "../../blocks/access.ts";
+import { sourceOf } from "../../blocks/layout-reader.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import type { SessionId, WriteId } from "../../lib/ids.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Caller, FileLayout, FileStatus, Segment } from "../../rpc/protocol/namespace.ts";
+import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { BlockToken, Grant } from "../../security/block-tokens.ts";
+import type { Principal } from "../../security/principal.ts";
+import { blockFileOf, clusterOf, inodeOf, may } from "../state/core/queries.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+
+/** A token is sent with every read, so a fragmented file gets several small ones. */
+const grantsPerToken = 32;
+/** A listing's token must fit in the 64 KiB header of a block message. */
+const grantsPerListing = 768;
+const extentsPerListedFile = 16;
+
+export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
+  server.handle(masterApi.renewBlockToken, async ({ token }, call) => {
+    const { blockTokens, metastore } = parts;
+    const operation = "Cannot renew the block token";
+    if (token.mode !== "read" || clusterOf(metastore) === undefined) {
+      await readBarrier(parts, "linearizable", call);
+    }
+    if (
+      blockTokens?.isAuthentic(token) !== true ||
+      token.owner !== ownerOf(parts, call.principal)
+    ) {
+      throw new WeirError("Unauthenticated", `${operation}: it was not issued to this client`);
+    }
+    // Like a file descriptor, a read token survives chmod and unlink. It covers only immutable
+    // bytes that its owner was allowed to read.
+    if (token.mode === "read") return { token: blockTokens.issue(token) };
+    const renewed = writeToken(parts, token.grants[0]!, call.principal);
+    if (renewed === undefined)
+      throw new WeirError("LeaseLost", `${operation}: the write lease has ended`);
+    return { token: renewed };
+  });
+
+  server.handle(masterApi.writeState, async (blockFile, call) => {
+    await readBarrier(parts, "linearizable", call);
+    return writeStateOf(parts, blockFile);
+  });
+}
+
+/** Adds read tokens to a layout. The caller must have checked read permission. */
+export function withReadTokens(
+  parts: MasterParts,
+  layout: FileLayout,
+  principal: Principal,
+): FileLayout {
+  // Workers sign their own tokens.
+  if (parts.blockTokens === undefined || principal.role === "worker") return layout;
+  const owner = ownerOf(parts, principal);
+  const tokens: BlockToken[] = [];
+  for (const left = grantsOf(layout); left.length > 0; ) {
+    tokens.push(
+      parts.blockTokens.issue({ mode: "read", owner, grants: left.splice(0, grantsPerToken) }),
+    );
+  }
+  return { ...layout, tokens };
+}
+
+/** Returns the first layout page of each listed file that the caller may read, and their token. */
+export async function listedLayouts(
+  parts: MasterParts,
+  entries: readonly { readonly status: FileStatus }[],
+  caller: Caller | undefined,
+  { principal, signal }: Pick<CallContext, "principal" | "signal">,
+): Promise<{ layouts: FileLayout[]; token: BlockToken | undefined }> {
+  const { metastore, blockTokens } = parts;
+  const leader = await parts.leader(signal);
+  const layouts: FileLayout[] = [];
+  const grants: Grant[] = [];
+  for (const { status } of entries) {
+    if (grants.length + extentsPerListedFile > grantsPerListing) break;
+    if (status.kind !== "file") continue;
+    const layout = await leader.layouts
+      .layoutOf(status.inode, 0, undefined, extentsPerListedFile)
+      .catch(undefinedOn("NotFound"));
+    const file = inodeOf(metastore, status.inode);
+    if (layout === undefined || file === undefined || file.attributesPending === true) continue;
+    if (!may(metastore, caller, file, permission.read) || leader.layouts.isLost(layout)) continue;
+    layouts.push(layout);
+    grants.push(...grantsOf(layout));
+  }
+  return {
+    layouts,
+    token: blockTokens?.issue({ mode: "read", owner: ownerOf(parts, principal), grants }),
+  };
+}
+
+/** Returns a write token for each result that names a lease which the session still holds. */
+export function writeTokensOf(
+  parts: MasterParts,
+  results: readonly CommandResult[],
+  session: SessionId,
+  principal: Principal,
+): (BlockToken | undefined)[] | undefined {
+  if (parts.blockTokens === undefined) return undefined;
+  if (!results.some((result) => result.ok && result.writeId !== undefined)) return undefined;
+  return results.map((result) => {
+    if (!result.ok || result.status === undefined || result.writeId === undefined) return undefined;
+    const { inode } = result.status;
+    if (inodeOf(parts.metastore, inode)?.lease?.session !== session) return undefined;
+    return writeToken(parts, { inode, writeId: result.writeId }, principal);
+  });
+}
+
+/** Returns undefined if the block file's lease has ended. */
+function writeToken(
+  parts: MasterParts,
+  { inode, writeId }: BlockFileId,
+  principal: Principal,
+): BlockToken | undefined {
+  const { isLeased, committedBytes } = writeStateOf(parts, { inode, writeId });
+  if (!isLeased) return undefined;
+  const grants = [{ inode, writeId, size: committedBytes, ufs: undefined }];
+  return parts.blockTokens?.issue({ mode: "write", owner: ownerOf(parts, principal), grants });
+}
+
+function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileId) {
+  return {
+    isLeased: inodeOf(metastore, inode)?.lease?.writeId === writeId,
+    committedBytes: blockFileOf(metastore, inode, writeId)?.size ?? 0,
+  };
+}
+
+/** Returns one grant per block file, which reaches to the last block that the layout uses. */
+function grantsOf(layout: FileLayout): Grant[] {
+  const lastBlocks = new Map<WriteId, NonNullable<Segment["block"]>>();
+  const { blockSizeBytes, status } = layout;
+  for (const { block } of layout.segments) {
+    if (block === undefined) continue;
+    const last = lastBlocks.get(block.writeId);
+    if (
+      last === undefined ||
+      (block.blockIndex - last.blockIndex || block.length - last.length) > 0
+    ) {
+      lastBlocks.set(block.writeId, block);
+    }
+  }
+  return [...lastBlocks.values()].map((block) => {
+    const { writeId, blockIndex, length: blockLength } = block;
+    const blockFile = { inode: status.inode, writeId };
+    return readGrant(
+      { blockFile, blockIndex, blockLength, ufs: sourceOf(layout, block) },
+      blockSizeBytes,
+    );
+  });
+}
+
+/**
+ * Names a client in a way that survives the rotation of its credentials. The name includes the
+ * cluster id, because a new cluster with the same secret uses the same inode numbers again.
+ */
+function ownerOf({ metastore }: MasterParts, principal: Principal): string {
+  return `${clusterOf(metastore)!.clusterId}/${principal.kind === "token" ? principal.uid : principal.role}`;
+}

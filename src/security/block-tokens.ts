@@ -1,0 +1,142 @@
+/**
+ * Block access tokens, modelled on those of HDFS. A master checks file permissions and signs a list
+ * of block files with HMAC-SHA256. Workers share the key, so they verify tokens by themselves.
+ */
+import {
+  createHmac,
+  createSecretKey,
+  hash,
+  hkdfSync,
+  type KeyObject,
+  timingSafeEqual,
+} from "node:crypto";
+import type { Clock } from "../lib/clock.ts";
+import {
+  encode,
+  type Infer,
+  list,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../lib/codec/schema.ts";
+import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
+import type { Config } from "../lib/config/config.ts";
+import { WeirError } from "../lib/errors.ts";
+import type { InodeId, MountId, WriteId } from "../lib/ids.ts";
+
+/** Access to one block file. Its write id and size identify the bytes of one file version. */
+const grant = struct({
+  inode: unsigned<InodeId>(),
+  writeId: unsigned<WriteId>(),
+  /** Committed bytes. A reader stays below this offset, and a writer starts at or after it. */
+  size: unsigned(),
+  /** The `locationDigest` of the UFS object from which the block file may be loaded. */
+  ufs: optional(text),
+});
+export type Grant = Infer<typeof grant>;
+
+const claimFields = {
+  /** `write` is for the holder of a write lease. `rewrite` is for workers that compact a file. */
+  mode: word("read", "write", "rewrite"),
+  /** The party that may renew the token. */
+  owner: text,
+  grants: list(grant),
+  /** Times are in milliseconds since the Unix epoch. */
+  issuedAtMs: unsigned(),
+  expiresAtMs: unsigned(),
+};
+const claims = struct(claimFields);
+
+export const blockToken = struct({ ...claimFields, signature: text });
+export type BlockToken = Infer<typeof blockToken>;
+
+/** Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. */
+export function locationDigest(location: {
+  readonly mountId: MountId;
+  readonly path: string;
+  readonly fingerprint: string;
+}): string {
+  const { mountId, path, fingerprint } = location;
+  return hash("sha256", JSON.stringify([mountId, path, fingerprint]), "base64").slice(0, 22);
+}
+
+/** Returns the token's grant for a block file, if it has one. Does not verify the token. */
+export function grantFor(
+  token: BlockToken,
+  { inode, writeId }: Pick<Grant, "inode" | "writeId">,
+): Grant | undefined {
+  return token.grants.find((each) => each.writeId === writeId && each.inode === inode);
+}
+
+/** Signs and verifies block tokens. */
+export class BlockTokens {
+  readonly lifetimeMs: number;
+  readonly #key: KeyObject;
+  readonly #clock: Pick<Clock, "wallMs">;
+
+  /** Returns undefined with `security.insecure`, where no tokens are used. */
+  static of(
+    { security }: Config,
+    secret: ClusterSecret | undefined,
+    clock: Clock,
+  ): BlockTokens | undefined {
+    return security.insecure
+      ? undefined
+      : new BlockTokens(secret!, security.blockTokenLifetimeMs, clock);
+  }
+
+  constructor(secret: ClusterSecret, lifetimeMs: number, clock: Pick<Clock, "wallMs">) {
+    this.lifetimeMs = lifetimeMs;
+    this.#key = createSecretKey(
+      Buffer.from(hkdfSync("sha256", secret, "", "weir block tokens", 32)),
+    );
+    this.#clock = clock;
+  }
+
+  /** Signs a token that is valid for one lifetime from now. `issuedAtMs` defaults to now. */
+  issue(
+    { mode, owner, grants }: Pick<BlockToken, "mode" | "owner" | "grants">,
+    issuedAtMs?: number,
+  ): BlockToken {
+    const nowMs = Math.floor(this.#clock.wallMs());
+    const expiresAtMs = nowMs + this.lifetimeMs;
+    const token = {
+      mode,
+      owner,
+      grants,
+      issuedAtMs: issuedAtMs ?? nowMs,
+      expiresAtMs,
+      signature: "",
+    };
+    token.signature = this.#sign(token);
+    return token;
+  }
+
+  /** Returns whether this cluster signed the token, which may have expired. */
+  isAuthentic(token: BlockToken): boolean {
+    const [given, expected] = [Buffer.from(token.signature), Buffer.from(this.#sign(token))];
+    return given.length === expected.length && timingSafeEqual(given, expected);
+  }
+
+  /** Returns the token. @throws WeirError `Unauthenticated` if it is missing, forged or expired */
+  verify(token: BlockToken | undefined): BlockToken {
+    if (token === undefined) throw rejected("none was sent");
+    if (!this.isAuthentic(token)) {
+      throw rejected("its signature is wrong. Hint: give masters and workers the same secret");
+    }
+    if (token.expiresAtMs <= this.#clock.wallMs()) {
+      throw rejected("it has expired. Hint: synchronize the clocks of masters and workers");
+    }
+    return token;
+  }
+
+  #sign(token: Infer<typeof claims>): string {
+    return createHmac("sha256", this.#key).update(encode(claims, token)).digest("base64");
+  }
+}
+
+function rejected(reason: string): WeirError {
+  return new WeirError("Unauthenticated", `Cannot accept the block token: ${reason}`);
+}

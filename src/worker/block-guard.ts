@@ -1,0 +1,162 @@
+/**
+ * Enforces block tokens on the requests that a worker receives over NATS.
+ *
+ * A write token shows the state of a lease when it was issued, and workers do not see commits. The
+ * usual write opens a new block file right after taking the lease, and needs only the token. The
+ * worker asks the masters before any other step that could change committed bytes: a late or
+ * repeated open, discarding flushed data, and appending after the token has expired.
+ */
+import { allowsRead, readGrant } from "../blocks/access.ts";
+import {
+  type BlockClient,
+  type BlockFileId,
+  blockFileName,
+  type BlockFileSink,
+  type BlockRead,
+  type BlockService,
+  type Demand,
+} from "../blocks/types.ts";
+import type { Clock } from "../lib/clock.ts";
+import { lru } from "../lib/collections/lru.ts";
+import { toWeirError, WeirError } from "../lib/errors.ts";
+import { type BlockToken, type BlockTokens, grantFor } from "../security/block-tokens.ts";
+
+/** Up to this age, a write token is accepted as proof that its lease still exists. */
+const freshMs = 2000;
+/** Exceeds the number of block files that a worker can open within `freshMs`. */
+const rememberedOpens = 50_000;
+
+export interface BlockGuardOptions {
+  readonly service: BlockService;
+  readonly tokens: BlockTokens;
+  readonly blockSizeBytes: number;
+  readonly clock: Pick<Clock, "wallMs">;
+  /** Removed from error messages. */
+  readonly tierPaths: readonly string[];
+  /** Asks the masters. See `masterApi.writeState`. */
+  writeState(blockFile: BlockFileId): Promise<{ isLeased: boolean; committedBytes: number }>;
+}
+
+export class BlockGuard implements BlockService {
+  readonly #options: BlockGuardOptions;
+  readonly #opened = lru<string, true>(rememberedOpens);
+
+  constructor(options: BlockGuardOptions) {
+    this.#options = options;
+  }
+
+  async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+    const { service, tokens, blockSizeBytes } = this.#options;
+    if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
+    try {
+      yield* service.read(request, signal, demand);
+    } catch (error) {
+      this.#rethrow(error);
+    }
+  }
+
+  async openBlockFile(
+    blockFile: BlockFileId,
+    { resumeAt, token: given }: { resumeAt: number; token?: BlockToken | undefined },
+  ): Promise<BlockFileSink> {
+    const { service, tokens, clock } = this.#options;
+    const token = tokens.verify(given);
+    const grant = token.mode === "read" ? undefined : grantFor(token, blockFile);
+    if (grant === undefined || resumeAt < grant.size) throw notCovered();
+    const name = blockFileName(blockFile);
+    const isFresh = Math.abs(clock.wallMs() - token.issuedAtMs) < freshMs;
+    if (token.mode === "write" && (!isFresh || resumeAt > 0 || this.#opened.has(name))) {
+      await this.#requireWritable(blockFile, resumeAt);
+    }
+    const sink = await service.openBlockFile(blockFile, { resumeAt }).catch(this.#rethrow);
+    this.#opened.set(name, true);
+    return this.#guarded(sink, blockFile, token);
+  }
+
+  #guarded(sink: BlockFileSink, blockFile: BlockFileId, token: BlockToken): BlockFileSink {
+    const { tokens, clock } = this.#options;
+    const openedAt = sink.length;
+    const isClient = token.mode === "write";
+    let checkAtMs = token.expiresAtMs;
+    return {
+      get length() {
+        return sink.length;
+      },
+      // The same claims make the next worker apply the same checks. Only the expiry is new.
+      downstreamToken: () => tokens.issue(token, token.issuedAtMs),
+      append: async (chunk) => {
+        if (isClient && clock.wallMs() >= checkAtMs) {
+          await this.#requireWritable(blockFile, sink.length);
+          checkAtMs = clock.wallMs() + tokens.lifetimeMs;
+        }
+        await sink.append(chunk).catch(this.#rethrow);
+      },
+      flush: (options) => sink.flush(options).catch(this.#rethrow),
+      close: async ({ keep }) => {
+        // If this throws, the stream is aborted, which keeps the flushed data.
+        if (isClient && !keep && (await this.#stateOf(blockFile)).committedBytes > openedAt) {
+          throw committed();
+        }
+        await sink.close({ keep }).catch(this.#rethrow);
+      },
+      abort: () => sink.abort(),
+    };
+  }
+
+  async #requireWritable(blockFile: BlockFileId, offset: number): Promise<void> {
+    const { isLeased, committedBytes } = await this.#stateOf(blockFile);
+    if (!isLeased) throw new WeirError("LeaseLost", "Cannot write: the write lease has ended");
+    if (offset < committedBytes) throw committed();
+  }
+
+  async #stateOf(blockFile: BlockFileId) {
+    try {
+      return await this.#options.writeState(blockFile);
+    } catch (cause) {
+      // This code makes the client get a fresh token, which needs no confirmation.
+      const message = "Cannot confirm the block token: the worker cannot reach the masters";
+      throw new WeirError("Unauthenticated", message, { cause });
+    }
+  }
+
+  readonly #rethrow = (thrown: unknown): never => {
+    const { code, message } = toWeirError(thrown, "Cannot access the block file");
+    const hidden = this.#options.tierPaths.reduce(
+      (text, path) => text.replaceAll(path, "TIER"),
+      message,
+    );
+    throw new WeirError(code, hidden, { cause: thrown });
+  };
+}
+
+/** Returns a client that signs a token for each of the worker's own requests. */
+export function withOwnTokens(
+  client: BlockClient,
+  tokens: BlockTokens,
+  blockSizeBytes: number,
+): BlockClient {
+  return {
+    read: (worker, request, options) => {
+      const grants = [readGrant(request, blockSizeBytes)];
+      const token = tokens.issue({ mode: "read", owner: "", grants });
+      return client.read(worker, { ...request, token }, options);
+    },
+    openBlockFile: (chain, blockFile, options) => {
+      const grants = [{ ...blockFile, size: options.resumeAt, ufs: undefined }];
+      const token = tokens.issue({ mode: "rewrite", owner: "", grants });
+      return client.openBlockFile(chain, blockFile, { ...options, token });
+    },
+    close: () => client.close(),
+  };
+}
+
+function notCovered(): WeirError {
+  return new WeirError(
+    "PermissionDenied",
+    "Cannot accept the block token: it does not cover this request",
+  );
+}
+
+function committed(): WeirError {
+  return new WeirError("PermissionDenied", "Cannot change bytes that are already committed");
+}

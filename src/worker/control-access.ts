@@ -1,0 +1,45 @@
+/** Decides which clients may call each method of the worker's control port. */
+import { WeirError } from "../lib/errors.ts";
+import type { workerApi } from "../rpc/protocol/worker-api.ts";
+import type { CallContext } from "../rpc/transport/server.ts";
+import { hasRole, type Principal } from "../security/principal.ts";
+
+/**
+ * Returns whether a client may learn the tier paths and attempt short-circuit I/O. It must then
+ * still read a tier's nonce, which only the worker's uid and root can do.
+ */
+export function maySeeTiers(principal: Principal): boolean {
+  if (principal.kind === "token" && principal.uid === process.geteuid?.()) return true;
+  return hasRole(principal, "mount", "gateway", "admin");
+}
+
+function isClient(principal: Principal): boolean {
+  return hasRole(principal, "mount", "gateway", "admin", "user", "read-only");
+}
+
+const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> = {
+  // The handlers of these three methods restrict ordinary users further.
+  tiers: isClient,
+  status: isClient,
+  syncBlockFiles: isClient,
+  proveLocal: maySeeTiers,
+  leaseBlockFile: maySeeTiers,
+  leaseBlock: maySeeTiers,
+  releaseBlockFiles: maySeeTiers,
+  renewLeases: maySeeTiers,
+  beginBlockFile: maySeeTiers,
+  growBlockFile: maySeeTiers,
+  flushBlockFile: maySeeTiers,
+  writeBlockFile: maySeeTiers,
+  endBlockFile: maySeeTiers,
+};
+
+/** Returns the request if the client may call the method. @throws WeirError `NotPermitted` */
+export function authorizeControl<Q>(method: string, request: Q, { principal }: CallContext): Q {
+  if (Object.hasOwn(rules, method) && rules[method as keyof typeof rules](principal))
+    return request;
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot call "${method}" on a worker: the role "${principal.role}" does not allow it`,
+  );
+}

@@ -1,0 +1,91 @@
+import assert from "node:assert/strict";
+import { createSecretKey, randomBytes } from "node:crypto";
+import type { BlockService } from "../../src/blocks/types.ts";
+import type { InodeId, WriteId } from "../../src/lib/ids.ts";
+import { BlockTokens } from "../../src/security/block-tokens.ts";
+import { BlockGuard } from "../../src/worker/block-guard.ts";
+
+const blockFile = { inode: 5 as InodeId, writeId: 7 as WriteId };
+const lifetimeMs = 60_000;
+const denied = { code: "PermissionDenied" };
+const leaseLost = { code: "LeaseLost" };
+
+/** Accepts every write, like a worker that has no replica to compare with. */
+const service: BlockService = {
+  read: () => assert.fail("not read"),
+  openBlockFile: async (_, { resumeAt }) => ({
+    length: resumeAt,
+    append: async () => undefined,
+    flush: () => Promise.reject(new Error('Cannot use "/tiers/ssd/block-files"')),
+    close: async () => undefined,
+    abort: async () => undefined,
+  }),
+};
+
+function setUp({ size = 0 } = {}) {
+  const world = { nowMs: 0, isLeased: true, committedBytes: 0, masterCalls: 0 };
+  const clock = { wallMs: () => world.nowMs };
+  const tokens = new BlockTokens(createSecretKey(randomBytes(32)), lifetimeMs, clock);
+  const writeState = async () => {
+    world.masterCalls++;
+    return world;
+  };
+  const newGuard = () =>
+    new BlockGuard({
+      service,
+      tokens,
+      clock,
+      writeState,
+      blockSizeBytes: 1024,
+      tierPaths: ["/tiers/ssd"],
+    });
+  const guard = newGuard();
+  const token = tokens.issue({
+    mode: "write",
+    owner: "",
+    grants: [{ ...blockFile, size, ufs: undefined }],
+  });
+  const open = (resumeAt = 0, id = blockFile) => guard.openBlockFile(id, { resumeAt, token });
+  return { world, open, newGuard };
+}
+
+describe("A write token", () => {
+  it("needs no call to the masters for an ordinary write", async () => {
+    const { world, open } = setUp();
+    const sink = await open();
+    await sink.append(new Uint8Array(1));
+    await sink.close({ keep: true });
+    assert.equal(world.masterCalls, 0);
+  });
+
+  it("opens no other block file, and none below the size committed when it was issued", async () => {
+    await assert.rejects(setUp().open(0, { ...blockFile, writeId: 8 as WriteId }), denied);
+    await assert.rejects(setUp({ size: 10 }).open(0), denied);
+  });
+
+  it("cannot discard or recreate committed bytes, but can resume after them", async () => {
+    const { world, open } = setUp();
+    const sink = await open();
+    world.committedBytes = 10;
+    await assert.rejects(sink.close({ keep: false }), denied);
+    await assert.rejects(open(0), denied);
+    await assert.rejects(open(9), denied);
+    await (await open(10)).close({ keep: false });
+  });
+
+  it("stops working after its lease, also down a chain and on an open stream", async () => {
+    const { world, open, newGuard } = setUp();
+    const sink = await open();
+    world.isLeased = false;
+    await assert.rejects(open(), leaseLost);
+    world.nowMs = 2000;
+    const token = sink.downstreamToken!();
+    await assert.rejects(newGuard().openBlockFile(blockFile, { resumeAt: 0, token }), leaseLost);
+    world.nowMs = lifetimeMs;
+    await assert.rejects(sink.append(new Uint8Array(1)), leaseLost);
+  });
+
+  it("does not reveal tier paths through errors", async () => {
+    await assert.rejects((await setUp().open()).flush({ sync: true }), /"TIER\/block-files"/);
+  });
+});

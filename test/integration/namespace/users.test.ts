@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { chmod, copyFile, mkdtemp, rm } from "node:fs/promises";
+import { chmod, copyFile, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -149,6 +149,23 @@ describe("users of a cluster [needs: root]", function () {
     await refused(root, ["fs", "mkdir", "--as", `${ann.uid}:${ann.gid}`, "/top"]);
     await done(root, ["fs", "mkdir", "--as", `${ann.uid}:${ann.gid},7`, "/home/by-root"]);
     assert.equal((await client.stat("/home/by-root")).uid, ann.uid);
+  });
+
+  it("limit even root to their own rights on a mount with their token [needs: fuse]", async () => {
+    await client.writeFile("/home/roots", Buffer.from("secret"), { mode: 0o600 });
+    const { token } = await client.users.createToken("ann");
+    const mount = cluster.process("fuse", "fuse", [], { WEIR_TOKEN: token });
+    mount.start();
+    try {
+      await mount.ready();
+      const home = join(cluster.config.fuse.mountPoint, "home");
+      await writeFile(join(home, "mounted"), "hers");
+      assert.equal(await readFile(join(home, "mounted"), "utf8"), "hers");
+      assert.equal((await client.stat("/home/mounted")).uid, ann.uid);
+      await assert.rejects(readFile(join(home, "roots")), { code: "EACCES" });
+    } finally {
+      await mount.stop();
+    }
   });
 
   it("gain no access through a program that acts for several users", async () => {

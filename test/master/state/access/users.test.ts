@@ -16,7 +16,7 @@ describe("users", () => {
   };
 
   beforeEach(() => {
-    machine = new Machine();
+    machine = Machine.make();
     apply({ kind: "addUser", user });
   });
 

@@ -202,7 +202,7 @@ describe("users of a cluster [needs: root]", function () {
     });
     await assert.rejects(
       client.lineages.run(limited),
-      /not a cgroup of version 2; expected a worker/,
+      /not a cgroup v2 directory; expected a worker/,
     );
   });
 });

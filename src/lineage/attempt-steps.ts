@@ -1,5 +1,5 @@
 /** Set-up and clean-up steps shared by all job runners. */
-import { chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
+import { chmod, chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
@@ -59,6 +59,31 @@ export async function prepareDirectory(
 /** Lists a tree with its root last, so that the user cannot enter it during the chown. */
 async function listRootLast(tree: string): Promise<string[]> {
   return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
+}
+
+/**
+ * Takes the directories of a finished job's tree back from its user, parents first. Otherwise that
+ * user's other processes on this host could swap in symlinks while the worker reads the tree.
+ * @throws WeirError `JobFailed` if a symlink leads to an output
+ */
+export async function reclaimTree(attempt: JobAttempt): Promise<void> {
+  const tree = mountTreeOf(attempt)?.tree;
+  // Paths are bytes: decoding a name that is not UTF-8 could yield the name of a symlink.
+  const directories = tree === undefined ? [] : [Buffer.from(tree)];
+  for (const directory of directories) {
+    await chown(directory, 0, 0);
+    await chmod(directory, 0o700);
+    for (const name of await readdir(directory, "buffer")) {
+      const path = Buffer.concat([directory, Buffer.from("/"), name]);
+      const stat = await lstat(path);
+      if (stat.isDirectory()) directories.push(path);
+      if (!stat.isSymbolicLink()) continue;
+      const output = attempt.outputs.find((each) => each.path.startsWith(`${path.toString()}/`));
+      if (output === undefined) continue;
+      const message = `Cannot use the output "${output.path}": a symbolic link leads to it`;
+      throw new WeirError("JobFailed", message);
+    }
+  }
 }
 
 /**

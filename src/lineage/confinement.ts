@@ -9,17 +9,21 @@
 import { WeirError } from "../lib/errors.ts";
 import { compileGlob } from "../lib/glob.ts";
 import type { ProcessStart } from "./job-process.ts";
-import type { MountTree } from "./mount-tree.ts";
+import { type MountTree, pathBelow } from "./mount-tree.ts";
 
 export interface JobUser {
   readonly uid: number;
   readonly gid: number;
+  /** Supplementary groups. Default: none. */
+  readonly groups?: readonly number[];
 }
 
 /** Host resources that jobs can access in addition to their own files. */
 export interface JobView {
   /** Directories that are mounted read-only. */
   readonly paths: readonly string[];
+  /** Files and directories that appear empty even if they are below `paths`. */
+  readonly hidden?: readonly string[];
   readonly network: boolean;
 }
 
@@ -74,13 +78,18 @@ export function requirePermittedProgram(
       `Cannot run "${path}": its variable "${loader}" could load other code, and jobs of this worker may run only ${programs.join(", ")} (worker.jobPrograms)`,
     );
   }
-  const isSeen = view?.paths.some((each) => realPath.startsWith(`${each.replace(/\/+$/, "")}/`));
-  if (isSeen === false && !isInput) {
+  if (view !== undefined && !isInput && !isInView(realPath, view)) {
     throw new WeirError(
       "NotPermitted",
       `Cannot run "${path}": jobs of this worker do not see "${realPath}", expected its directory in worker.jobPaths`,
     );
   }
+}
+
+/** Returns whether sandboxed jobs can see a host path. Does not resolve symbolic links. */
+export function isInView(path: string, { paths, hidden = [] }: JobView): boolean {
+  const contains = (directory: string) => pathBelow(directory, path) !== undefined;
+  return paths.some(contains) && !hidden.some(contains);
 }
 
 /** Returns whether an absolute path matches one of the patterns. */
@@ -121,10 +130,14 @@ export function confined(
   };
 }
 
-function asUser(command: readonly string[], { uid, gid }: JobUser): ProcessStart["command"] {
+function asUser(
+  command: readonly string[],
+  { uid, gid, groups = [] }: JobUser,
+): ProcessStart["command"] {
+  const setGroups = groups.length === 0 ? "--clear-groups" : `--groups=${groups.join(",")}`;
   return [
     "setpriv",
-    ...[`--reuid=${uid}`, `--regid=${gid}`, "--clear-groups"],
+    ...[`--reuid=${uid}`, `--regid=${gid}`, setGroups],
     ...["--inh-caps=-all", "--no-new-privs", endWithParent, "--", ...command],
   ];
 }
@@ -148,7 +161,7 @@ function inView(
   view: JobView,
 ): ProcessStart["command"] {
   const paths = view.network ? [...view.paths, resolverPath] : view.paths;
-  const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths];
+  const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...(view.hidden ?? [])];
   const narrowed = ["/bin/sh", "-c", narrowView, root, ...shown, "--", ...command];
   return inNamespaces(narrowed, view);
 }
@@ -161,12 +174,6 @@ function inNamespaces(command: readonly string[], { network }: JobView): Process
     ...["--fork", "--kill-child", "--propagation=private", "--"],
     ...command,
   ];
-}
-
-/** Returns a probe command that succeeds if the worker can create the required namespaces. */
-export function namespaceTrial(view: JobView): ProcessStart {
-  const command = inNamespaces(["mount", "-t", "proc", "weir", "/proc"], view);
-  return { command, directory: "/", environment: { PATH: systemPath } };
 }
 
 /** Wraps a command so that it joins a cgroup before it starts. */
@@ -191,8 +198,9 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 
 /**
  * Builds the chroot, as root in new mount and PID namespaces. Arguments: the attempt's directory
- * (`$0`), a tree and its mount point (or empty strings), visible paths, `--` and the command. The
- * shell remains as PID 1, because a job with that PID would ignore unhandled signals.
+ * (`$0`), a tree and its mount point (or empty strings), visible paths, `--`, hidden paths, `--`
+ * and the command. The shell remains as PID 1, because a job with that PID would ignore unhandled
+ * signals.
  */
 const narrowView = `
 set -e
@@ -213,9 +221,18 @@ while [ "$1" != -- ]; do
   shift
 done
 shift
+while [ "$1" != -- ]; do
+  if [ -d "$new$1" ]; then
+    mount -t tmpfs -o mode=755 weir "$new$1"
+  elif [ -e "$new$1" ]; then
+    mount --bind /dev/null "$new$1"
+  fi
+  shift
+done
+shift
 mkdir -p "$new/proc" "$new/dev/shm" "$new$0"
 chmod 1777 "$new/dev/shm"
-mount -t proc weir "$new/proc"
+mount -t proc -o hidepid=2 weir "$new/proc"
 (cd /dev && cp -a null zero full random urandom fd stdin stdout stderr "$new/dev")
 mount --bind "$0" "$new$0"
 if [ -n "$tree" ]; then

@@ -2,14 +2,19 @@
 import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import type { FoundProgram } from "./confinement.ts";
+import { type FoundProgram, isInView, type JobView } from "./confinement.ts";
 import { hostPath, type MountTree } from "./mount-tree.ts";
+import type { JobFile } from "./runner.ts";
 
 export interface ProgramSearch {
   /** The job's working directory. */
   readonly directory: string;
   readonly searchPath: string;
   readonly mount?: MountTree | undefined;
+  /** Limits the search, so that errors do not reveal which other files exist on the host. */
+  readonly view?: JobView | undefined;
+  /** The job's staged inputs, which it may run whatever the view. */
+  readonly inputs?: readonly JobFile[];
 }
 
 /** Returns the normalized absolute candidate paths, in search order. */
@@ -23,19 +28,22 @@ export function placesOf(program: string, { directory, searchPath }: ProgramSear
 
 /** @throws WeirError `JobFailed` if the program is missing or not executable */
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
+  const { view, inputs = [] } = search;
   let isPresent = false;
   for (const path of placesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
+    const isInput = onHost !== path || inputs.some((input) => input.path === path);
+    if (view !== undefined && !isInput && !isInView(path, view)) continue;
     const found = await stat(onHost).catch(() => undefined);
     if (found?.isFile() !== true) continue;
     isPresent = true;
     if ((found.mode & 0o111) === 0) continue;
-    if (onHost !== path) return { path, realPath: path, isInput: true };
+    if (isInput) return { path, realPath: path, isInput };
     return { path, realPath: await realpath(path) };
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
   const reason = isPresent
     ? "it is not executable"
-    : `there is no such program on this worker${where}`;
+    : `there is no such program on this worker${where}${view === undefined ? "" : " within worker.jobPaths"}`;
   throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`);
 }

@@ -4,8 +4,10 @@
  * Invariants
  * 1. The job has its own process group, which is killed however the run ends.
  * 2. Standard output and error never block: they go to a file or into a bounded tail buffer.
+ * 3. The job inherits none of the worker's environment variables and open files.
  */
 import { type ChildProcess, spawn } from "node:child_process";
+import { openSync, readdirSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
 import type { Readable } from "node:stream";
 
@@ -15,6 +17,9 @@ export const timedOutExitCode = 124;
 export const maxTimerMs = 2 ** 31 - 1;
 /** How long to wait for the streams to close. An escaped process could hold them forever. */
 const streamWaitMs = 500;
+/** Linux's O_CLOEXEC. */
+const closeOnExec = 0o2000000;
+let masks: ReturnType<typeof maskInheritedFiles> | undefined;
 
 export interface ProcessStart {
   /** The program is a path, or a name to look up in `environment.PATH`. */
@@ -48,7 +53,7 @@ export function runProcess(
   const child = spawn(program, args, {
     cwd: directory,
     env: environment,
-    stdio: ["ignore", options.stdout ?? "pipe", "pipe"],
+    stdio: ["ignore", options.stdout ?? "pipe", "pipe", ...(masks ??= maskInheritedFiles())],
     detached: true,
   });
   const stdout = new Tail(child.stdout, options.tailBytes);
@@ -95,6 +100,27 @@ export function runProcess(
     });
     if (signal.aborted) end();
   });
+}
+
+/**
+ * Returns `stdio` entries from descriptor 3 on that replace inheritable files with /dev/null. Node
+ * opens its own files with O_CLOEXEC, but can miss high descriptors that its parent left open.
+ */
+function maskInheritedFiles(): (number | "ignore")[] {
+  const inherited = readdirSync("/proc/self/fdinfo").map(Number).filter(isInheritable);
+  return Array.from({ length: Math.max(2, ...inherited) - 2 }, (_, index) =>
+    inherited.includes(index + 3) ? openSync("/dev/null", "r") : "ignore",
+  );
+}
+
+function isInheritable(fd: number): boolean {
+  try {
+    const [, flags] = /^flags:\s*(\d+)/m.exec(readFileSync(`/proc/self/fdinfo/${fd}`, "utf8"))!;
+    return (Number.parseInt(flags!, 8) & closeOnExec) === 0;
+  } catch {
+    // The file has been closed.
+    return false;
+  }
 }
 
 /** Returns the text appended to standard error after a timeout. */

@@ -14,11 +14,13 @@ import {
   createFor,
   prepareDirectory,
   programOf,
+  reclaimTree,
   throwIfCancelled,
   startOf,
 } from "./attempt-steps.ts";
 import { confined, type Confinement, inGroup, requirePermittedProgram } from "./confinement.ts";
 import { findProgram } from "./find-program.ts";
+import { locateHidden } from "./hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
@@ -50,13 +52,14 @@ export class LocalRunner implements JobRunner {
     const program = programOf(job);
     throwIfCancelled(attempt);
     const stdout = capturePath(attempt);
+    const confinement = await this.#confinementOf(attempt);
     const group = await this.#groupFor(attempt);
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
     try {
       // Create the file before the job's user owns the directory and could put a symlink there.
-      if (stdout !== undefined) capture = await createFor(this.#confinement.user, stdout);
-      const start = await this.#startOf(attempt);
+      if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
+      const start = await this.#startOf(attempt, confinement);
       const startedMs = performance.now();
       const options = { killGraceMs: this.#killGraceMs, tailBytes: 8192, stdout: capture?.fd };
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
@@ -75,17 +78,24 @@ export class LocalRunner implements JobRunner {
       await capture?.close();
       await group?.remove();
     }
+    if (confinement.user !== undefined && outcome.exitCode === 0) await reclaimTree(attempt);
     return conclude(attempt, outcome);
   }
 
+  async #confinementOf({ user = this.#confinement.user }: JobAttempt): Promise<Confinement> {
+    const { programs, view } = this.#confinement;
+    const isUnprivileged = process.getuid?.() !== 0;
+    return { programs, user, isUnprivileged, view: user && view && (await locateHidden(view)) };
+  }
+
   /** Prepares the job's files and returns its sandboxed command. */
-  async #startOf(attempt: JobAttempt): Promise<ProcessStart> {
+  async #startOf(attempt: JobAttempt, confinement: Confinement): Promise<ProcessStart> {
     const start = startOf(attempt);
     const [program, ...args] = start.command;
-    const found = await findProgram(program, start);
-    requirePermittedProgram(found, this.#confinement, attempt.job.environment);
-    await prepareDirectory(attempt, start.directory, this.#confinement.user);
-    const confinement = { ...this.#confinement, isUnprivileged: process.getuid?.() !== 0 };
+    const search = { ...start, view: confinement.view, inputs: attempt.inputs };
+    const found = await findProgram(program, search);
+    requirePermittedProgram(found, confinement, attempt.job.environment);
+    await prepareDirectory(attempt, start.directory, confinement.user);
     let command: ProcessStart["command"] = [found.path, ...args];
     if (attempt.traceLog !== undefined) {
       await (await createFor(confinement.user, attempt.traceLog)).close();

@@ -3,6 +3,7 @@
  * attempt's directory and publishes the outputs.
  */
 import type { Job } from "../rpc/protocol/namespace.ts";
+import type { JobUser } from "./confinement.ts";
 
 /** A file of the machine that runs the job. */
 export interface JobFile {
@@ -12,6 +13,8 @@ export interface JobFile {
 
 export interface JobAttempt {
   readonly job: Job;
+  /** The user to run the job as. Default: the runner's user. */
+  readonly user?: JobUser | undefined;
   readonly inputs: readonly JobFile[];
   /** Files that the job must create. Their directories already exist. */
   readonly outputs: readonly JobFile[];

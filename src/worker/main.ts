@@ -25,7 +25,7 @@ async function main(): Promise<void> {
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
-  const starting = startWorker(config, logger, { threads });
+  const starting = startWorker(config, logger, { threads, configPath: values.config });
   const skipWriteback = new AbortController();
   // Handle signals during startup too: memory tiers may still hold dirty data from the last run.
   const end = stopOnSignals({

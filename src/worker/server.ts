@@ -32,6 +32,7 @@ import { workerUuid } from "./identity.ts";
 import { holeBytesOf } from "./read/layout-pages.ts";
 import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./read/layout-source.ts";
 import { type OwnRunner, openRunner } from "./jobs/runner.ts";
+import { privatePathsOf } from "./jobs/job-user.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
 import { BlockLeases } from "./leases.ts";
 import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
@@ -88,13 +89,16 @@ const threadsByDefault = 4;
 
 /**
  * Starts a worker, which scans its tiers and registers in the background. `threads` is the size of
- * the libuv thread pool.
+ * the libuv thread pool. The file at `configPath` is hidden from jobs.
  * @throws WeirError `Busy` if another worker uses a directory; file system and listen errors
  */
 export async function startWorker(
   config: Config,
   logger: Logger,
-  { threads }: { readonly threads: number } = { threads: threadsByDefault },
+  {
+    threads = threadsByDefault,
+    configPath,
+  }: { threads?: number; configPath?: string | undefined } = {},
 ): Promise<RunningWorker> {
   const { clusterName, worker: own } = config;
   const secret = loadSecret(config);
@@ -131,7 +135,11 @@ export async function startWorker(
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
   try {
-    ownRunner = await openRunner(own, scratchDir, logger);
+    ownRunner = await openRunner(own, {
+      scratchDir,
+      hidden: privatePathsOf(config, configPath),
+      logger,
+    });
     const name = `weir-worker-${uuid.slice(0, 8)}`;
     const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);
     const security = credentials && { credentials, login };
@@ -151,7 +159,7 @@ export async function startWorker(
     await blockStore.close();
     throw error;
   }
-  const { runner, user: jobUser, limitsJobs } = ownRunner;
+  const { runner, jobUser, isolationProblem, limitsJobs } = ownRunner;
   const sweeper = new ScratchSweeper(logger);
   const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
   const masters = new MasterConnection({
@@ -219,12 +227,13 @@ export async function startWorker(
     loader,
     runner,
     jobUser,
+    isolationProblem,
     jobMountPoint,
     scratchDir,
     sweeper,
     stageOutput: outputStager(masters, mounts),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
-    existsInNamespace: (path) => existsInNamespace(masters, path),
+    existsInNamespace: (path, owner) => existsInNamespace(masters, path, owner),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
     client,
@@ -280,6 +289,7 @@ export async function startWorker(
     slots: ufsTaskSlots,
     jobSlots: own.jobs ? own.jobSlots : 0,
     limitsJobs,
+    isolatesJobs: isolationProblem === undefined,
     jobMountPoint,
     unhealthy: () => mounts.unhealthy(),
     misplaced: () => pins.misplaced,

@@ -217,8 +217,8 @@ export const configSchema = z
         /** Directory for the temporary files of jobs. */
         scratchDir: z.string().startsWith("/").default("/var/tmp/weir"),
         /**
-         * User name or uid to run jobs as, in a sandbox that exposes only their own files and
-         * `jobPaths`. The worker must run as root. By default jobs run as the worker, unsandboxed.
+         * User name or uid that admins' jobs run as, in the sandbox. By default they run as the
+         * worker, unsandboxed. Other jobs always run in the sandbox, as the user who recorded them.
          */
         jobUser: z.union([z.string().min(1), userId]).optional(),
         /** Directories that sandboxed jobs can read but not modify. */

@@ -90,18 +90,19 @@ export class EngineRunner implements JobRunner {
     const [path = program] = places;
     requirePermittedProgram({ path, realPath: path }, { programs }, environment);
     const script = nodeScript({ ...times, start, places, timeoutMs, stdout: capturePath(attempt) });
-    const user = owner.user.uid === process.getuid?.() ? undefined : owner.user;
+    const runsAs = attempt.user ?? owner.user;
+    const user = runsAs.uid === process.getuid?.() ? undefined : runsAs;
     await prepareDirectory(attempt, start.directory, user);
     return Mailbox.make(join(attempt.root, name), { script, user });
   }
 
   async #runOnEngine(
-    { job, root, signal }: JobAttempt,
+    { job, root, signal, user = this.#options.owner.user }: JobAttempt,
     name: string,
     mailbox: Mailbox,
   ): Promise<EngineEnd> {
-    const { engine, owner, times, logger } = this.#options;
-    const command = nodeCommand(mailbox.scriptPath, owner.user.uid);
+    const { engine, times, logger } = this.#options;
+    const command = nodeCommand(mailbox.scriptPath, user.uid);
     const lifetimeMs =
       Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
     // Renew on a separate timer, because engine calls can be slow.
@@ -109,7 +110,7 @@ export class EngineRunner implements JobRunner {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());
     }, times.beatMs);
     try {
-      await engine.submit({ name, command, root, limits: job, lifetimeMs });
+      await engine.submit({ name, command, root, user, limits: job, lifetimeMs });
       const stateOf = () => engine.stateOf(name);
       return await untilEnd({ mailbox, stateOf, lifetimeMs, signal }, times);
     } finally {
@@ -127,10 +128,11 @@ export class EngineRunner implements JobRunner {
   }
 
   async #outcomeOf(
-    { job, root }: JobAttempt,
+    attempt: JobAttempt,
     end: EngineEnd,
     mailbox: Mailbox,
   ): Promise<Pick<JobOutcome, "exitCode" | "stderrTail">> {
+    const { job } = attempt;
     const { title } = this.#options.engine;
     const failure = (code: ErrorCode, reason: string) =>
       new WeirError(code, `Cannot run "${programOf(job)}": ${reason}`);
@@ -141,9 +143,9 @@ export class EngineRunner implements JobRunner {
       const note = `\nEnded by ${title} for using more memory than its limit\n`;
       return { exitCode: killedExitCode, stderrTail: stderrTail + note };
     }
-    if (end.exitCode !== 0) throw failure(...this.#errorOfStatus(end.exitCode, root));
+    if (end.exitCode !== 0) throw failure(...this.#errorOfStatus(end.exitCode, attempt));
     const report = await mailbox.report();
-    if (report.runCount !== 1) throw failure(...this.#errorOfStatus(refusals.stale, root));
+    if (report.runCount !== 1) throw failure(...this.#errorOfStatus(refusals.stale, attempt));
     if (report.end === "abandoned")
       throw failure("Unavailable", `its ${title} node lost contact with this worker`);
     if (report.end === "late") {
@@ -154,7 +156,7 @@ export class EngineRunner implements JobRunner {
   }
 
   /** Translates an exit status of the node script to an error. */
-  #errorOfStatus(status: number, root: string): [code: ErrorCode, reason: string] {
+  #errorOfStatus(status: number, { root, user }: JobAttempt): [code: ErrorCode, reason: string] {
     const { engine, owner, programs } = this.#options;
     const node = `its ${engine.title} node`;
     switch (status) {
@@ -166,7 +168,7 @@ export class EngineRunner implements JobRunner {
       case refusals.otherUser:
         return [
           "NotSupported",
-          `${node} does not run it as uid ${owner.user.uid}; allow that on the node, or set the node's user in worker.jobUser`,
+          `${node} does not run it as uid ${(user ?? owner.user).uid}; allow that on the node, or set the node's user in worker.jobUser`,
         ];
       case refusals.noTools:
         return [

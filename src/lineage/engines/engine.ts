@@ -11,6 +11,8 @@ export interface EngineJob {
   readonly command: readonly string[];
   /** Directory that must be visible on the node at this path. */
   readonly root: string;
+  /** Default: the owner's user. Only Kubernetes supports others. */
+  readonly user?: JobUser;
   readonly limits: JobLimits;
   /** Run time after which the engine may kill the job. Exceeds the job's own timeout. */
   readonly lifetimeMs: number;
@@ -20,7 +22,7 @@ export interface EngineJob {
 export interface EngineOwner {
   /** A DNS label of up to 40 characters, unique per worker and stable across restarts. */
   readonly name: string;
-  /** The user that jobs run as. */
+  /** The user that jobs run as by default. */
   readonly user: JobUser;
 }
 

@@ -119,11 +119,13 @@ function because({ reason, message }: Reasoned = {}): string {
 }
 
 function manifestOf(
-  { name, command, root, limits: { cpuMillis, memoryBytes }, lifetimeMs }: EngineJob,
+  job: EngineJob,
   { image, claim, claimDir, nodeSelector, queueTimeoutMs, heartbeatTimeoutMs }: KubernetesSettings,
-  { name: owner, user }: EngineOwner,
+  owner: EngineOwner,
 ): object {
-  const labels = { [ownerLabel]: owner, [jobLabel]: name };
+  const { name, command, root, lifetimeMs, user = owner.user } = job;
+  const { cpuMillis, memoryBytes } = job.limits;
+  const labels = { [ownerLabel]: owner.name, [jobLabel]: name };
   const container = {
     name: containerName,
     image,
@@ -149,6 +151,8 @@ function manifestOf(
     nodeSelector,
     restartPolicy: "Never",
     automountServiceAccountToken: false,
+    enableServiceLinks: false,
+    securityContext: { supplementalGroups: user.groups },
     // The job already had a grace period when its lease ended.
     terminationGracePeriodSeconds: 1,
   };

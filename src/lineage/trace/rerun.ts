@@ -3,8 +3,10 @@
  * sees only its recorded inputs, and many programs treat a missing file as empty. So the re-run is
  * traced too, and fails if it looked for a file that exists in Weir but was not staged.
  */
-import { readFile, realpath } from "node:fs/promises";
+import { createReadStream } from "node:fs";
+import { realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { setImmediate } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
@@ -15,6 +17,9 @@ import { eventsOf, type FileEvent } from "./strace-log.ts";
  * Trace events to process before yielding to the event loop, so that the worker stays responsive.
  */
 const eventsPerYield = 2000;
+/** The job can write to its own log, which must not exhaust the worker's memory. */
+const maxLogBytes = 256 * 1024 ** 2;
+const maxLogLines = 4_000_000;
 
 /** Paths are namespace paths, decoded as UTF-8. */
 export interface Rerun {
@@ -69,7 +74,7 @@ async function* eventsOnMount({
     await realpath(dirname(point)).catch(() => dirname(point)),
     basename(point),
   );
-  const lines = (await readFile(log, "latin1")).split("\n");
+  const lines = await linesOf(log);
   let count = 0;
   for (const event of eventsOf(lines, Buffer.from(startsIn).toString("latin1"))) {
     if (++count % eventsPerYield === 0) await setImmediate();
@@ -79,4 +84,14 @@ async function* eventsOnMount({
       if (below !== undefined) yield { kind: event.kind, path: `/${below}` };
     }
   }
+}
+
+async function linesOf(log: string): Promise<string[]> {
+  const bytes = await buffer(createReadStream(log, { end: maxLogBytes }));
+  const lines = bytes.toString("latin1").split("\n", maxLogLines + 1);
+  if (bytes.length <= maxLogBytes && lines.length <= maxLogLines) return lines;
+  throw new WeirError(
+    "JobFailed",
+    "Cannot verify the job: its trace is too large; record it with --in and --out instead of --trace",
+  );
 }

@@ -1,64 +1,80 @@
 /** RPC handlers for inspecting and running recorded jobs, and for recovering lost files. */
 import { WeirError } from "../../lib/errors.ts";
-import type { LineageId } from "../../lib/ids.ts";
+import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
+import type { Caller, LineageInfo } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../state/core/queries.ts";
 import { graphOf, nodeOf } from "../lineage/graph.ts";
+import { maySee, type Viewer, viewerOf, withRedactedError } from "../lineage/visibility.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
-import { requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
+import { requireReachable, requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
 
 export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
 
-  const infoOf = (id: LineageId): LineageInfo => {
+  const infoOf = (id: LineageId, viewer: Viewer): LineageInfo => {
     const record = lineageOf(metastore, id);
-    if (record === undefined) {
-      throw new WeirError("NotFound", `Cannot find lineage ${id}: it does not exist`);
+    if (record === undefined || !maySee(viewer, record)) {
+      const otherwise = viewer === "admin" ? "" : " or belongs to another user";
+      throw new WeirError("NotFound", `Cannot find lineage ${id}: it does not exist${otherwise}`);
     }
     return lineageInfoOf(id, record);
   };
 
-  server.handle(masterApi.lineageOf, async ({ lineage, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot show lineage ${lineage}`);
+  const requireRecoverable = (inode: InodeId, caller: Caller | undefined): void => {
+    const node = inodeOf(metastore, inode);
+    if (node === undefined) {
+      throw new WeirError("NotFound", `Cannot recover inode ${inode}: it does not exist`);
+    }
+    // Write permission is enough, because a partial write needs the rest of the file.
+    if (!may(metastore, caller, node, permission.write))
+      requireReadable(metastore, caller, inode, false);
+  };
+
+  server.handle(masterApi.lineageOf, async ({ lineage, caller }, { signal, principal }) => {
     await readBarrier(parts, "linearizable", { signal });
-    return { appliedIndex: metastore.appliedIndex, lineage: infoOf(lineage) };
+    const info = infoOf(lineage, viewerOf(principal, caller));
+    return { appliedIndex: metastore.appliedIndex, lineage: info };
   });
 
-  server.handle(masterApi.lineages, async (request, { signal }) => {
-    requireSuperuser(request.caller, "Cannot list lineages");
+  server.handle(masterApi.lineages, async (request, { signal, principal }) => {
+    const viewer = viewerOf(principal, request.caller);
     await readBarrier(parts, "linearizable", { signal });
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
     const appliedIndex = metastore.appliedIndex;
     const { after, labels } = request;
     const page = await lineagesPage(metastore, { after, limit, labels });
-    return { appliedIndex, ...page };
+    return { appliedIndex, ...page, lineages: page.lineages.filter((job) => maySee(viewer, job)) };
   });
 
-  server.handle(masterApi.lineageGraph, async ({ inode, lineage, caller }, { signal }) => {
-    requireSuperuser(caller, "Cannot show the lineage graph");
+  server.handle(masterApi.lineageGraph, async (request, { signal, principal }) => {
+    const { inode, lineage, caller } = request;
+    const viewer = viewerOf(principal, caller);
     await readBarrier(parts, "linearizable", { signal });
     const appliedIndex = metastore.appliedIndex;
-    if (lineage !== undefined) infoOf(lineage);
+    if (lineage !== undefined) infoOf(lineage, viewer);
     else if (inode === undefined) {
       throw new WeirError("InvalidArgument", "Cannot show a graph: expected a file or a lineage");
     }
-    const nodes = await graphOf(metastore, lineage === undefined ? { inode: inode! } : { lineage });
-    return { appliedIndex, nodes };
+    const start = lineage === undefined ? { inode: inode! } : { lineage };
+    return { appliedIndex, nodes: await graphOf(metastore, start, viewer) };
   });
 
-  server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot plan the recovery of inode ${inode}`);
-    const leader = await confirmedLeader(parts, signal);
+  server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal, principal }) => {
+    const viewer = viewerOf(principal, caller);
+    const { recovery } = await confirmedLeader(parts, signal);
     const appliedIndex = metastore.appliedIndex;
-    const steps = (await leader.recovery.plan(inode)).flatMap(({ lineage, after }) => {
+    requireReachable(metastore, caller, inode, "any");
+    requireRecoverable(inode, caller);
+    const plan = await withRedactedError(metastore, viewer, inode, () => recovery.plan(inode));
+    const steps = plan.flatMap(({ lineage, after }) => {
       const record = lineageOf(metastore, lineage);
-      return record === undefined ? [] : nodeOf(metastore, lineage, record, after);
+      return maySee(viewer, record) ? nodeOf(metastore, viewer, lineage, record!, after) : [];
     });
     return { appliedIndex, steps };
   });
@@ -69,26 +85,25 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
-  server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal }) => {
-    requireSuperuser(caller, `Cannot run lineage ${lineage}`);
-    await readBarrier(parts, "linearizable", { signal });
-    infoOf(lineage);
-    const leader = await parts.leader(signal);
-    await leader.recovery.run(lineage, signal);
-    return { lineage: infoOf(lineage) };
+  server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal, principal }) => {
+    const viewer = viewerOf(principal, caller);
+    const { recovery } = await confirmedLeader(parts, signal);
+    const { outputs } = infoOf(lineage, viewer);
+    // An overwritten output no longer leads to the job.
+    const { inode } =
+      outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
+    await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal));
+    return { lineage: infoOf(lineage, viewer) };
   });
 
-  server.handle(masterApi.recover, async ({ inode, caller }, { signal }) => {
+  server.handle(masterApi.recover, async ({ inode, caller }, { signal, principal }) => {
+    const viewer = viewerOf(principal, caller);
     await readBarrier(parts, "linearizable", { signal });
-    const node = inodeOf(metastore, inode);
-    if (node === undefined) {
-      throw new WeirError("NotFound", `Cannot recover inode ${inode}: it does not exist`);
-    }
-    // Write permission is enough, because a partial write needs the rest of the file.
-    if (!may(metastore, caller, node, permission.write))
-      requireReadable(metastore, caller, inode, false);
-    const leader = await parts.leader(signal);
-    const { jobs } = await leader.recovery.recover(inode, signal);
-    return { jobs };
+    requireRecoverable(inode, caller);
+    const { recovery } = await parts.leader(signal);
+    return withRedactedError(metastore, viewer, inode, async (isVisible) => {
+      const { jobs } = await recovery.recover(inode, signal);
+      return { jobs: isVisible() ? jobs : Math.min(jobs, 1) };
+    });
   });
 }

@@ -5,6 +5,7 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import { isHeld, firstConflictingLock } from "../../rpc/posix/locks.ts";
+import { viewerOf } from "../lineage/visibility.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
   type Caller,
@@ -245,7 +246,11 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const leftMs = untilMs - clock.monotonicMs();
       const waitsFor =
         leftMs > 0
-          ? await leader.recovery.untilReadable(inode, { attemptTimeoutMs: leftMs, signal })
+          ? await leader.recovery.untilReadable(inode, {
+              attemptTimeoutMs: leftMs,
+              signal,
+              viewer: viewerOf(principal, caller),
+            })
           : "it is lost again each time it is recomputed";
       if (waitsFor === undefined) continue;
       if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };

@@ -6,6 +6,7 @@ import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, lineageInfoOf, lineageOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { lineagesPage } from "../reads/listings.ts";
+import { maySee, type Viewer } from "./visibility.ts";
 
 /** Limits a response to a few megabytes. */
 const maxNodes = 10_000;
@@ -13,12 +14,14 @@ const pageLimit = 500;
 
 /**
  * Returns the ancestors and descendants of a file or lineage in id order. A lineage is recorded
- * after the producers of its inputs, so this order is topological and one pass suffices.
+ * after the producers of its inputs, so this order is topological and one pass suffices. The graph
+ * ends at jobs that the viewer may not see.
  * @throws WeirError `TooLarge`
  */
 export async function graphOf(
   reader: StateReader,
   options: { readonly inode: InodeId } | { readonly lineage: LineageId },
+  viewer: Viewer,
 ): Promise<LineageNode[]> {
   const producer =
     "lineage" in options ? options.lineage : inodeOf(reader, options.inode)?.lineageId;
@@ -31,12 +34,12 @@ export async function graphOf(
         `Cannot show the graph: it has more than ${maxNodes} jobs; choose a file that fewer jobs read`,
       );
     }
-    found.set(id, nodeOf(reader, id, record));
+    found.set(id, nodeOf(reader, viewer, id, record));
   };
   const open = producer === undefined ? [] : [producer];
   for (let id = open.pop(); id !== undefined; id = open.pop()) {
     const record = found.has(id) ? undefined : lineageOf(reader, id);
-    if (record === undefined) continue;
+    if (record === undefined || !maySee(viewer, record)) continue;
     add(id, record);
     if (id === producer && "lineage" in options)
       for (const { inode } of record.outputs) downstream.add(inode);
@@ -46,6 +49,7 @@ export async function graphOf(
     const { lineages, more } = await lineagesPage(reader, { after, limit: pageLimit });
     for (const lineage of lineages) {
       after = lineage.id;
+      if (!maySee(viewer, lineage)) continue;
       if (!lineage.inputs.some(({ inode }) => downstream.has(inode))) continue;
       add(lineage.id, lineage);
       for (const { inode } of lineage.outputs) downstream.add(inode);
@@ -58,6 +62,7 @@ export async function graphOf(
 /** Returns a job's graph node. `parents` defaults to the producers of its inputs. */
 export function nodeOf(
   reader: StateReader,
+  viewer: Viewer,
   id: LineageId,
   record: Lineage | LineageInfo,
   parents: readonly LineageId[] = producersOf(reader, record),
@@ -65,7 +70,8 @@ export function nodeOf(
   const { state, outputs, attempts } = "running" in record ? lineageInfoOf(id, record) : record;
   const last = attempts.findLast(({ exitCode, error }) => exitCode === 0 && error === undefined);
   return {
-    ...{ id, state, parents, path: outputs[0]!.path, outputs: outputs.length },
+    ...{ id, state, path: outputs[0]!.path, outputs: outputs.length },
+    parents: parents.filter((parent) => maySee(viewer, lineageOf(reader, parent))),
     durationMs: last?.durationMs,
   };
 }

@@ -16,7 +16,7 @@ import type { LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { FileLayout, Job, LineageOutput } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
@@ -28,6 +28,7 @@ export interface JobAssignment {
   readonly lineage: LineageId;
   readonly epoch: WriteId;
   readonly job: Job;
+  readonly owner: JobOwner;
   readonly inputs: readonly { readonly path: string; readonly layout: FileLayout }[];
   readonly outputs: readonly LineageOutput[];
   readonly worker: WorkerId;
@@ -132,14 +133,14 @@ export class JobAttempts {
   ): Promise<AttemptEnd> {
     const { clock, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
-    const { job, outputs } = record;
+    const { job, owner, outputs } = record;
     if (!this.#isInFlight(lineage, epoch)) return cancelledError(lineage);
     const startedMs = clock.monotonicMs();
     const cancel = new AbortController();
     this.#inFlight.set(lineage, { epoch, cancel });
     let fault: Fault;
     try {
-      const assignment = { lineage, epoch, job, outputs, worker, ...details };
+      const assignment = { lineage, epoch, job, owner, outputs, worker, ...details };
       const verdict = evaluateAttempt(await runJob(assignment, cancel.signal), record);
       const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
       if (typeof end === "string") return end;

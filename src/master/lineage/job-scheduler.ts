@@ -5,8 +5,8 @@
  * 1. A worker gets no more jobs than it has slots, apart from jobs started by previous leaders.
  * 2. Jobs with a waiting reader go first. Otherwise the order is first come, first served.
  * 3. If another worker is free, a job waits at most `preferenceMs` for one that caches its inputs.
- * 4. A job with resource limits goes to a worker that cannot enforce them (and will reject the job)
- *    only if no capable worker is expected.
+ * 4. A job that needs resource limits or isolation goes to a worker that lacks them (and will
+ *    reject the job) only if no capable worker is expected.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -21,16 +21,23 @@ export interface JobHost {
   readonly slots: number;
   /** Whether the worker can enforce CPU and memory limits. */
   readonly limitsJobs: boolean;
+  /** Whether the worker can run ordinary users' jobs. */
+  readonly isolatesJobs: boolean;
   /** Path at which jobs see their files as a mount. "" if none, undefined if unsupported. */
   readonly mountPoint?: string | undefined;
 }
 
-export interface JobSlotRequest {
+export interface JobNeeds {
+  readonly job: Job;
+  /** The job belongs to an ordinary user. */
+  readonly needsIsolation?: boolean;
+}
+
+export interface JobSlotRequest extends JobNeeds {
   /** Preferred workers, best first. Other workers are acceptable. */
   readonly prefer: readonly WorkerId[];
   /** The worker on which the last attempt failed. Avoided if possible. */
   readonly avoid: WorkerId | undefined;
-  readonly job: Job;
   /** Returns whether a reader is waiting for the job's outputs. */
   readonly isRead: () => boolean;
 }
@@ -54,7 +61,7 @@ const hostWaitMs = 30_000;
 
 export class JobScheduler {
   readonly #hosts: () => readonly JobHost[];
-  readonly #expectsLimits: () => boolean;
+  readonly #expectsWorkerFor: (needs: JobNeeds) => boolean;
   readonly #clock: Clock;
   readonly #leaderTerm: Pick<LeaderTerm, "signal">;
   #waiting: Waiting[] = [];
@@ -66,13 +73,13 @@ export class JobScheduler {
 
   constructor(options: {
     hosts: () => readonly JobHost[];
-    /** Returns whether a worker that can enforce resource limits may return soon. */
-    expectsLimits: () => boolean;
+    /** Returns whether a worker with the needed abilities may return soon. */
+    expectsWorkerFor: (needs: JobNeeds) => boolean;
     clock: Clock;
     leaderTerm: Pick<LeaderTerm, "signal">;
   }) {
     this.#hosts = options.hosts;
-    this.#expectsLimits = options.expectsLimits;
+    this.#expectsWorkerFor = options.expectsWorkerFor;
     this.#clock = options.clock;
     this.#leaderTerm = options.leaderTerm;
     this.#leaderTerm.signal.addEventListener("abort", () => {
@@ -137,9 +144,8 @@ export class JobScheduler {
     for (const each of inOrder) {
       if (workers.length > 0 && workers.every(({ free }) => free <= 0)) break;
       const waitedMs = nowMs - each.sinceMs;
-      const canEnforceLimits =
-        !isLimited(each.request) || workers.some(({ limitsJobs }) => limitsJobs);
-      if (!canEnforceLimits && waitedMs < hostWaitMs && this.#expectsLimits()) continue;
+      const hasCapable = workers.some((worker) => isCapable(worker, each.request));
+      if (!hasCapable && waitedMs < hostWaitMs && this.#expectsWorkerFor(each.request)) continue;
       const candidate = chooseWorker(each.request, workers, waitedMs < preferenceMs);
       if (candidate !== undefined) candidate.free--;
       else if (nowMs - Math.max(each.sinceMs, this.#servedMs) < hostWaitMs) continue;
@@ -158,8 +164,13 @@ interface Capacity extends JobHost {
   free: number;
 }
 
-function isLimited({ job }: JobSlotRequest): boolean {
-  return (job.cpuMillis ?? job.memoryBytes) !== undefined;
+/** Returns whether a worker can provide the limits and the isolation that a job needs. */
+export function isCapable(
+  { limitsJobs, isolatesJobs }: Pick<JobHost, "limitsJobs" | "isolatesJobs">,
+  { job, needsIsolation = false }: JobNeeds,
+): boolean {
+  const needsLimits = (job.cpuMillis ?? job.memoryBytes) !== undefined;
+  return (limitsJobs || !needsLimits) && (isolatesJobs || !needsIsolation);
 }
 
 /** Returns the workers that meet the job's requirements. */
@@ -168,9 +179,9 @@ function eligibleWorkers(
   request: JobSlotRequest,
 ): readonly Capacity[] {
   const { job } = request;
-  const fitting = workers.filter(({ limitsJobs, mountPoint }) => {
-    if (job.mount !== undefined && job.mount.point !== mountPoint) return false;
-    return limitsJobs || !isLimited(request);
+  const fitting = workers.filter((worker) => {
+    if (job.mount !== undefined && job.mount.point !== worker.mountPoint) return false;
+    return isCapable(worker, request);
   });
   // If none qualifies, use any worker so that it rejects the job with a clear error.
   return fitting.length > 0 ? fitting : workers;

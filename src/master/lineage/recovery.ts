@@ -28,12 +28,19 @@ import {
   JobAttempts,
   type JobAttemptsOptions,
 } from "./job-attempts.ts";
-import { type JobHost, JobScheduler, type JobSlot, type JobSlotRequest } from "./job-scheduler.ts";
+import {
+  type JobHost,
+  type JobNeeds,
+  JobScheduler,
+  type JobSlot,
+  type JobSlotRequest,
+} from "./job-scheduler.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { extentsPerInput, RecoverySurvey, type RecoverySurveyOptions } from "./recovery-survey.ts";
 import { abortable } from "../runtime/signals.ts";
+import { type Viewer, withRedactedError } from "./visibility.ts";
 
 export interface RecoveryOptions
   extends RecoverySurveyOptions,
@@ -42,8 +49,8 @@ export interface RecoveryOptions
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
   /** Returns the workers that currently accept jobs. */
   hosts(): readonly JobHost[];
-  /** Returns whether a worker that can enforce resource limits is live or may return soon. */
-  expectsLimits(): boolean;
+  /** Returns whether a worker with the needed abilities is live or may return soon. */
+  expectsWorkerFor(needs: JobNeeds): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
   /** Delays a job's first run until its inputs can be recomputed within the recovery bound. */
@@ -51,6 +58,12 @@ export interface RecoveryOptions
   /** Returns whether checkpoints may soon free space in full cache tiers. */
   readonly mayGetSpace: () => boolean;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
+}
+
+interface ReaderWait {
+  readonly attemptTimeoutMs: number;
+  readonly signal: AbortSignal;
+  readonly viewer: Viewer;
 }
 
 /**
@@ -130,16 +143,19 @@ export class RecoveryService {
 
   /**
    * Like `recover`, but for a reader, and keeps waiting through worker problems. Returns undefined
-   * once the file is readable, or a progress message after `attemptTimeoutMs`.
+   * once the file is readable, or a progress message after `attemptTimeoutMs`. Messages and errors
+   * reveal only the jobs that `viewer` may see.
    * @throws WeirError as `recover`, except for worker errors
    */
-  async untilReadable(
-    inode: InodeId,
-    {
-      attemptTimeoutMs,
-      signal,
-    }: { readonly attemptTimeoutMs: number; readonly signal: AbortSignal },
-  ): Promise<string | undefined> {
+  untilReadable(inode: InodeId, wait: ReaderWait): Promise<string | undefined> {
+    return withRedactedError(this.#options.reader, wait.viewer, inode, async (isVisible) => {
+      if (await this.#restoreInTime(inode, wait)) return undefined;
+      if (!this.#scheduler.hasHost) return "no live worker takes jobs";
+      return isVisible() ? this.#progressOf(inode) : "its jobs have yet to finish";
+    });
+  }
+
+  async #restoreInTime(inode: InodeId, { attemptTimeoutMs, signal }: ReaderWait): Promise<boolean> {
     const attemptTimeout = new AbortController();
     const cancel = this.#options.clock.after(attemptTimeoutMs, () => {
       attemptTimeout.abort(
@@ -149,10 +165,10 @@ export class RecoveryService {
     try {
       const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
       await this.#restore([inode], waiting, { isRead: true });
-      return undefined;
+      return true;
     } catch (error) {
       if (error !== attemptTimeout.signal.reason) throw error;
-      return this.#scheduler.hasHost ? this.#progressOf(inode) : "no live worker takes jobs";
+      return false;
     } finally {
       cancel();
     }
@@ -354,7 +370,7 @@ export class RecoveryService {
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
     const prefer = holdersOf(inputs).filter((worker) => worker !== options.avoid);
-    const request = { ...options, prefer, job: record.job };
+    const request = { ...options, prefer, job: record.job, needsIsolation: !record.owner.isAdmin };
     return (await this.#scheduler.take(request)) ?? "noWorker";
   }
 
@@ -366,7 +382,9 @@ export class RecoveryService {
     }
     // Input locations may have changed while the job waited for the slot.
     const inputs = await this.#inputsOf(record);
-    return inputs === undefined ? "inputsGone" : this.#attempts.run(id, record, { worker, inputs });
+    if (inputs === undefined) return "inputsGone";
+    requireSameInputs(id, record, inputs);
+    return this.#attempts.run(id, record, { worker, inputs });
   }
 
   /** Waits for the parent jobs. A parent's failure also fails this job. */
@@ -438,6 +456,22 @@ export class RecoveryService {
     const { signal } = this.#options.leaderTerm;
     await sleepOn(this.#options.clock, delayMs, signal);
     signal.throwIfAborted();
+  }
+}
+
+/**
+ * Rejects an input that another user has invalidated since the job was recorded. Its new content
+ * may be private, or may be meant to take control of the job. The first computation of a file adds
+ * one to its version, and an invalidation with recomputation adds two.
+ */
+function requireSameInputs(id: LineageId, record: Lineage, inputs: JobAssignment["inputs"]): void {
+  for (const [index, { path, version }] of record.inputs.entries()) {
+    const { status } = inputs[index]!.layout;
+    if (status.uid === record.owner.uid || status.version <= version + 1) continue;
+    throw new WeirError(
+      "Lost",
+      `Cannot rebuild ${shownOutputs(record)}: another user has replaced its input ${shownPath(path)}. Hint: to use the new content, run weir lineage invalidate ${id}`,
+    );
   }
 }
 

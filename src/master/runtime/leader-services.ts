@@ -19,7 +19,7 @@ import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
 import { Housekeeping } from "./housekeeping.ts";
-import type { JobHost } from "../lineage/job-scheduler.ts";
+import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
 import type { Locations } from "../workers/locations.ts";
@@ -30,6 +30,7 @@ import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
 import type { Proposer } from "./proposer.ts";
 import { graceMs, Reaper } from "../gc/reaper.ts";
 import { RecoveryService } from "../lineage/recovery.ts";
+import { withRedactedError } from "../lineage/visibility.ts";
 import { Releases } from "../workers/releases.ts";
 import { Revalidation } from "../ufs-sync/revalidation.ts";
 import { Spiller } from "../writeback/spiller.ts";
@@ -155,9 +156,10 @@ export class LeaderServices {
         return isLive(worker);
       },
       hosts: () => jobHosts(reader, registry),
-      expectsLimits: () =>
+      expectsWorkerFor: (needs) =>
         workersOf(reader).some(
-          ({ id }) => registry.limitsJobs(id) && registry.silentMs(id) < returnTimeoutMs,
+          ({ id }) =>
+            isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
@@ -185,7 +187,11 @@ export class LeaderServices {
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
-      recompute: (inode) => this.recovery.recover(inode, leaderTerm.signal),
+      // Anyone who waits for the write-back sees this error.
+      recompute: (inode) =>
+        withRedactedError(reader, "nobody", inode, () =>
+          this.recovery.recover(inode, leaderTerm.signal),
+        ),
       isAwaited: (op) => this.writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
       endingElsewhere: () => fencedOps(shared),
@@ -307,7 +313,7 @@ export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost
   return workersOf(reader)
     .filter(({ id }) => acceptsNewReplicas(reader, id) && registry.silentMs(id) < 3000)
     .map(({ id }) => ({
-      ...{ id, slots: registry.jobSlots(id), limitsJobs: registry.limitsJobs(id) },
+      ...{ id, slots: registry.jobSlots(id), ...registry.jobAbilities(id) },
       mountPoint: registry.jobMountPoint(id),
     }))
     .filter(({ slots }) => slots > 0);

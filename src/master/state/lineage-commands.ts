@@ -6,36 +6,40 @@
  * 2. The first committed attempt fixes each output's bytes. A differing attempt is rejected.
  * 3. The graph is acyclic, because outputs are new inodes and inputs are older ones.
  * 4. An inode's `readers` is the number of lineages that have it as an input.
+ * 5. A client command without a caller is an admin's. The master rejects other file superusers.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { validateJob } from "../../rpc/protocol/job-validation.ts";
-import type { LineageAttempt, LineageInput } from "../../rpc/protocol/namespace.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import {
+  type JobOwner,
+  type LineageAttempt,
+  type LineageInput,
+  ownsJob,
+} from "../../rpc/protocol/namespace.ts";
 import { requireHolders, retireInode, setHolders } from "./content/block-files.ts";
 import { setContent, withoutLineage } from "./content/content.ts";
 import {
   allocateId,
   type Context,
-  createInode,
   patchInode,
   patchInternal,
   refuse,
-  requireDirectory,
   requireInode,
   requireMutable,
   requireValid,
-  requireWritable,
 } from "./core/context.ts";
 import { validationErrorOf, reachOf } from "./content/extents.ts";
 import { lineageKey } from "./core/keys.ts";
 import { requireNoOtherLease } from "./content/leases.ts";
-import { addLink, dropFileLink, requireFree } from "./namespace/links.ts";
+import { create } from "./namespace/commands.ts";
+import { dropFileLink } from "./namespace/links.ts";
 import { type Lineage, lineage as lineageSchema } from "./core/model.ts";
-import { requireSuperuser } from "./access/permissions.ts";
+import { requireRemovable, requireWriteOrOwn } from "./access/permissions.ts";
 import { persistFile } from "./writeback/queue.ts";
-import { inodeOf, isReachable, lineageOf, linksOf, workerOf } from "./core/queries.ts";
-import { requireStorableName } from "./writeback/ufs-limits.ts";
+import { edgeOf, inodeOf, lineageOf, linksOf, may, mayReach, workerOf } from "./core/queries.ts";
 import { finishStaging, stagingOf } from "./writeback/staging.ts";
 
 /** Number of attempts retained in a lineage's history. */
@@ -49,45 +53,69 @@ function putLineage(context: Context, id: LineageId, value: Lineage): void {
 }
 
 function requireLineage(context: Context, id: LineageId): Lineage {
-  return lineageOf(context.state, id) ?? refuse("NotFound", `no lineage ${id} is recorded`);
+  const { state, caller } = context;
+  const found = lineageOf(state, id);
+  if (found !== undefined && (caller === undefined || ownsJob(caller, found.owner))) return found;
+  return refuse("NotFound", `no lineage ${id} is recorded`);
 }
 
-/** Records a job and returns its `id`. Superuser only, as jobs run with the workers' privileges. */
+function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">): JobOwner {
+  if (caller === undefined) return { uid, gid, groups: [], isAdmin: true };
+  if (caller.uid === 0 || caller.gid === 0) {
+    refuse("NotPermitted", "only an admin may record a job with uid 0 or gid 0");
+  }
+  return { ...caller, isAdmin: false };
+}
+
+/** Requires a searchable path to an inode, unless it has no links, and the `wanted` permissions. */
+function requireAccess(
+  context: Context,
+  { inode, path }: Pick<LineageInput, "inode" | "path">,
+  wanted: number,
+): void {
+  const { state, caller } = context;
+  if (caller === undefined) return;
+  const links = linksOf(state, inode);
+  const hasPath = links.length === 0 || links.some((link) => mayReach(state, link, caller));
+  if (hasPath && may(state, caller, requireInode(context, inode), wanted)) return;
+  refuse("PermissionDenied", `user ${caller.uid} may not access "${path}"`);
+}
+
+/** Records a job of the caller, who must be able to read its inputs, and returns its `id`. */
 export function recordLineage(
   context: Context,
   command: CommandOf<"recordLineage">,
 ): CommandResult {
-  requireSuperuser(context);
-  const { inputs, outputs, job, uid, gid } = command;
+  const { inputs, outputs, job } = command;
+  const owner = ownerOf(context, command);
   if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
   if (outputs.length > maxLineageFiles || inputs.length > maxLineageFiles) {
     refuse("InvalidArgument", `a lineage has at most ${maxLineageFiles} inputs and outputs`);
   }
   if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
   requireValid(validateJob(job));
-  for (const input of inputs) requireReproducible(context, input);
+  for (const input of inputs) {
+    requireAccess(context, input, permission.read);
+    requireReproducible(context, input);
+  }
   const id = allocateId(context, "Lineage") as LineageId;
-  const created = outputs.map((output) => {
-    const parent = requireDirectory(context, output.parent);
-    requireWritable(context, parent);
-    requireFree(context, parent, output.name);
-    if (!isReachable(context.state, parent.id)) {
-      refuse("NotFound", `directory ${parent.id} was removed`);
-    }
-    const file = createInode(
-      context,
-      { kind: "file", mode: 0o644, uid, gid, mountId: parent.mountId },
+  const created = outputs.map(({ path, parent, name }) => {
+    requireAccess(context, { inode: parent, path }, permission.execute);
+    create(context, {
+      ...{ kind: "create", parent, name, fileKind: "file", target: undefined },
+      ...{ mode: 0o644, uid: owner.uid, gid: owner.gid, exclusive: true, lease: false },
       // Recomputable files are persisted only on request.
-      { lineageId: id, writeType: "MUST_CACHE" },
-    );
-    requireStorableName(context.state, file, output);
-    addLink(context, file, { parent: parent.id, name: output.name });
-    return { path: output.path, inode: file.id, size: undefined, hash: undefined };
+      writeType: "MUST_CACHE",
+    });
+    const inode = edgeOf(context.state, parent, name)!.child;
+    patchInode(context, inode, { lineageId: id });
+    return { path, inode, size: undefined, hash: undefined };
   });
   putLineage(context, id, {
     inputs,
     outputs: created,
     job,
+    owner,
     state: "recorded",
     running: undefined,
     committed: false,
@@ -290,7 +318,6 @@ export function invalidateLineage(
   context: Context,
   { lineage: id, inputs, outputs, placeholders = [] }: CommandOf<"invalidateLineage">,
 ): CommandResult {
-  requireSuperuser(context);
   const lineage = requireLineage(context, id);
   const outputIds = new Set(outputs);
   if (
@@ -305,16 +332,23 @@ export function invalidateLineage(
       `${inputs.length} inputs, expected ${lineage.inputs.length} as before`,
     );
   }
-  for (const input of inputs) requireEarlier(context, id, lineage, input);
+  const rebound = inputs.map((input) => {
+    requireAccess(context, input, permission.read);
+    requireEarlier(context, id, lineage, input);
+    // The client cannot know the version of a deleted input.
+    return { ...input, version: requireInode(context, input.inode).version };
+  });
   // Resetting an output now would lose its pending write-back.
   const isPending = (inode: InodeId) => inodeOf(context.state, inode)?.persistence === "pending";
   if (outputs.some(isPending))
     refuse("Busy", "an output is being written to the UFS; retry when that has finished");
   countReader(context, inputs, 1);
   countReader(context, lineage.inputs, -1);
-  for (const inode of outputs) {
+  for (const { inode, path } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id) continue;
+    requireAccess(context, { inode, path }, 0);
+    requireWriteOrOwn(context, file);
     requireMutable(context, file);
     setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
     retireInode(context, inode);
@@ -328,7 +362,7 @@ export function invalidateLineage(
   const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
     ...(running === undefined ? lineage : ended({ ...lineage, running }, outcome)),
-    ...{ inputs, state: "recorded", committed: false, failures: 0 },
+    ...{ inputs: rebound, state: "recorded", committed: false, failures: 0 },
     job: mount === undefined ? job : { ...job, mount },
     outputs: lineage.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
   });
@@ -371,7 +405,6 @@ export function deleteLineage(
   context: Context,
   command: CommandOf<"deleteLineage">,
 ): CommandResult {
-  requireSuperuser(context);
   const lineage = requireLineage(context, command.lineage);
   requireDispensable(context, command.lineage, lineage);
   for (const { inode } of lineage.outputs) {
@@ -411,6 +444,10 @@ function requireDispensable(context: Context, id: LineageId, lineage: Lineage): 
 /** Removes all links of a file. The primary link goes last, because it owns the UFS object. */
 function dropLinks(context: Context, inode: InodeId): void {
   for (const name of linksOf(context.state, inode).toReversed()) {
-    dropFileLink(context, inodeOf(context.state, inode)!, name);
+    const file = inodeOf(context.state, inode)!;
+    if (context.caller !== undefined) {
+      requireRemovable(context, requireInode(context, name.parent), file);
+    }
+    dropFileLink(context, file, name);
   }
 }

@@ -219,9 +219,10 @@ export class WorkerRegistry {
     return jobs ? jobSlots : 0;
   }
 
-  /** Whether the worker can enforce CPU and memory limits on jobs. */
-  limitsJobs(worker: WorkerId): boolean {
-    return this.#reports.get(worker)?.latest.limitsJobs === true;
+  /** Returns whether the worker can enforce resource limits on jobs, and isolate them. */
+  jobAbilities(worker: WorkerId): { limitsJobs: boolean; isolatesJobs: boolean } {
+    const { limitsJobs = false, isolatesJobs = false } = this.#reports.get(worker)?.latest ?? {};
+    return { limitsJobs, isolatesJobs };
   }
 
   /** Returns the path at which the worker's jobs see the Weir namespace. */

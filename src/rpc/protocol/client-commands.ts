@@ -289,6 +289,7 @@ export const clientCommands = {
     inputs: list(lineageInput),
     outputs: list(struct({ path: name, parent: inode, name })),
     job,
+    /** The owner of an admin's outputs. Ignored for other callers, who own theirs. */
     uid: unsigned(),
     gid: unsigned(),
   },

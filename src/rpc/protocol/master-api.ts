@@ -476,7 +476,7 @@ export const masterApi = {
     }),
   ),
 
-  // Lineage. Superuser only, except that any user may recover a file that they can read.
+  // Lineage. Users see and run only their own jobs, but may recover any file that they can read.
   lineageOf: method(
     "lineageOf",
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),

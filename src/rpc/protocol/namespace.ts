@@ -580,6 +580,21 @@ export const job = struct({
 });
 export type Job = Infer<typeof job>;
 
+/** The user who recorded a job, as authenticated by the master. */
+export const jobOwner = struct({
+  uid: unsigned(),
+  gid: unsigned(),
+  groups: list(unsigned()),
+  /** An admin's job runs as the worker or as `worker.jobUser`. Its ids only own the outputs. */
+  isAdmin: boolean,
+});
+export type JobOwner = Infer<typeof jobOwner>;
+
+/** Returns whether a job belongs to an ordinary user. Sharing an admin's uid is not enough. */
+export function ownsJob(user: Caller, owner: JobOwner): boolean {
+  return !owner.isAdmin && owner.uid === user.uid;
+}
+
 /** An input as it was when the lineage was recorded. */
 export const lineageInput = struct({ path: name, inode: inodeId, version: unsigned() });
 export type LineageInput = Infer<typeof lineageInput>;
@@ -615,6 +630,7 @@ export const lineageInfo = struct({
   inputs: list(lineageInput),
   outputs: list(lineageOutput),
   job,
+  owner: jobOwner,
   state: lineageState,
   /** The last few attempts, oldest first (at most 8). */
   attempts: list(lineageAttempt),

@@ -24,6 +24,7 @@ import {
   diskTrouble,
   fileLayout,
   job,
+  jobOwner,
   medium,
   misplacedPins,
   mountLayer,
@@ -172,6 +173,7 @@ export const task = union({
     lineage: lineageId,
     epoch: writeId,
     job,
+    owner: jobOwner,
     /** Input layouts may be partial; the worker fetches the remaining pages. */
     inputs: list(struct({ path: name, layout: fileLayout })),
     outputs: list(lineageOutput),
@@ -375,6 +377,8 @@ export const heartbeat = struct({
   limitsJobs: appended(boolean),
   /** The mount point that the worker can emulate for jobs; empty if unsupported. */
   jobMountPoint: appended(text),
+  /** The worker can run ordinary users' jobs, as those users and isolated from itself. */
+  isolatesJobs: appended(boolean),
 });
 
 export const heartbeatReply = struct({

@@ -35,6 +35,8 @@ export interface HeartbeatOptions {
   readonly jobSlots: number;
   /** Whether the worker can enforce CPU and memory limits on jobs. */
   readonly limitsJobs: boolean;
+  /** Whether the worker can run ordinary users' jobs. */
+  readonly isolatesJobs?: boolean;
   /** The mount point that the worker can emulate for jobs, if any. */
   readonly jobMountPoint?: string | undefined;
   /** Returns the mounts whose UFS is unreachable. */
@@ -227,6 +229,7 @@ export class WorkerHeartbeat {
             jobs: this.#options.jobSlots > 0,
             jobSlots: this.#options.jobSlots,
             limitsJobs: this.#options.limitsJobs,
+            isolatesJobs: this.#options.isolatesJobs,
             jobMountPoint: this.#options.jobMountPoint ?? "",
             arriving: this.#tasks.arriving,
             unhealthy: this.#options.unhealthy(),

@@ -10,11 +10,12 @@ import type { BlockFileId } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import type { JobUser } from "../../lineage/confinement.ts";
-import type { JobFile } from "../../lineage/runner.ts";
+import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
 import type { Extent, FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
+import { type JobUsers, userFor } from "./job-user.ts";
 import { createJobDirectories } from "./staging-paths.ts";
 import { inputTime, type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
@@ -29,11 +30,9 @@ export type StageOutput = (
   options: { readonly size: number; readonly signal: AbortSignal },
 ) => Promise<string>;
 
-export interface JobOptions extends JobTreeOptions {
+export interface JobOptions extends JobTreeOptions, JobUsers {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
-  /** The user that jobs run as. Default: the worker's user. */
-  readonly jobUser?: JobUser | undefined;
   /** The mount point that the worker can emulate for jobs, if any. */
   readonly jobMountPoint?: string | undefined;
   /** Parent of the per-attempt directories. */
@@ -53,7 +52,8 @@ export async function runJob(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<TaskResult> {
-  const { job } = task;
+  const { job, owner } = task;
+  const user = userFor(owner, options);
   requireMountPoint(job, options);
   const root = join(options.scratchDir, String(task.epoch));
   const beganMs = performance.now();
@@ -61,19 +61,23 @@ export async function runJob(
     const places = await createJobDirectories(root, task);
     const { inputs, outputs } = places;
     await stageAll(task, inputs, options, signal);
-    const attempt = { job, ...places, signal };
+    const attempt = { job, user, ...places, signal };
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
     const ran =
       job.mount === undefined
         ? await options.runner.run(attempt)
-        : await runInTree(attempt, { ...options, hasChecksums });
+        : await runInTree(attempt, { ...options, owner, hasChecksums });
     const stored: Output[] = [];
     if (ran.exitCode === 0) {
       // No output can be evicted before all are committed, so they must fit together.
       let spaceBytes = Math.max(...options.blockStore.tiers.map(({ limitBytes }) => limitBytes));
       for (const [place, { inode }] of task.outputs.entries()) {
         const id = { inode, writeId: task.epoch };
-        const output = await storeOutput(outputs[place]!.path, id, options, { spaceBytes, signal });
+        const output = await storeOutput(outputs[place]!.path, id, options, {
+          user,
+          spaceBytes,
+          signal,
+        });
         if (output.staged === undefined) spaceBytes -= output.size;
         stored.push(output);
       }
@@ -152,14 +156,14 @@ async function storeOutput(
   path: string,
   id: BlockFileId,
   options: JobOptions,
-  { spaceBytes, signal }: { readonly spaceBytes: number; readonly signal: AbortSignal },
+  { user, spaceBytes, signal }: Pick<JobAttempt, "user" | "signal"> & { spaceBytes: number },
 ): Promise<Output> {
   const { inode, writeId: epoch } = id;
   // An earlier run of the same attempt may have left a block file.
   const leftover = await options.blockStore.lookUp(id);
   if (leftover !== undefined) options.blockStore.drop(leftover);
   const hash = createHash("sha256");
-  const file = await openOutput(path, options.jobUser);
+  const file = await openOutput(path, user);
   try {
     const { size } = await file.stat();
     let staged: string | undefined;

@@ -2,67 +2,72 @@
 import { chmod, lstat, mkdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { readUserFiles, usersOf } from "../../lib/os/user-files.ts";
-import {
-  type Confinement,
-  type JobUser,
-  type JobView,
-  namespaceTrial,
-} from "../../lineage/confinement.ts";
+import type { Confinement, JobUser } from "../../lineage/confinement.ts";
 import { JobGroups } from "../../lineage/job-groups.ts";
-import { runProcess } from "../../lineage/job-process.ts";
 import { LocalRunner } from "../../lineage/local-runner.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";
 import type { JobRunner } from "../../lineage/runner.ts";
 import { openEngine } from "./engine.ts";
+import type { JobUsers } from "./job-user.ts";
 
 type JobSettings = Pick<
   Config["worker"],
   "jobs" | "jobUser" | "jobPaths" | "jobNetwork" | "jobPrograms" | "jobCgroup" | "engine"
 >;
 
-export interface OwnRunner {
+export interface OwnRunner extends JobUsers {
   readonly runner: JobRunner;
-  /** The owner of job files, if not the worker's user. */
-  readonly user: JobUser | undefined;
   readonly limitsJobs: boolean;
 }
 
-/** Timeout for the no-op job that tests the runner. */
+interface RunnerOptions {
+  /** A child of `worker.scratchDir` whose name is unique to this worker. */
+  readonly scratchDir: string;
+  /** Host paths that sandboxed jobs must not see. */
+  readonly hidden: readonly string[];
+  readonly logger: Logger;
+}
+
+/** Timeout and user of the no-op job that tests the sandbox. */
 const testJobMs = 30_000;
+const nobody = { uid: 65_534, gid: 65_534 };
+const notRoot = "it does not run as root";
 
 /**
- * Creates the job runner. The name of `scratchDir` must be unique to this worker.
+ * Creates the job runner, and finds out whether it can isolate ordinary users' jobs.
  * @throws WeirError `ConfigInvalid` if jobs cannot run as configured
  */
 export async function openRunner(
   settings: JobSettings,
-  scratchDir: string,
-  logger: Logger,
+  { scratchDir, hidden, logger }: RunnerOptions,
 ): Promise<OwnRunner> {
-  const { jobUser, jobPrograms: programs, jobCgroup } = settings;
-  if (!settings.jobs) return { runner: new LocalRunner(), user: undefined, limitsJobs: false };
-  if (settings.engine !== undefined) {
-    const user = jobUser === undefined ? undefined : await userOf(jobUser);
-    if (user !== undefined) await makeScratch(scratchDir);
-    return { ...(await openEngine(settings.engine, { scratchDir, user, programs, logger })), user };
+  const { jobPrograms: programs, engine } = settings;
+  if (!settings.jobs) {
+    return { runner: new LocalRunner(), limitsJobs: false, isolationProblem: "jobs are disabled" };
   }
-  const groups = await JobGroups.open(jobCgroup, basename(scratchDir));
-  const limitsJobs = groups.canEnforceLimits;
-  if (jobUser === undefined) {
-    const runner = new LocalRunner({ groups, confinement: { programs } });
-    return { runner, user: undefined, limitsJobs };
+  const isRoot = process.getuid?.() === 0;
+  const jobUser = settings.jobUser === undefined ? undefined : await userOf(settings.jobUser);
+  if (engine !== undefined) {
+    if (jobUser !== undefined) await makeScratch(scratchDir);
+    const opened = await openEngine(engine, { scratchDir, user: jobUser, programs, logger });
+    // Slurm and Dask give a job the node's files and network, including access to the scheduler.
+    const problem = engine.kind === "kubernetes" ? undefined : `${engine.kind} has no sandbox`;
+    return { ...opened, jobUser, isolationProblem: isRoot ? problem : notRoot };
   }
-  const user = await userOf(jobUser);
-  await makeScratch(scratchDir);
-  const configured = { paths: settings.jobPaths, network: settings.jobNetwork };
-  const view = await usableView({ user, view: configured }, scratchDir, logger);
-  const reason = view === undefined ? await runTestJob({ user }, scratchDir) : undefined;
-  if (reason !== undefined) throw unusable(jobUser, `a test job failed as that user: ${reason}`);
-  const runner = new LocalRunner({ groups, confinement: { user, programs, view } });
-  return { runner, user, limitsJobs };
+  const view = { paths: settings.jobPaths, network: settings.jobNetwork, hidden };
+  const isolationProblem = isRoot
+    ? await testSandbox({ user: jobUser ?? nobody, view }, scratchDir)
+    : notRoot;
+  if (isolationProblem !== undefined) {
+    if (settings.jobUser !== undefined) throw unusable(settings.jobUser, isolationProblem);
+    logger.info({ reason: isolationProblem }, "this worker runs only admins' jobs");
+  }
+  const groups = await JobGroups.open(settings.jobCgroup, basename(scratchDir));
+  const runner = new LocalRunner({ groups, confinement: { programs, view } });
+  return { runner, jobUser, isolationProblem, limitsJobs: groups.canEnforceLimits };
 }
 
 /**
@@ -77,39 +82,12 @@ async function makeScratch(scratchDir: string): Promise<void> {
   if (uid !== 0 || (mode & 0o022) !== 0) {
     throw new WeirError(
       "ConfigInvalid",
-      `Cannot use "worker.scratchDir" "${above}" with "worker.jobUser": expected a directory (not a symbolic link) that belongs to root and is writable only by root`,
+      `Cannot use "worker.scratchDir" "${above}": expected a directory (not a symbolic link) that belongs to root and is writable only by root`,
     );
   }
   await chmod(above, mode | 0o111);
   await mkdir(scratchDir, { recursive: true });
   await chmod(scratchDir, 0o711);
-}
-
-/**
- * Tests the sandbox `view` and returns it, or undefined if namespaces are unavailable.
- * @throws WeirError `ConfigInvalid` if the configured paths keep jobs from running
- */
-async function usableView(
-  { user, view }: { readonly user: JobUser; readonly view: JobView },
-  scratchDir: string,
-  logger: Logger,
-): Promise<JobView | undefined> {
-  const viewFailure = await runTestJob({ user, view }, scratchDir);
-  if (viewFailure === undefined) return view;
-  const limits = { timeoutMs: testJobMs, killGraceMs: 0, tailBytes: 1024, stdout: undefined };
-  const { signal } = new AbortController();
-  const reason = await failureOf(runProcess(namespaceTrial(view), { ...limits, signal }));
-  if (reason === undefined) {
-    throw new WeirError(
-      "ConfigInvalid",
-      `Cannot use "worker.jobPaths" "${view.paths.join(", ")}": a test job failed with only these paths and its own files in "${scratchDir}": ${viewFailure}`,
-    );
-  }
-  logger.warn(
-    { reason },
-    "no namespaces are available: jobs can see this host's files, processes and network",
-  );
-  return undefined;
 }
 
 async function userOf(jobUser: string | number): Promise<JobUser> {
@@ -127,34 +105,30 @@ function unusable(jobUser: string | number, reason: string): WeirError {
   return new WeirError("ConfigInvalid", `Cannot use "worker.jobUser" "${jobUser}": ${reason}`);
 }
 
-/** Runs a no-op job. Returns the reason if it fails. */
-async function runTestJob(
+/**
+ * Runs a no-op job in the sandbox. Returns the reason if it fails.
+ * @throws WeirError `ConfigInvalid` as `makeScratch`
+ */
+async function testSandbox(
   confinement: Confinement,
   scratchDir: string,
 ): Promise<string | undefined> {
+  const failure = "a test job failed in the sandbox, which needs namespaces and worker.jobPaths";
   const root = join(scratchDir, "trial");
   const directory = join(root, "work");
-  await mkdir(directory, { recursive: true });
-  await chmod(root, 0o711);
   const argv = ["/bin/sh", "-c", "true"];
   const job = { argv, environment: {}, timeoutMs: testJobMs, captureStdout: false };
   const { signal } = new AbortController();
-  const runner = new LocalRunner({ confinement });
-  const reason = await failureOf(
-    runner.run({ job, inputs: [], outputs: [], root, directory, signal }),
-  );
-  await removeTrees(root);
-  return reason;
-}
-
-/** Returns the reason why a program failed, or undefined if it succeeded. */
-async function failureOf(
-  running: Promise<{ readonly exitCode: number; readonly stderrTail: string }>,
-): Promise<string | undefined> {
   try {
-    const { exitCode, stderrTail } = await running;
-    return exitCode === 0 ? undefined : `status ${exitCode}, ${stderrTail.trim()}`;
+    await makeScratch(scratchDir);
+    await mkdir(directory, { recursive: true });
+    await chmod(root, 0o711);
+    const { exitCode, stderrTail } = await new LocalRunner({ confinement })
+      .run({ job, inputs: [], outputs: [], root, directory, signal })
+      .finally(() => removeTrees(root));
+    return exitCode === 0 ? undefined : `${failure}: status ${exitCode}, ${stderrTail.trim()}`;
   } catch (error) {
-    return error instanceof Error ? error.message : String(error);
+    if (hasCode(error, "ConfigInvalid")) throw error;
+    return `${failure}: ${error instanceof Error ? error.message : String(error)}`;
   }
 }

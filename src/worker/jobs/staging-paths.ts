@@ -50,7 +50,9 @@ async function inSeparateDirectories(
   for (const [place, { path }] of files.entries()) {
     const below = join(side, String(place));
     await mkdir(below, { mode: 0o700 });
-    places.push({ path: join(below, validTextOf(basename(path)) || "file") });
+    // The client chooses the path. A name such as ".." would give the job the parent directories.
+    const name = validTextOf(basename(join("/", path))) || "file";
+    places.push({ path: join(below, name) });
   }
   return places;
 }

@@ -10,6 +10,7 @@ import { mountTreeOf } from "../../lineage/mount-tree.ts";
 import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/runner.ts";
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { JobOwner } from "../../rpc/protocol/namespace.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { requireNoLinks } from "./staging-paths.ts";
 
@@ -22,8 +23,8 @@ const resolveTimeoutMs = 30_000;
 
 export interface JobTreeOptions {
   readonly runner: JobRunner;
-  /** Checks whether a path, given as Unicode text, exists in Weir. */
-  readonly existsInNamespace: (path: string) => Promise<boolean>;
+  /** Checks whether a path, given as Unicode text, exists in Weir for a job's owner. */
+  readonly existsInNamespace: (path: string, owner: JobOwner) => Promise<boolean>;
 }
 
 /**
@@ -33,7 +34,7 @@ export interface JobTreeOptions {
  */
 export async function runInTree(
   attempt: JobAttempt,
-  options: JobTreeOptions & { readonly hasChecksums: boolean },
+  options: JobTreeOptions & { readonly owner: JobOwner; readonly hasChecksums: boolean },
 ): Promise<JobOutcome> {
   const { runner, hasChecksums } = options;
   const mount = attempt.job.mount!;
@@ -49,7 +50,8 @@ export async function runInTree(
   // Verify even after a failure: this may explain the cause better than the program does.
   if (isRerun) {
     const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
-    await verifyRerun({ ...options, mount, log, startsIn, inputs, staged, made });
+    const exists = (path: string) => options.existsInNamespace(path, options.owner);
+    await verifyRerun({ existsInNamespace: exists, mount, log, startsIn, inputs, staged, made });
   }
   if (outcome.exitCode !== 0) return outcome;
   await requireNoLinks(attempt);
@@ -65,18 +67,22 @@ export async function runInTree(
   return outcome;
 }
 
-/** Asks the leader whether a path exists in Weir. */
-export async function existsInNamespace(masters: MasterConnection, text: string): Promise<boolean> {
+/** Asks the leader whether a path exists, as the job's owner, who will learn the answer. */
+export async function existsInNamespace(
+  masters: MasterConnection,
+  text: string,
+  { isAdmin, ...user }: JobOwner,
+): Promise<boolean> {
   const path = Buffer.from(text).toString("latin1");
   const request = { path, consistency: "linearizable", follow: false } as const;
   try {
-    await masters.call(masterApi.resolve, request, {
+    await masters.as(isAdmin ? undefined : user).call(masterApi.resolve, request, {
       deadlineMs: resolveTimeoutMs,
       idempotent: true,
     });
     return true;
   } catch (error) {
-    if (hasCode(error, "NotFound", "NotDirectory", "NameTooLong")) return false;
+    if (hasCode(error, "NotFound", "NotDirectory", "NameTooLong", "PermissionDenied")) return false;
     throw error;
   }
 }

@@ -13,13 +13,13 @@ import { ManualClock, turn } from "../../support/manual-clock.ts";
 const [one, two, three] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, WorkerId];
 
 const job: Job = { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false };
-const able = { limitsJobs: false };
+const able = { limitsJobs: false, isolatesJobs: false };
 
 describe("the job scheduler", () => {
   let clock: ManualClock;
   let leaderTerm: AbortController;
   let hosts: JobHost[];
-  let expectsLimits: boolean;
+  let expectsWorkerFor: boolean;
   let scheduler: JobScheduler;
   /** Slots in the order in which they were given. */
   let given: { name: string; slot: JobSlot | undefined }[];
@@ -28,10 +28,10 @@ describe("the job scheduler", () => {
     clock = new ManualClock();
     leaderTerm = new AbortController();
     hosts = [one, two].map((id) => ({ id, slots: 2, ...able }));
-    expectsLimits = false;
+    expectsWorkerFor = false;
     scheduler = new JobScheduler({
       hosts: () => hosts,
-      expectsLimits: () => expectsLimits,
+      expectsWorkerFor: () => expectsWorkerFor,
       ...{ clock, leaderTerm },
     });
     given = [];
@@ -127,7 +127,7 @@ describe("the job scheduler", () => {
 
   it("waits 30 s for an absent worker that can enforce the limits", async () => {
     const limited = { ...job, cpuMillis: 500 };
-    expectsLimits = true;
+    expectsWorkerFor = true;
     take("a", { job: limited });
     take("b", { job: limited });
     take("c");

@@ -93,10 +93,10 @@ class Cluster {
       },
       mayResume: async (worker) => this.live().includes(worker),
       hosts: () => {
-        const able = { limitsJobs: false };
+        const able = { limitsJobs: false, isolatesJobs: false };
         return this.live().map((id) => ({ id, slots: 2, ...able }));
       },
-      expectsLimits: () => false,
+      expectsWorkerFor: () => false,
       untilMayRun: async () => undefined,
       mayGetSpace: () => false,
       writeReplicasFor: () => 1,

@@ -28,12 +28,14 @@ describe("the workers for jobs", () => {
         id: second,
         slots: 7,
         limitsJobs: false,
+        isolatesJobs: false,
         mountPoint: "/mnt",
       },
       {
         id: third,
         slots: 2,
         limitsJobs: false,
+        isolatesJobs: false,
         mountPoint: undefined,
       },
     ]);

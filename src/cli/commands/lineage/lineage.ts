@@ -170,6 +170,7 @@ export function lineageSheet(lineage: LineageInfo): string {
   const head = sheet([
     ["lineage", lineage.id],
     ["state", lineage.state],
+    ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
     ...lineage.inputs.map(

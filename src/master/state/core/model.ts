@@ -35,6 +35,7 @@ import {
   dataPolicyRun,
   fileKind,
   job,
+  jobOwner,
   lineageAttempt,
   lineageInput,
   lineageOutput,
@@ -544,6 +545,7 @@ export const lineage = struct({
   inputs: list(lineageInput),
   outputs: list(lineageOutput),
   job,
+  owner: jobOwner,
   state: lineageState,
   /** The attempt in flight, if `state` is `running`. */
   running: optional(struct({ epoch: writeId, worker: workerId, startedMs: unsigned() })),

@@ -518,8 +518,8 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
           ...lineage.attempts,
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ].slice(-8);
-  const { inputs, outputs, job, state, failures } = lineage;
-  return { id, inputs, outputs, job, state, attempts, failures };
+  const { inputs, outputs, job, owner, state, failures } = lineage;
+  return { id, inputs, outputs, job, owner, state, attempts, failures };
 }
 
 /**

@@ -1,0 +1,25 @@
+/** Finds the worker's private files among the directories that sandboxed jobs can read. */
+import { lstat, realpath } from "node:fs/promises";
+import { join } from "node:path";
+import type { JobView } from "./confinement.ts";
+import { pathBelow } from "./mount-tree.ts";
+
+/**
+ * Returns the view with each hidden path replaced by the places where a job would find it. Call it
+ * for every job, because rotating a credential can change a symbolic link.
+ */
+export async function locateHidden(view: JobView): Promise<JobView> {
+  const resolved = (view.hidden ?? []).map((path) => realpath(path).catch(() => path));
+  const targets = await Promise.all(resolved);
+  const hidden: string[] = [];
+  for (const path of view.paths) {
+    // The sandbox copies a symbolic link instead of mounting its target.
+    if ((await lstat(path).catch(() => undefined))?.isDirectory() !== true) continue;
+    const source = await realpath(path);
+    for (const target of targets) {
+      const below = pathBelow(source, target);
+      if (below !== undefined) hidden.push(join(path, below));
+    }
+  }
+  return { ...view, hidden };
+}

@@ -1,0 +1,53 @@
+/** Chooses the user that a job runs as, and lists the files that no sandboxed job may see. */
+import type { Config } from "../../lib/config/config.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { JobUser } from "../../lineage/confinement.ts";
+import type { JobOwner } from "../../rpc/protocol/namespace.ts";
+
+export interface JobUsers {
+  /** The user that admins' jobs run as. Default: the worker's user, without a sandbox. */
+  readonly jobUser?: JobUser | undefined;
+  /** Why this worker cannot isolate ordinary users' jobs, or undefined if it can. */
+  readonly isolationProblem: string | undefined;
+}
+
+/** setresuid(2) takes this id to mean "unchanged", which would leave the job running as root. */
+const reservedId = 0xffff_ffff;
+
+/**
+ * Returns the user for a job, or undefined for the worker's own. The job never gets group 0 or the
+ * worker's group.
+ * @throws WeirError `NotPermitted` if an ordinary user's job would share the worker's privileges
+ */
+export function userFor(
+  { uid, gid, groups, isAdmin }: JobOwner,
+  { jobUser, isolationProblem }: JobUsers,
+): JobUser | undefined {
+  if (isAdmin) return jobUser;
+  const refusal = (reason: string) =>
+    new WeirError("NotPermitted", `Cannot run a job of user ${uid}: ${reason}`);
+  if (isolationProblem !== undefined) {
+    throw refusal(
+      `this worker runs only admins' jobs, because ${isolationProblem}. ` +
+        "Hint: add a worker that runs as root, with Linux namespaces or with Kubernetes as worker.engine",
+    );
+  }
+  const isOrdinary = (id: number, own: number) => id !== 0 && id !== own && id < reservedId;
+  if (!isOrdinary(uid, process.getuid!()) || !isOrdinary(gid, process.getgid!())) {
+    throw refusal("only an admin's job may have the uid or gid of root or of the worker");
+  }
+  return { uid, gid, groups: groups.filter((group) => isOrdinary(group, process.getgid!())) };
+}
+
+/** Returns the host paths of the credentials, configuration and data of Weir's processes. */
+export function privatePathsOf(
+  { security, worker, master }: Config,
+  configPath: string | undefined,
+): string[] {
+  const { certsDir, certFile, keyFile, secretFile, tokenFile } = security;
+  return [
+    ...["/etc/weir", configPath, certsDir, certFile, keyFile, secretFile, tokenFile],
+    ...[master.dataDir, worker.scratchDir],
+    ...worker.tiers.flatMap(({ directories }) => directories),
+  ].filter((path) => path !== undefined);
+}

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
@@ -175,5 +175,18 @@ describe("jobs with a user of their own [needs: root]", () => {
     assert.match(text, /^\/usr\/bin$/m);
     // Only the files that the worker will read belong to the job.
     assert.equal((await stat(join(attempt.path, "out", "out-0"))).uid, 15_001);
+  });
+});
+
+describe("a job's process", () => {
+  it("does not get files that the worker inherited", () => {
+    const program = `
+      import { runProcess } from "${new URL("../../src/lineage/job-process.ts", import.meta.url).href}";
+      const start = { command: ["/bin/ls", "-l", "/proc/self/fd"], directory: "/", environment: {} };
+      const options = { timeoutMs: 60000, tailBytes: 8192, signal: new AbortController().signal };
+      console.log((await runProcess(start, options)).stdoutTail);`;
+    const node = [process.execPath, "--import=tsx", "--input-type=module", "-e", program];
+    const listing = execFileSync("bash", ["-c", 'exec "$@" 200</etc/passwd', "bash", ...node]);
+    assert.match(listing.toString(), /^(?!.*passwd).* 0 -> /s);
   });
 });

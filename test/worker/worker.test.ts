@@ -403,6 +403,7 @@ describe("worker", () => {
   ) =>
     run({
       kind: "runJob",
+      owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
       lineage: 3 as LineageId,
       epoch: epoch as WriteId,
       job,

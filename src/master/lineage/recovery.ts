@@ -21,6 +21,7 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
+import type { PointReader } from "../metastore/types.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import {
   type AttemptEnd,
@@ -383,7 +384,7 @@ export class RecoveryService {
     // Input locations may have changed while the job waited for the slot.
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
-    requireSameInputs(id, record, inputs);
+    requireSameInputs(this.#options.reader, record, inputs);
     return this.#attempts.run(id, record, { worker, inputs });
   }
 
@@ -464,13 +465,21 @@ export class RecoveryService {
  * may be private, or may be meant to take control of the job. The first computation of a file adds
  * one to its version, and an invalidation with recomputation adds two.
  */
-function requireSameInputs(id: LineageId, record: Lineage, inputs: JobAssignment["inputs"]): void {
+function requireSameInputs(
+  reader: PointReader,
+  record: Lineage,
+  inputs: JobAssignment["inputs"],
+): void {
   for (const [index, { path, version }] of record.inputs.entries()) {
     const { status } = inputs[index]!.layout;
-    if (status.uid === record.owner.uid || status.version <= version + 1) continue;
+    if (status.version <= version + 1) continue;
+    const producer =
+      status.lineageId === undefined ? undefined : lineageOf(reader, status.lineageId);
+    const { uid, isAdmin } = record.owner;
+    if (producer?.owner.isAdmin === isAdmin && (isAdmin || producer.owner.uid === uid)) continue;
     throw new WeirError(
       "Lost",
-      `Cannot rebuild ${shownOutputs(record)}: another user has replaced its input ${shownPath(path)}. Hint: to use the new content, run weir lineage invalidate ${id}`,
+      `Cannot rebuild ${shownOutputs(record)}: its input ${shownPath(path)} was replaced. Hint: to use the new content, run weir lineage invalidate`,
     );
   }
 }

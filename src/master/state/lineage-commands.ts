@@ -6,7 +6,7 @@
  * 2. The first committed attempt fixes each output's bytes. A differing attempt is rejected.
  * 3. The graph is acyclic, because outputs are new inodes and inputs are older ones.
  * 4. An inode's `readers` is the number of lineages that have it as an input.
- * 5. A client command without a caller is an admin's. The master rejects other file superusers.
+ * 5. A client command without a caller is an admin's. auth/roles.ts rejects other superusers.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";

@@ -23,7 +23,7 @@ describe("the lineage client", () => {
     const read = async (method: unknown, { lineage }: { lineage: LineageId }) =>
       method === masterApi.lineageOf
         ? { lineage: lineageInfoOf(lineage, lineageOf(state, lineage)!) }
-        : { nodes: await graphOf(state, { lineage }) };
+        : { nodes: await graphOf(state, { lineage }, "admin") };
     const paths = {
       read,
       execute: async (command: Command, operation: string) =>

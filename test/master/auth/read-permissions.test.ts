@@ -246,14 +246,12 @@ describe("a user's read", () => {
     assert.deepEqual(await told(), [ann.uid, undefined]);
   });
 
-  it("of jobs or backups requires the superuser, as do membership changes", async () => {
+  it("of the recovery time or backups requires the superuser, as do membership changes", async () => {
     const by = { caller: ann };
     const lineage = 1 as never;
     const place = { name: "m", host: "h", raftPort: 1, rpcPort: 2, ...by };
     const no = "NotPermitted";
-    await served.denied(masterApi.lineageOf, { lineage, ...by }, no);
-    await served.denied(masterApi.lineages, { after: undefined, limit: 1, ...by }, no);
-    await served.denied(masterApi.runLineage, { lineage, ...by }, no);
+    await served.denied(masterApi.recoveryBound, by, no);
     await served.denied(masterApi.addMember, { ...place, promote: true }, no);
     await served.denied(masterApi.removeMember, { name: "m", ...by }, no);
     await served.denied(masterApi.promoteMember, { name: "m", ...by }, no);

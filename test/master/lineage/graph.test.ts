@@ -18,7 +18,7 @@ describe("The graph of recorded jobs", () => {
       ...{ uid: 0, gid: 0 },
     }).id as LineageId;
   const parentsIn = async (options: Parameters<typeof graphOf>[1]) =>
-    (await graphOf(machine.state, options)).map(({ id, parents }) => [id, parents]);
+    (await graphOf(machine.state, options, "admin")).map(({ id, parents }) => [id, parents]);
 
   // /in → a → b → d, a → c → d, /in → alone
   const { inode: input } = machine.write("/in", 10, {

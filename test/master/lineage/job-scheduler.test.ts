@@ -125,6 +125,13 @@ describe("the job scheduler", () => {
     assert.deepEqual(workers(), [three, one]);
   });
 
+  it("gives an ordinary user's job to a worker that can isolate it", async () => {
+    hosts.push({ id: three, slots: 1, ...able, isolatesJobs: true });
+    take("a", { prefer: [one], needsIsolation: true });
+    await turn();
+    assert.deepEqual(workers(), [three]);
+  });
+
   it("waits 30 s for an absent worker that can enforce the limits", async () => {
     const limited = { ...job, cpuMillis: 500 };
     expectsWorkerFor = true;

@@ -547,7 +547,11 @@ describe("the recovery of lost files", () => {
     // Each call waits for one event loop iteration.
     for (let i = 0; i < 20; i++) {
       said.add(
-        await cluster.service.untilReadable(inode, { attemptTimeoutMs: 1000, signal: never }),
+        await cluster.service.untilReadable(inode, {
+          attemptTimeoutMs: 1000,
+          signal: never,
+          viewer: "admin",
+        }),
       );
     }
     assert.match([...said].join(), /yet to finish, after one was interrupted: .* the disk is full/);
@@ -611,7 +615,11 @@ describe("the recovery of lost files", () => {
     for (const worker of cluster.workers) cluster.lose(worker);
     const { id: inode } = cluster.machine.at("/a");
     const read = () =>
-      cluster.service.untilReadable(inode, { attemptTimeoutMs: 10_000, signal: never });
+      cluster.service.untilReadable(inode, {
+        attemptTimeoutMs: 10_000,
+        signal: never,
+        viewer: "admin",
+      });
     // Outlast the job's own timeout for finding a worker.
     for (let i = 0; i < 100; i++) assert.equal(await read(), "no live worker takes jobs");
     let release = () => undefined as unknown;

@@ -224,6 +224,7 @@ describe("TaskDispatcher", () => {
   it("counts job slots separately from task slots", async () => {
     const job = {
       ...{ kind: "runJob" as const, lineage: 3 as LineageId, epoch: 9 as WriteId },
+      owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
       job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
       ...{ inputs: [], outputs: [] },
     };

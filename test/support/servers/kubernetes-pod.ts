@@ -48,6 +48,8 @@ const podSpec = z
     nodeSelector: labels,
     restartPolicy: z.literal("Never"),
     automountServiceAccountToken: z.literal(false),
+    enableServiceLinks: z.literal(false),
+    securityContext: z.strictObject({ supplementalGroups: z.array(z.number()).optional() }),
     terminationGracePeriodSeconds: count,
   })
   .refine(({ containers, volumes }) => containers[0].volumeMounts[0].name === volumes[0].name);

@@ -10,7 +10,8 @@ import { withTempDir } from "../../support/temp-dir.ts";
 describe("a worker that runs jobs as a separate user [needs: root]", () => {
   const open = (scratchDir: string, settings: Record<string, unknown> = {}): Promise<OwnRunner> => {
     const { worker } = loadConfig({ flags: { "worker.jobUser": 15_001 } });
-    return openRunner({ ...worker, ...settings }, join(scratchDir, "worker-1"), silentLogger);
+    const options = { scratchDir: join(scratchDir, "worker-1"), hidden: [], logger: silentLogger };
+    return openRunner({ ...worker, ...settings }, options);
   };
   const refuses = (opening: Promise<unknown>, setting: string) =>
     assert.rejects(opening, (thrown) => {
@@ -19,9 +20,12 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
     });
 
   it("rejects unusable worker.jobPaths instead of exposing the whole host", () =>
-    withTempDir((directory) =>
-      refuses(open(join(directory, "scratch"), { jobPaths: ["/opt"] }), "worker.jobPaths"),
-    ));
+    withTempDir(async (directory) => {
+      const [scratchDir, jobPaths] = [join(directory, "scratch"), ["/opt"]];
+      await refuses(open(scratchDir, { jobPaths }), "worker.jobUser");
+      const { isolationProblem } = await open(scratchDir, { jobPaths, jobUser: undefined });
+      assert.match(isolationProblem!, /worker\.jobPaths/);
+    }));
 
   it("rejects a scratch directory that another user could control", () =>
     withTempDir(async (directory) => {
@@ -38,7 +42,7 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
       const scratchDir = join(directory, "scratch");
       const umask = process.umask(0o077);
       try {
-        assert.equal((await open(scratchDir)).user?.uid, 15_001);
+        assert.equal((await open(scratchDir)).jobUser?.uid, 15_001);
       } finally {
         process.umask(umask);
       }

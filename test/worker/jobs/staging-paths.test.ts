@@ -4,7 +4,8 @@ import { join } from "node:path";
 import { atMountPoint } from "../../../src/client/admin/lineages.ts";
 import type { Confinement } from "../../../src/lineage/confinement.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
-import { createJobDirectories, requireNoLinks } from "../../../src/worker/jobs/staging-paths.ts";
+import { createJobDirectories } from "../../../src/worker/jobs/staging-paths.ts";
+import { shellJob } from "../../support/shell-job.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 const user = { uid: 15_001, gid: 15_002 };
@@ -48,10 +49,26 @@ describe("a job with its files at a mount point [needs: root]", function () {
       withTempDir(async (directory) => {
         await writeFile(join(directory, "out"), "secret");
         const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;
-        const ran = await run(directory, script, { user, view });
-        assert.equal(ran.exitCode, status, ran.stderrTail);
-        if (status === 0) await assert.rejects(requireNoLinks(ran), { code: "JobFailed" });
+        const running = run(directory, script, { user, view });
+        if (status === 0) await assert.rejects(running, /a symbolic link leads to it/);
+        else assert.equal((await running).exitCode, status);
         assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
       }));
   }
+});
+
+describe("the staging path of a job's file", () => {
+  it("stays in its own directory, whatever the recorded path", () =>
+    withTempDir(async (root) => {
+      const outputs = [{ path: "/.." }, { path: "." }];
+      const places = await createJobDirectories(root, {
+        job: shellJob("true"),
+        inputs: [],
+        outputs,
+      });
+      assert.deepEqual(places.outputs, [
+        { path: `${root}/out/0/file` },
+        { path: `${root}/out/1/file` },
+      ]);
+    }));
 });

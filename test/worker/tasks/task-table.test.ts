@@ -131,6 +131,7 @@ describe("a worker's task table", () => {
 
   const job = (taskId: number, of: { epoch?: number; resume?: boolean } = {}): Task => ({
     ...{ kind: "runJob", taskId, lineage: 3 as LineageId, epoch: (of.epoch ?? 9) as WriteId },
+    owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
     job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
     ...{ inputs: [], outputs: [], resume: of.resume },
   });

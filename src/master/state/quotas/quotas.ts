@@ -22,6 +22,7 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "commit",
   "mount",
   "recordLineage",
+  "commitAttempt",
 ]);
 
 /** Fails with `QuotaExceeded` if the changes since the mark exceed a quota. */

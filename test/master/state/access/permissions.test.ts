@@ -449,7 +449,7 @@ describe("content, by a user", () => {
 });
 
 describe("administration", () => {
-  it("of mounts and jobs requires the superuser", () => {
+  it("of mounts requires the superuser", () => {
     const users = new Users();
     const place = { parent: rootInodeId, name: "m" };
     const mount: Command = {
@@ -462,17 +462,38 @@ describe("administration", () => {
     users.refused(ann, "NotPermitted", mount);
     users.machine.done(mount);
     users.refused(ann, "NotPermitted", { kind: "unmount", ...place });
-    const record: Command = {
-      kind: "recordLineage",
-      inputs: [],
-      outputs: [{ path: "/o", parent: rootInodeId, name: "o" }],
-      job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
-      uid: ann.uid,
-      gid: ann.gid,
-    };
-    users.refused(ann, "NotPermitted", record);
-    const { id } = users.machine.done(record);
-    users.refused(ann, "NotPermitted", { kind: "deleteLineage", lineage: id as never });
+  });
+});
+
+describe("recording a job", () => {
+  const record = (parent: InodeId, ...inputs: InodeId[]): Command => ({
+    kind: "recordLineage",
+    inputs: inputs.map((inode) => ({ path: "/i", inode, version: 1 })),
+    outputs: [{ path: "/o", parent, name: "o" }],
+    job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
+    uid: ann.uid,
+    gid: ann.gid,
+  });
+
+  it("requires access to its files and to the directories above them", () => {
+    const users = new Users();
+    users.dir("/closed", bob, 0o700);
+    for (const command of [
+      record(users.dir("/closed/open", bob, 0o777)),
+      record(users.dir("/read-only", bob, 0o755)),
+      record(rootInodeId, users.make("/closed/public", bob, 0o644)),
+      record(rootInodeId, users.make("/private", bob, 0o600)),
+    ]) {
+      users.refused(ann, "PermissionDenied", command);
+    }
+  });
+
+  it("as root requires an admin, whose jobs no user owns", () => {
+    const users = new Users();
+    users.refused({ ...ann, uid: 0 }, "NotPermitted", record(rootInodeId));
+    users.refused({ ...ann, gid: 0 }, "NotPermitted", record(rootInodeId));
+    const { id } = users.machine.done(record(rootInodeId));
+    users.refused(ann, "NotFound", { kind: "deleteLineage", lineage: id as never });
   });
 });
 

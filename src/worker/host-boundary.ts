@@ -3,17 +3,23 @@ import type { HostBoundary } from "../ufs/local/boundary.ts";
 import { parseUfsUri } from "../ufs/uri.ts";
 
 /** Returns the limits of this worker's `file://` mounts. An insecure worker has none. */
-export function hostBoundaryOf({ master, worker, security }: Config): HostBoundary | undefined {
+export function hostBoundaryOf(config: Config): HostBoundary | undefined {
+  const { master, worker, security } = config;
   if (security.insecure) return undefined;
   const root = parseUfsUri(master.rootUri);
-  const { certsDir, caFile, certFile, keyFile, secretFile, tokenFile, audit } = security;
   return {
     roots: [...worker.localRoots, ...(root.scheme === "file" ? [root.directory.toString()] : [])],
     // File modes are not enough here: a Weir user may have the same uid as the worker.
-    hidden: [
-      ...["/proc", "/sys", certsDir, caFile, certFile, keyFile, secretFile, tokenFile],
-      ...[audit.directory, master.dataDir, worker.scratchDir, ...worker.hiddenPaths],
-      ...worker.tiers.flatMap((tier) => tier.directories),
-    ].filter((path) => path !== undefined),
+    hidden: privatePathsOf(config),
   };
+}
+
+/** Returns the host paths that neither `file://` mounts nor sandboxed jobs may see. */
+export function privatePathsOf({ master, worker, security }: Config): string[] {
+  const { certsDir, caFile, certFile, keyFile, secretFile, tokenFile, audit } = security;
+  return [
+    ...["/proc", "/sys", "/etc/weir", certsDir, caFile, certFile, keyFile, secretFile, tokenFile],
+    ...[audit.directory, master.dataDir, worker.scratchDir, ...worker.hiddenPaths],
+    ...worker.tiers.flatMap((tier) => tier.directories),
+  ].filter((path) => path !== undefined);
 }

@@ -3,6 +3,7 @@
  * after write-back. SIGUSR2 stops it without waiting for the UFS. Dirty data moves to disk either
  * way.
  */
+import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
@@ -23,9 +24,12 @@ async function main(): Promise<void> {
     options: { config: { type: "string" }, insecure: { type: "boolean" } },
   });
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
+  if (values.config !== undefined) {
+    config.worker.hiddenPaths = [...config.worker.hiddenPaths, resolve(values.config)];
+  }
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
-  const starting = startWorker(config, logger, { threads, configPath: values.config });
+  const starting = startWorker(config, logger, { threads });
   const skipWriteback = new AbortController();
   // Handle signals during startup too: memory tiers may still hold dirty data from the last run.
   const end = stopOnSignals({

@@ -32,7 +32,6 @@ import { workerUuid } from "./identity.ts";
 import { holeBytesOf } from "./read/layout-pages.ts";
 import { type LayoutSourceOptions, readRangeOf, readWholeFile } from "./read/layout-source.ts";
 import { type OwnRunner, openRunner } from "./jobs/runner.ts";
-import { privatePathsOf } from "./jobs/job-user.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
 import { BlockLeases } from "./leases.ts";
 import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
@@ -44,7 +43,7 @@ import { Pins } from "./tiers/pins.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
 import { loadCredentials, loadSecret, secretFingerprint } from "../security/credentials.ts";
-import { hostBoundaryOf } from "./host-boundary.ts";
+import { hostBoundaryOf, privatePathsOf } from "./host-boundary.ts";
 import { tokenChecks } from "./user-tokens.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./block-guard.ts";
@@ -89,16 +88,13 @@ const threadsByDefault = 4;
 
 /**
  * Starts a worker, which scans its tiers and registers in the background. `threads` is the size of
- * the libuv thread pool. The file at `configPath` is hidden from jobs.
+ * the libuv thread pool.
  * @throws WeirError `Busy` if another worker uses a directory; file system and listen errors
  */
 export async function startWorker(
   config: Config,
   logger: Logger,
-  {
-    threads = threadsByDefault,
-    configPath,
-  }: { threads?: number; configPath?: string | undefined } = {},
+  { threads }: { readonly threads: number } = { threads: threadsByDefault },
 ): Promise<RunningWorker> {
   const { clusterName, worker: own } = config;
   const secret = loadSecret(config);
@@ -135,11 +131,7 @@ export async function startWorker(
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
   try {
-    ownRunner = await openRunner(own, {
-      scratchDir,
-      hidden: privatePathsOf(config, configPath),
-      logger,
-    });
+    ownRunner = await openRunner(own, { scratchDir, hidden: privatePathsOf(config), logger });
     const name = `weir-worker-${uuid.slice(0, 8)}`;
     const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);
     const security = credentials && { credentials, login };

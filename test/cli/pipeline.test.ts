@@ -116,7 +116,8 @@ jobs:
         const id = (recorded.size + 1) as LineageId;
         const file = (path: string) => ({ path, inode: 1 as InodeId, version: 1 });
         const made = outputs.map((path) => ({ ...file(path), size: undefined, hash: undefined }));
-        const plain = { id, job, state: "recorded", attempts: [], failures: 0 } as const;
+        const owner = { uid: 0, gid: 0, groups: [], isAdmin: true };
+        const plain = { id, job, owner, state: "recorded", attempts: [], failures: 0 } as const;
         if (id === 2) recording();
         recorded.set(id, { ...plain, inputs: inputs.map(file), outputs: made });
         if (id === 2) throw lostAnswer;

@@ -174,8 +174,8 @@ export const configSchema = z
         /** Directories that `file://` mounts may use, in addition to `master.rootUri`. */
         localRoots: z.array(z.string().startsWith("/")).default([]),
         /**
-         * Host paths that no `file://` mount exposes. The credentials, tiers and state directories
-         * in this configuration are always hidden, as are /proc and /sys.
+         * Host paths that no `file://` mount or sandboxed job can see. This file, its credentials,
+         * tiers and state directories are always hidden, as are /etc/weir, /proc and /sys.
          */
         hiddenPaths: z.array(z.string().startsWith("/")).default([]),
         /** Block size. It cannot be changed after the cluster's first start. */

@@ -1,5 +1,4 @@
-/** Chooses the user that a job runs as, and lists the files that no sandboxed job may see. */
-import type { Config } from "../../lib/config/config.ts";
+/** Chooses the user that a job runs as. */
 import { WeirError } from "../../lib/errors.ts";
 import type { JobUser } from "../../lineage/confinement.ts";
 import type { JobOwner } from "../../rpc/protocol/namespace.ts";
@@ -37,17 +36,4 @@ export function userFor(
     throw refusal("only an admin's job may have the uid or gid of root or of the worker");
   }
   return { uid, gid, groups: groups.filter((group) => isOrdinary(group, process.getgid!())) };
-}
-
-/** Returns the host paths of the credentials, configuration and data of Weir's processes. */
-export function privatePathsOf(
-  { security, worker, master }: Config,
-  configPath: string | undefined,
-): string[] {
-  const { certsDir, certFile, keyFile, secretFile, tokenFile } = security;
-  return [
-    ...["/etc/weir", configPath, certsDir, certFile, keyFile, secretFile, tokenFile],
-    ...[master.dataDir, worker.scratchDir],
-    ...worker.tiers.flatMap(({ directories }) => directories),
-  ].filter((path) => path !== undefined);
 }

@@ -6,6 +6,7 @@ describe("a lineage", () => {
   const lineage = {
     id: 1,
     state: "done",
+    owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
     job: { argv: ["sort"], timeoutMs: 1000 },
     inputs: [],
     outputs: [],

@@ -18,8 +18,22 @@ export async function locateHidden(view: JobView): Promise<JobView> {
     const source = await realpath(path);
     for (const target of targets) {
       const below = pathBelow(source, target);
-      if (below !== undefined) hidden.push(join(path, below));
+      if (below !== undefined) hidden.push(await firstClosed(path, below));
     }
   }
   return { ...view, hidden };
+}
+
+/**
+ * Returns the first path on the way to `below` that only its owner can search, or else the last.
+ * Hiding a closed directory entirely lets a job reach its own files, which may be mounted inside.
+ */
+async function firstClosed(directory: string, below: string): Promise<string> {
+  let path = directory;
+  for (const name of below.split("/")) {
+    path = join(path, name);
+    const stat = await lstat(path).catch(() => undefined);
+    if (stat !== undefined && (stat.mode & 0o011) === 0) break;
+  }
+  return path;
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { chmod, mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
@@ -88,6 +88,7 @@ describe("jobs of ordinary users [needs: root]", () => {
     await bob.mkdir("/closed", { mode: 0o700 });
     await bob.mkdir("/closed/there");
     const point = cluster.config.fuse.mountPoint;
+    await mkdir(point);
     const mount = { point, directories: [], trace: { listed: [], made: [], placeholders: [] } };
     const job = shellJob(`cat ${point}/closed/there; id -u`, { mount });
     assert.equal(await run(ann, "/traced", job), "15001\n");

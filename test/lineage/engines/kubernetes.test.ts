@@ -70,6 +70,15 @@ describe("jobs on Kubernetes [needs: root]", function () {
   }
 
   it(
+    "runs an ordinary user's job as that user",
+    withAttempt(async (attempt) => {
+      const [runner, user] = [runnerOn(kubernetes()), { uid: 15_001, gid: 15_002 }];
+      const outcome = await attempt.run({ run: (each) => runner.run({ ...each, user }) }, ["id"]);
+      assert.match(outcome.stdoutTail, /^uid=15001 gid=15002/);
+    }),
+  );
+
+  it(
     "keeps a job that finishes during an API outage and token rotation",
     withAttempt(async (attempt) => {
       const { outcome } = await startLongJob(attempt, runnerOn(kubernetes()));

@@ -4,7 +4,7 @@ import type { BlockRead } from "./types.ts";
 
 /** Returns the grant for reading a block file up to the end of the given block. */
 export function readGrant(
-  { blockFile, blockIndex, blockLength, ufs }: Omit<BlockRead, "offset" | "length" | "cache">,
+  { blockFile, blockIndex, blockLength, ufs }: BlockRead,
   blockSizeBytes: number,
 ): Grant {
   const { inode, writeId } = blockFile;

@@ -101,14 +101,11 @@ class ServedWrite {
     if (chain.length > 0) {
       const { signal } = this.#stream;
       await this.#withNext(async () => {
-        const options = {
-          resumeAt,
+        const options = { resumeAt, signal, degrade: true, silenceMs };
+        this.#next = await this.#server.client.openBlockFile(chain, blockFile, {
+          ...options,
           token: this.#sink!.downstreamToken?.(),
-          signal,
-          degrade: true,
-          silenceMs,
-        };
-        this.#next = await this.#server.client.openBlockFile(chain, blockFile, options);
+        });
       });
     }
     const credit = this.#share.take(windowBytes);

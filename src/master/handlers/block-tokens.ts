@@ -2,20 +2,18 @@
  * Issues and renews block tokens. They are added to responses outside the state machine, so they
  * never reach the journal, and a retried request gets a new one.
  */
-import { readGrant } from "../../blocks/access.ts";
-import { sourceOf } from "../../blocks/layout-reader.ts";
-import type { BlockFileId } from "../../blocks/types.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { SessionId, WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Caller, FileLayout, FileStatus, Segment } from "../../rpc/protocol/namespace.ts";
+import type { Caller, FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
-import type { BlockToken, Grant } from "../../security/block-tokens.ts";
+import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
 import type { Principal } from "../../security/principal.ts";
 import { blockFileOf, clusterOf, inodeOf, may } from "../state/core/queries.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 
 /** A token is sent with every read, so a fragmented file gets several small ones. */
 const grantsPerToken = 32;
@@ -118,7 +116,7 @@ export function writeTokensOf(
 /** Returns undefined if the block file's lease has ended. */
 function writeToken(
   parts: MasterParts,
-  { inode, writeId }: BlockFileId,
+  { inode, writeId }: BlockFileName,
   principal: Principal,
 ): BlockToken | undefined {
   const { isLeased, committedBytes } = writeStateOf(parts, { inode, writeId });
@@ -127,7 +125,7 @@ function writeToken(
   return parts.blockTokens?.issue({ mode: "write", owner: ownerOf(parts, principal), grants });
 }
 
-function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileId) {
+function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileName) {
   return {
     isLeased: inodeOf(metastore, inode)?.lease?.writeId === writeId,
     committedBytes: blockFileOf(metastore, inode, writeId)?.size ?? 0,
@@ -135,27 +133,22 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileI
 }
 
 /** Returns one grant per block file, which reaches to the last block that the layout uses. */
-function grantsOf(layout: FileLayout): Grant[] {
-  const lastBlocks = new Map<WriteId, NonNullable<Segment["block"]>>();
-  const { blockSizeBytes, status } = layout;
-  for (const { block } of layout.segments) {
+function grantsOf({ status, segments, ufs, blockSizeBytes }: FileLayout): Grant[] {
+  const grants = new Map<WriteId, Grant>();
+  for (const { block } of segments) {
     if (block === undefined) continue;
-    const last = lastBlocks.get(block.writeId);
-    if (
-      last === undefined ||
-      (block.blockIndex - last.blockIndex || block.length - last.length) > 0
-    ) {
-      lastBlocks.set(block.writeId, block);
-    }
+    const { writeId } = block;
+    const size = block.blockIndex * blockSizeBytes + block.length;
+    if (size <= (grants.get(writeId)?.size ?? 0)) continue;
+    const object = ufs?.writeId === writeId ? ufs : block.staged;
+    grants.set(writeId, {
+      inode: status.inode,
+      writeId,
+      size,
+      ufs: object && locationDigest(object),
+    });
   }
-  return [...lastBlocks.values()].map((block) => {
-    const { writeId, blockIndex, length: blockLength } = block;
-    const blockFile = { inode: status.inode, writeId };
-    return readGrant(
-      { blockFile, blockIndex, blockLength, ufs: sourceOf(layout, block) },
-      blockSizeBytes,
-    );
-  });
+  return [...grants.values()];
 }
 
 /**

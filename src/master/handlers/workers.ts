@@ -21,6 +21,7 @@ import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
+import { hasRole } from "../../security/principal.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
@@ -115,7 +116,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return spiller.outlook(inode);
   });
 
-  server.handle(masterApi.workers, async ({ consistency }, { signal }) => {
+  server.handle(masterApi.workers, async ({ consistency }, { signal, principal }) => {
     await readBarrier(parts, consistency, { signal });
     const known = workersOf(metastore).filter(({ state }) => state !== "gone");
     const workers = known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
@@ -128,7 +129,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         state,
         tiers: tiers.map((tier, place) => ({ ...tier, usedBytes: used[place] ?? 0 })),
         silentMs: registry.silentMs(id),
-        disks: registry.disks(id),
+        // Disk problems name tier directories.
+        disks: hasRole(principal, "admin") ? registry.disks(id) : undefined,
         misplaced: registry.misplaced(id),
         dirtyBytes: registry.dirtyBytes(id),
         ...drain,

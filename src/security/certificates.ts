@@ -1,7 +1,7 @@
 /** Parses and checks certificate files. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import type { CertificateRole } from "./principal.ts";
-import { identityIn } from "./tls.ts";
+import type { PeerCertificate } from "node:tls";
+import { type CertificateRole, certificateRoles, type Principal } from "./principal.ts";
 
 export const dayMs = 86_400_000;
 
@@ -9,6 +9,21 @@ export const dayMs = 86_400_000;
 export function certificatesIn(text: string): X509Certificate[] {
   const blocks = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   return blocks.map((block) => new X509Certificate(block));
+}
+
+/** Returns the identity in a verified certificate, or undefined if it has none for the cluster. */
+export function identityIn(
+  certificate: PeerCertificate,
+  clusterName: string,
+): Principal | undefined {
+  // Node escapes commas inside a name, so one name cannot pose as two.
+  for (const entry of certificate.subjectaltname?.split(", ") ?? []) {
+    const [, cluster, claimed, name] = /^URI:weir:\/\/([^/]+)\/(\w+)\/([\w.-]+)$/.exec(entry) ?? [];
+    const role = certificateRoles.find((each) => each === claimed);
+    if (cluster !== clusterName || role === undefined || name === undefined) continue;
+    return { kind: "certificate", role, name, expiresAtMs: Date.parse(certificate.valid_to) };
+  }
+  return undefined;
 }
 
 export function remainingMs({ validTo }: X509Certificate): number {

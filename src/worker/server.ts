@@ -136,7 +136,6 @@ export async function startWorker(
     const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);
     const security = credentials && { credentials, login };
     connection = await connectBlocks({ ...config.nats, security, name, logger });
-    // Do not await between here and `serveControl`, or early calls would get `NotSupported`.
     rpc = await RpcServer.listen({
       host: own.host,
       port: own.port,

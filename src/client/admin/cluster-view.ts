@@ -165,11 +165,5 @@ export async function viewThrough(
 
 /** Keeps a credential that either side refused from being reported as an outage. */
 function throwIfAuthenticationFailed(response: unknown): void {
-  if (!(response instanceof WeirError)) return;
-  if (response.code === "Unauthenticated") throw response;
-  // These are OpenSSL's codes for a failed verification.
-  const { code = "" } = (response.cause ?? {}) as { code?: string };
-  if (!/CERT|SIGNATURE/.test(code)) return;
-  const hint = "Hint: check that ca.crt is this cluster's, and the master's certificate is current";
-  throw new WeirError("Unauthenticated", `${response.message}. ${hint}`, { cause: response });
+  if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
 }

@@ -12,6 +12,7 @@ import { compileFunction } from "node:vm";
 import { Packr } from "msgpackr";
 import { WeirError } from "../errors.ts";
 import { isLatin1, Reader, type Span, needsSlowPath, Words, Writer } from "./msgpack.ts";
+import { checked } from "./msgpack-limits.ts";
 import { shortened } from "../truncate-text.ts";
 
 /** Converts a value to and from msgpack. `at` is the field path for error messages. */
@@ -520,7 +521,7 @@ function readDirectly<T>(
 function decodeAny<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T {
   let wire: unknown;
   try {
-    wire = packr.unpack(encoded);
+    wire = packr.unpack(checked(encoded));
   } catch (cause) {
     throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
       cause,

@@ -12,15 +12,17 @@
  * 6. Both ends present a master's certificate. Nothing from any other peer is decoded.
  */
 import { once } from "node:events";
-import type { AddressInfo, Server, Socket } from "node:net";
+import type { AddressInfo, Socket } from "node:net";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
+import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { shortened } from "../../lib/truncate-text.ts";
 import type { Credentials } from "../../security/credentials.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
-import { connectTo, createListener } from "../../security/tls.ts";
+import { Listener } from "../../security/listener.ts";
+import { connectTo, handshakeProblem } from "../../security/tls.ts";
 import { FramedSocket } from "./framed-socket.ts";
 import {
   type Accepted,
@@ -103,7 +105,8 @@ interface Inbound {
 
 export class Transport {
   readonly #options: TransportOptions;
-  readonly #server: Server;
+  readonly #server: Listener;
+  readonly #peerLogger: Logger;
   readonly #sockets = new Set<Socket>();
   readonly #links = new Map<NodeId, Link>();
   readonly #inbound = new Map<NodeId, Inbound>();
@@ -114,24 +117,30 @@ export class Transport {
   readonly #complaints = new Set<string>();
   /** Connections that have not completed the handshake, oldest first. */
   readonly #handshaking = new Set<FramedSocket>();
+  /** Connections without a master's certificate. They must not displace those that have one. */
+  readonly #refusing = new Set<FramedSocket>();
   /** Bootstrap, admission and address probe connections, oldest first. */
   readonly #nonMembers = new Set<FramedSocket>();
   #isClosed = false;
 
   private constructor(options: TransportOptions) {
     this.#options = options;
-    this.#server = createListener(options.credentials, (socket, peer) => {
+    this.#peerLogger = rateLimited(options.logger);
+    this.#server = new Listener(options.credentials, (socket, peer) => {
       this.#track(socket);
       const stranger = new FramedSocket(socket, Number.POSITIVE_INFINITY);
       const from = socket.remoteAddress ?? "?";
-      this.#bound(this.#handshaking, stranger, "have not completed the handshake");
+      if (peer instanceof WeirError || !hasRole(peer, "master")) {
+        this.#bound(this.#refusing, stranger, "have no master's certificate");
+      } else {
+        this.#server.admit(socket);
+        this.#bound(this.#handshaking, stranger, "have not completed the handshake");
+      }
       void this.#accept(stranger, peer, from).catch((error: unknown) => {
         this.#noteFailed(from, error);
         stranger.close();
       });
     });
-    // `close` must not wait for unfinished TLS handshakes.
-    this.#server.on("connection", (socket) => this.#track(socket));
   }
 
   /** @throws WeirError `Unavailable` when the address cannot be listened on */
@@ -148,6 +157,9 @@ export class Transport {
         { cause },
       );
     }
+    transport.#server.on("error", ({ message: error }) =>
+      transport.#peerLogger.error({ error }, "cannot accept a connection"),
+    );
     return transport;
   }
 
@@ -281,9 +293,8 @@ export class Transport {
       });
     } catch (cause) {
       raw.destroy();
-      if ("authorizationError" in raw && raw.authorizationError !== null) {
-        this.logPeerProblem(peer.name, `${(cause as Error).message}. ${certificateHint}`);
-      }
+      const problem = handshakeProblem(raw, cause);
+      if (problem !== undefined) this.logPeerProblem(peer.name, problem);
       throw new WeirError(
         "Unavailable",
         `Cannot connect to "${peer.name}" at "${peer.host}:${peer.port}": ${(cause as Error).message}`,
@@ -313,10 +324,7 @@ export class Transport {
     const who = shortened(peer);
     const why = shortened(reason, longestReason);
     if (!this.#isFirstOccurrence(`${who}: ${why}`)) return;
-    this.#options.logger.error(
-      { peer: who, reason: why },
-      `Cannot work with master "${who}": ${why}`,
-    );
+    this.#peerLogger.error({ peer: who, reason: why }, `Cannot work with master "${who}": ${why}`);
   }
 
   /** Returns true the first time that a message is seen. */
@@ -354,7 +362,7 @@ export class Transport {
   }
 
   #noteFailed(from: string, thrown: unknown): void {
-    const { logger } = this.#options;
+    const logger = this.#peerLogger;
     const isDamage = thrown instanceof Error && hasCode(thrown.cause, "ProtocolError");
     const error = isDamage ? thrown.cause : thrown;
     const message = error instanceof Error ? error.message : String(error);

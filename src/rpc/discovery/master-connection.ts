@@ -107,6 +107,7 @@ export class MasterConnection {
    * Calls the leader. Retries until the deadline after `NotLeader` or `Busy`, and after a lost
    * connection or leadership if the call is `idempotent` or was certainly not applied.
    * @throws WeirError the leader's error, or `Unavailable` if no leader was found in time.
+   *   `Unauthenticated` once authentication has failed with a majority of the masters.
    *   `outcome` is `unknown` if any attempt may have been applied.
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
@@ -135,20 +136,27 @@ export class MasterConnection {
     let thrown = firstThrown;
     /** The error that caused the latest retry. */
     let lastFailure: WeirError | undefined;
+    /** Failed authentications by master. A minority of masters may be misconfigured. */
+    const refusals = new Map<number, string>();
+    const reasons = ({ message }: WeirError) =>
+      [...new Set([message, ...refusals.values()])].join("; ");
     const tooLate = (failure: WeirError) =>
       new WeirError(
-        failure.code === "NotLeader" ? "Unavailable" : failure.code,
-        `Cannot finish "${method.name}" within ${Math.round(options.deadlineMs)} ms: ${failure.message}`,
+        ["NotLeader", "Unauthenticated"].includes(failure.code) ? "Unavailable" : failure.code,
+        `Cannot finish "${method.name}" within ${Math.round(options.deadlineMs)} ms: ${reasons(failure)}`,
         { cause: failure, outcome: mayBeApplied ? "unknown" : "notApplied" },
       );
     for (;;) {
       const failure = toWeirError(thrown, `Cannot call "${method.name}"`);
       const unknown = failure.outcome === "unknown";
+      const isRefused = failure.code === "Unauthenticated" && !isRemote(failure);
+      if (isRefused) refusals.set(tried, failure.message);
+      else refusals.delete(tried);
       const isRetryable = isRemote(failure)
         ? failure.code === "NotLeader" ||
           failure.code === "Busy" ||
           (failure.code === "Unavailable" && unknown)
-        : failure.code === "Unavailable";
+        : failure.code === "Unavailable" || (isRefused && refusals.size <= this.each.length / 2);
       if (!isRetryable || (unknown && !idempotent)) {
         // The previous error is more informative than the timeout, whichever side timed out.
         if (failure.code === "DeadlineExceeded" && lastFailure !== undefined) {

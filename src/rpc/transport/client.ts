@@ -20,10 +20,11 @@ import {
   encodeBody,
   type Frame,
   maxDeadlineMs,
+  refusalId,
   streamWindow,
 } from "./wire.ts";
 import type { Credentials } from "../../security/credentials.ts";
-import { connectTo } from "../../security/tls.ts";
+import { connectTo, handshakeProblem } from "../../security/tls.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
@@ -327,8 +328,16 @@ class Link {
       );
     }, connectTimeoutMs);
     const socket = connectTo(to, credentials, serverRole, () => {
-      clearTimeout(connecting);
       this.#connected = true;
+    });
+    // The TLS handshake waits in the server's accept queue, so `firstFrameProbes` limits it.
+    socket.once("connect", () => clearTimeout(connecting));
+    socket.once("error", (cause) => {
+      const problem = handshakeProblem(socket, cause);
+      if (problem === undefined) return;
+      this.close(
+        new WeirError("Unauthenticated", `Cannot connect to ${address}: ${problem}`, { cause }),
+      );
     });
     this.#connection = new FrameConnection(socket, {
       peer: address,
@@ -392,8 +401,15 @@ class Link {
           }
         }
       },
-      (thrown: unknown) => this.close(toWeirError(thrown, `Cannot talk to ${this.address}`)),
+      (thrown: unknown) => this.#refused(toWeirError(thrown, `Cannot talk to ${this.address}`)),
     );
+  }
+
+  /** Fails all calls as not applied. Any reason other than bad credentials is worth a retry. */
+  #refused(cause: WeirError): void {
+    this.#connected = false;
+    const code = cause.code === "Unauthenticated" ? cause.code : "Unavailable";
+    this.close(new WeirError(code, cause.message, { cause }));
   }
 
   /** The outcome to report for a call that fails without a response. */
@@ -436,7 +452,7 @@ class Link {
     const pending = this.#pending.get(id);
     if (pending === undefined) return;
     this.#pending.delete(id);
-    this.#connection.send({ kind: "cancel", id });
+    if (this.#held === undefined) this.#connection.send({ kind: "cancel", id });
     pending.fail(error);
   }
 
@@ -457,6 +473,7 @@ class Link {
       case "reply":
       case "end":
       case "error": {
+        if (frame.kind === "error" && frame.id === refusalId) return this.#refused(frame.error);
         const pending = this.#pending.get(frame.id);
         if (pending === undefined) return;
         this.#pending.delete(frame.id);
@@ -481,14 +498,13 @@ class Link {
       this.#silentProbes = 0;
       return;
     }
-    if (!this.#connected) return;
     if (this.#silentProbes++ >= (this.#isAccepted ? silenceProbes : firstFrameProbes)) {
       this.close(
         new WeirError("Unavailable", `Cannot talk to ${this.#connection.peer}: it is silent`),
       );
       return;
     }
-    this.#connection.send({ kind: "ping", id: 0 });
+    if (this.#connected) this.#connection.send({ kind: "ping", id: 0 });
   }
 
   #checkSilence(): void {

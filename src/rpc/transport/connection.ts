@@ -14,16 +14,22 @@ import {
   type Frame,
   longestHeadBytes,
   maxMessageBytes,
+  maxUntrustedValues,
 } from "./wire.ts";
 
 /** A peer is disconnected when the send buffer exceeds this size. */
 const maxUnsentBytes = 64 * 1024 * 1024;
 /** A batch of this size is written early, so that the peer can start processing it. */
 const gatheredBytes = 64 * 1024;
+/** How long a closing connection waits for the peer to read the last frames. */
+const lingerMs = 2000;
 
 export class FrameConnection {
   readonly peer: string;
+  /** Called when `bufferedBytes` may have grown. */
+  onBuffered: (() => void) | undefined;
   readonly #socket: Socket;
+  #reader = new FrameReader(maxMessageBytes);
   readonly #onClose: (error: WeirError) => void;
   readonly #gatherer = new FrameGatherer();
   readonly #head = new Uint8Array(longestHeadBytes);
@@ -41,6 +47,8 @@ export class FrameConnection {
     socket: Socket,
     options: {
       peer: string;
+      /** Limits decoding, and stops reading while the peer does not read its responses. */
+      isUntrusted?: boolean;
       onFrame: (frame: Frame) => void;
       /** Called with the number of bytes buffered for an incomplete frame. */
       onPart?: (bytes: number) => void;
@@ -53,16 +61,21 @@ export class FrameConnection {
     this.#onClose = options.onClose;
     socket.setNoDelay(true);
     socket.setKeepAlive(true, 10_000);
-    const reader = new FrameReader(maxMessageBytes);
+    const { isUntrusted = false } = options;
+    const maxValues = isUntrusted ? maxUntrustedValues : Infinity;
+    if (isUntrusted) socket.on("drain", () => socket.resume());
     socket.on("data", (chunk: Buffer) => {
+      if (this.#closed) return;
+      if (isUntrusted && socket.writableNeedDrain) socket.pause();
       this.#receivedMs = performance.now();
       try {
-        for (const payload of reader.push(chunk)) {
+        for (const payload of this.#reader.push(chunk)) {
           if (this.#closed) return;
-          options.onFrame(decodeFrame(payload, this.peer));
+          options.onFrame(decodeFrame(payload, this.peer, maxValues));
         }
-        const { heldBytes } = reader;
+        const { heldBytes } = this.#reader;
         if (heldBytes > 0 && !this.#closed) options.onPart?.(heldBytes);
+        if (!this.#closed) this.onBuffered?.();
       } catch (error) {
         this.close(toWeirError(error, `Cannot read from ${this.peer}`));
       }
@@ -77,6 +90,11 @@ export class FrameConnection {
         new WeirError("Unavailable", `Cannot talk to ${this.peer}: the connection was closed`),
       );
     });
+  }
+
+  /** Memory held for an incomplete incoming frame and for unsent frames. */
+  get bufferedBytes(): number {
+    return this.#reader.heldBytes + this.#socket.writableLength;
   }
 
   /** When the frame that is handed to `onFrame` was read, on the clock of `performance.now`. */
@@ -126,22 +144,31 @@ export class FrameConnection {
       for (const piece of pieces) this.#socket.write(piece);
       this.#socket.uncork();
     }
+    if (!this.#closed) this.onBuffered?.();
   }
 
   /** Ends the connection at once. */
   close(error: WeirError): void {
     if (this.#closed) return;
     this.#closed = true;
+    // A running handler may keep this object alive.
+    this.#reader = new FrameReader();
     this.#socket.destroy();
     this.#onClose(error);
   }
 
-  /** Flushes queued frames and then closes the connection. */
-  end(error: WeirError): void {
+  /**
+   * Flushes queued frames and then closes the connection. `waitsForPeer` discards input until the
+   * peer closes, because closing with unread input sends a reset that can overtake the frames.
+   */
+  end(error: WeirError, { waitsForPeer = false } = {}): void {
     if (this.#closed) return;
-    this.#write();
     this.#closed = true;
-    this.#socket.end(() => this.#socket.destroy());
+    this.#write();
+    const socket = this.#socket;
+    const timer = setTimeout(() => socket.destroy(), lingerMs).unref();
+    socket.once("close", () => clearTimeout(timer));
+    socket.end(() => waitsForPeer || socket.destroy());
     this.#onClose(error);
   }
 }

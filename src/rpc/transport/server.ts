@@ -9,9 +9,14 @@
  * 3. Running handlers are limited per connection. Excess calls get `Busy`.
  * 4. Connections without a complete first frame are limited in number, memory and time. The oldest
  *    is closed first.
+ * 5. An unauthenticated peer may send a few small frames and one token. `Listener` limits its time.
+ *    With a valid token it becomes subject to its user's budget.
  */
 import { once } from "node:events";
-import type { AddressInfo, Server } from "node:net";
+import type { AddressInfo, Socket } from "node:net";
+import { TLSSocket } from "node:tls";
+import { untrustedFrameBytes } from "../../lib/codec/framing.ts";
+import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -24,6 +29,7 @@ import {
   type Frame,
   maxDeadlineMs,
   maxMessageBytes,
+  refusalId,
   streamWindow,
 } from "./wire.ts";
 import type { Credentials } from "../../security/credentials.ts";
@@ -33,7 +39,8 @@ import {
   refusedToken,
   type TokenPrincipal,
 } from "../../security/principal.ts";
-import { createListener } from "../../security/tls.ts";
+import { Listener } from "../../security/listener.ts";
+import { type UserBudget, UserBudgets } from "./user-budgets.ts";
 
 export interface CallContext {
   /** Aborts on disconnect, cancellation or timeout. Created lazily, so use it only if needed. */
@@ -58,6 +65,8 @@ const maxFirstFrameBytes = 4 * maxMessageBytes;
 /** Timeout for the first frame. It restarts after each `firstFrameProgressBytes` received. */
 const firstFrameTimeoutMs = 5000;
 const firstFrameProgressBytes = 64 * 1024;
+/** Leaves room for the pings of a client that waits for the check of its token. */
+const maxUnauthenticatedFrames = 256;
 const tokenCheckMs = 1000;
 
 export interface RpcServerOptions {
@@ -97,19 +106,24 @@ type Handler =
 
 export class RpcServer {
   #port = 0;
-  readonly #server: Server;
+  readonly #server: Listener;
   readonly #logger: Logger;
   readonly #authorize: NonNullable<RpcServerOptions["authorize"]>;
   readonly #handlers = new Map<string, Handler>();
   readonly #connections = new Set<ServedConnection>();
   /** Buffered bytes of each connection without a complete first frame, oldest first. */
   readonly #newConnections = new Map<ServedConnection, number>();
+  readonly #budgets = new UserBudgets();
   #isCrowded = false;
   #nextConnection = 1;
 
-  /** Starts listening. Unknown methods get `NotSupported`. @throws WeirError `Unavailable` */
+  /**
+   * Starts listening. Clients are told to retry until there are handlers, so register all of them
+   * in one turn of the event loop. After that, unknown methods get `NotSupported`.
+   * @throws WeirError `Unavailable`
+   */
   static async listen(options: RpcServerOptions): Promise<RpcServer> {
-    const { host, port, logger } = options;
+    const { host, port } = options;
     const rpc = new RpcServer(options);
     const server = rpc.#server.listen({ host, port, backlog: 1024 });
     await once(server, "listening").catch((cause: NodeJS.ErrnoException) => {
@@ -117,7 +131,7 @@ export class RpcServer {
         cause.code === "EADDRINUSE" ? "the port is in use by another process" : cause.message;
       throw new WeirError("Unavailable", `Cannot listen on ${host}:${port}: ${reason}`, { cause });
     });
-    server.on("error", (error) => logger.error({ error: error.message }, "RPC server"));
+    server.on("error", (error) => rpc.#logger.error({ error: error.message }, "RPC server"));
     rpc.#port = (server.address() as AddressInfo).port;
     return rpc;
   }
@@ -134,7 +148,7 @@ export class RpcServer {
     authorize,
     onOutcome,
   }: RpcServerOptions) {
-    this.#logger = logger;
+    this.#logger = rateLimited(logger);
     this.#authorize = authorize ?? ((_method, request) => request);
     this.#handlers.set(authenticate.name, {
       kind: "call",
@@ -149,12 +163,17 @@ export class RpcServer {
         ) {
           throw new WeirError("Unauthenticated", "Cannot change the user of a connection");
         }
+        signal.throwIfAborted();
+        if (connection.identity instanceof WeirError) {
+          connection.join(this.#budgets, holder.name);
+          this.#server.admit(connection.socket);
+        }
         connection.identity = holder;
         connection.watchToken(isRevoked);
       },
       encode: () => encodeBody(authenticate.response, {}),
     });
-    this.#server = createListener(credentials, (socket, identity) => {
+    this.#server = new Listener(credentials, (socket, identity) => {
       const peer = `${socket.remoteAddress ?? "?"}:${String(socket.remotePort ?? 0)}`;
       const served = new ServedConnection(
         this.#nextConnection++,
@@ -164,7 +183,8 @@ export class RpcServer {
       );
       served.onOutcome = onOutcome;
       this.#connections.add(served);
-      this.#newConnections.set(served, 0);
+      // The listener already limits unauthenticated connections.
+      if (!(identity instanceof WeirError)) this.#newConnections.set(served, 0);
       served.start(socket, peer, {
         onPart: (bytes) => {
           this.#newConnections.set(served, bytes);
@@ -176,6 +196,11 @@ export class RpcServer {
           this.#newConnections.delete(served);
         },
       });
+      if (!(identity instanceof WeirError)) this.#server.admit(socket);
+      // The only handler so far is `authenticate`.
+      if (this.#handlers.size === 1) {
+        served.reject(new WeirError("Unavailable", "Cannot accept calls: the server is starting"));
+      }
       this.#limitNewConnections();
     });
   }
@@ -253,6 +278,8 @@ class ServedCall implements CallContext {
   readonly endMs: number;
   /** Stream flow control: the number of items that may still be sent. */
   credit = streamWindow;
+  /** The part of the user's budget that the call holds until its handler ends. */
+  reservedBytes = 0;
   request: unknown;
   wake: (() => void) | undefined;
   #controller: AbortController | undefined;
@@ -307,6 +334,7 @@ class ServedConnection {
   /** The client, or the reason why it is not authenticated. */
   identity: Principal | WeirError;
   onOutcome: RpcServerOptions["onOutcome"];
+  socket!: Socket;
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -318,6 +346,9 @@ class ServedConnection {
   readonly #closeCallbacks: (() => void)[] = [];
   #isRevoked: RpcServerOptions["isRevoked"];
   #tokenTimer: NodeJS.Timeout | undefined;
+  #budget: UserBudget | undefined;
+  #mayPresentToken = false;
+  #unauthenticatedFrames = 0;
   #running = 0;
   #closed = false;
   #connection!: FrameConnection;
@@ -340,7 +371,7 @@ class ServedConnection {
 
   /** Serves a socket. Calls `onPart` as the first frame arrives, and `onKnown` when complete. */
   start(
-    socket: ConstructorParameters<typeof FrameConnection>[0],
+    socket: Socket,
     peer: string,
     owner: { onPart: (bytes: number) => void; onKnown: () => void; onClose: () => void },
   ) {
@@ -348,11 +379,18 @@ class ServedConnection {
       const reason = `it sent no whole frame within ${String(firstFrameTimeoutMs)} ms`;
       this.#connection.close(new WeirError("ProtocolError", `Cannot take a connection: ${reason}`));
     }, firstFrameTimeoutMs);
+    this.socket = socket;
+    this.#mayPresentToken = socket instanceof TLSSocket;
     let isKnown = false;
     let nextProgressBytes = firstFrameProgressBytes;
     this.#connection = new FrameConnection(socket, {
       peer,
+      isUntrusted: this.identity instanceof WeirError,
       onPart: (bytes) => {
+        if (this.identity instanceof WeirError) {
+          if (bytes > untrustedFrameBytes) this.reject(this.identity);
+          return;
+        }
         if (isKnown) return;
         if (bytes >= nextProgressBytes) {
           nextProgressBytes = bytes + firstFrameProgressBytes;
@@ -407,6 +445,21 @@ class ServedConnection {
     return true;
   }
 
+  /** @throws WeirError `Busy` if the user has too many connections */
+  join(budgets: UserBudgets, user: string): void {
+    const connection = this.#connection;
+    const budget = budgets.join(user, connection);
+    this.#budget = budget;
+    connection.onBuffered = () => budget.limitBuffers(connection);
+    this.onClose(() => budgets.leave(budget, connection));
+  }
+
+  /** Ends a connection that has executed no call, and tells the client why. */
+  reject(error: WeirError): void {
+    this.#refuse(refusalId, error);
+    this.#connection.end(error, { waitsForPeer: true });
+  }
+
   drop(error: WeirError): void {
     this.#connection.close(error);
   }
@@ -421,6 +474,10 @@ class ServedConnection {
   }
 
   #receive(frame: Frame): void {
+    const { identity } = this;
+    if (identity instanceof WeirError && ++this.#unauthenticatedFrames > maxUnauthenticatedFrames) {
+      return this.reject(identity);
+    }
     switch (frame.kind) {
       case "request":
         if (!this.#endIfTokenLapsed()) this.#accept(frame);
@@ -457,10 +514,12 @@ class ServedConnection {
 
   #accept(frame: Extract<Frame, { kind: "request" }>): void {
     const { id, method } = frame;
-    if (this.identity instanceof WeirError && method !== authenticate.name) {
-      this.#report({ method }, this.identity);
-      this.#refuse(id, this.identity);
-      return;
+    if (this.identity instanceof WeirError) {
+      if (method !== authenticate.name || !this.#mayPresentToken) {
+        this.#report({ method }, this.identity);
+        return this.reject(this.identity);
+      }
+      this.#mayPresentToken = false;
     }
     const handler = this.#handlers.get(method);
     if (handler === undefined) {
@@ -489,11 +548,12 @@ class ServedConnection {
     this.#calls.set(id, call);
     this.#deadlines.watch(endMs);
     this.#running++;
-    if (handler.kind === "stream") {
-      void this.#stream(handler, frame.body, call);
-      return;
-    }
     try {
+      call.reservedBytes = this.#budget?.reserve(method, frame.body) ?? 0;
+      if (handler.kind === "stream") {
+        void this.#stream(handler, frame.body, call);
+        return;
+      }
       const response = handler.run(frame.body, call);
       if (response instanceof Promise) {
         response.then(
@@ -511,7 +571,7 @@ class ServedConnection {
   #respond(call: ServedCall, handler: Extract<Handler, { kind: "call" }>, value: unknown): void {
     this.#report(call, value);
     if (call.aborted) {
-      this.#running--;
+      this.#release(call);
       return;
     }
     try {
@@ -520,7 +580,7 @@ class ServedConnection {
       this.#fail(call, thrown);
       return;
     }
-    this.#running--;
+    this.#release(call);
     this.#finish(call, undefined);
   }
 
@@ -544,7 +604,7 @@ class ServedConnection {
       }
       this.#report(call, undefined);
       if (!call.aborted) this.#connection.send({ kind: "end", id });
-      this.#running--;
+      this.#release(call);
       this.#finish(call, undefined);
     } catch (thrown) {
       this.#fail(call, thrown);
@@ -553,7 +613,7 @@ class ServedConnection {
 
   /** Reports an error from a handler or from encoding its response. */
   #fail(call: ServedCall, thrown: unknown): void {
-    this.#running--;
+    this.#release(call);
     const error = toWeirError(thrown, `Cannot answer "${call.method}"`);
     this.#report(call, error);
     if (error.code === "Internal") {
@@ -566,7 +626,13 @@ class ServedConnection {
         "a call failed",
       );
     }
-    if (this.#finish(call, undefined)) this.#refuse(call.id, error);
+    if (this.identity instanceof WeirError) this.reject(error);
+    else if (this.#finish(call, undefined)) this.#refuse(call.id, error);
+  }
+
+  #release(call: ServedCall): void {
+    this.#running--;
+    this.#budget?.release(call.reservedBytes);
   }
 
   #report({ method, request }: { method: string; request?: unknown }, result: unknown): void {

@@ -7,11 +7,16 @@
 import { Packr } from "msgpackr";
 import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
 import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
+import { checked } from "../../lib/codec/msgpack-limits.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
 import { shortened } from "../../lib/truncate-text.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
+/** Maximum number of values in a message from a peer without a certificate. */
+export const maxUntrustedValues = 2 ** 19;
+/** An error with this id refuses the connection. None of its calls was executed. */
+export const refusalId = 0;
 /** Error messages are truncated to this length, because they may quote untrusted input. */
 const longestMessage = 1024;
 /** Longer deadlines are clamped to this value. */
@@ -51,7 +56,7 @@ export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
   // Slow path: handles every msgpack encoding and produces precise errors.
   let wire: unknown;
   try {
-    wire = packr.unpack(body);
+    wire = packr.unpack(checked(body));
   } catch (cause) {
     throw new WeirError("ProtocolError", `Cannot decode "${at}": the bytes are not valid msgpack`, {
       cause,
@@ -245,12 +250,12 @@ function fieldsOf(frame: Frame): unknown[] {
  * Decodes a frame. An error frame yields a WeirError whose `RemoteCause` names `peer`.
  * @throws WeirError `ProtocolError` if the frame is malformed
  */
-export function decodeFrame(payload: Uint8Array, peer: string): Frame {
+export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infinity): Frame {
   const common = decodeCommon(payload);
   if (common !== undefined) return common;
   let wire: unknown;
   try {
-    wire = packr.unpack(payload);
+    wire = packr.unpack(checked(payload, maxValues));
   } catch (cause) {
     throw new WeirError(
       "ProtocolError",

@@ -1,0 +1,103 @@
+/**
+ * Limits the connections and memory that each user with a token takes on one server. Holders of
+ * certificates are exempt, so users cannot lock out workers, mounts or the administrator.
+ */
+import { countValues } from "../../lib/codec/msgpack-limits.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { FrameConnection } from "./connection.ts";
+import { type Body, maxUntrustedValues } from "./wire.ts";
+
+export const maxConnectionsPerUser = 4096;
+const maxConnectionsOfAllUsers = 16_384;
+/** Limit on a user's running calls, and separately on incomplete requests and unsent responses. */
+const maxBytes = 64 * 1024 * 1024;
+/** Estimated heap sizes of a running call and of one decoded value. */
+const callBytes = 2048;
+const valueBytes = 64;
+
+export class UserBudgets {
+  /** Entries are kept, because handlers can outlive their connections. Only admins add users. */
+  readonly #byUser = new Map<string, UserBudget>();
+  #connections = 0;
+
+  /** Counts a connection until `leave`. @throws WeirError `Busy` if there are too many */
+  join(user: string, connection: FrameConnection): UserBudget {
+    const budget = this.#byUser.get(user) ?? new UserBudget();
+    this.#byUser.set(user, budget);
+    const { size } = budget.buffered;
+    if (size >= maxConnectionsPerUser || this.#connections >= maxConnectionsOfAllUsers) {
+      throw new WeirError(
+        "Busy",
+        `Cannot accept another connection: "${user}" has ${size}, and all users have ` +
+          `${this.#connections}. Hint: close idle clients, or share a mount`,
+      );
+    }
+    budget.buffered.set(connection, 0);
+    this.#connections++;
+    return budget;
+  }
+
+  leave(budget: UserBudget, connection: FrameConnection): void {
+    budget.noteBuffered(connection, 0);
+    budget.buffered.delete(connection);
+    this.#connections--;
+  }
+}
+
+export class UserBudget {
+  /** The last known buffer size of each connection. It may have drained since. */
+  readonly buffered = new Map<FrameConnection, number>();
+  #bufferedBytes = 0;
+  #runningBytes = 0;
+
+  /**
+   * Reserves memory for a call before it is decoded, and returns the amount to `release`.
+   * @throws WeirError `Busy`, `TooLarge` or `ProtocolError`
+   */
+  reserve(method: string, body: Body): number {
+    const values = valuesIn(method, body);
+    if (values > maxUntrustedValues) {
+      const reason = `the request has ${values} values, expected at most ${maxUntrustedValues}`;
+      throw new WeirError("TooLarge", `Cannot call "${method}": ${reason}`);
+    }
+    const bytes = callBytes + body.length + values * valueBytes;
+    if (this.#runningBytes + bytes > maxBytes) {
+      throw new WeirError("Busy", `Cannot call "${method}": this user has too many calls running`);
+    }
+    this.#runningBytes += bytes;
+    return bytes;
+  }
+
+  release(bytes: number): void {
+    this.#runningBytes -= bytes;
+  }
+
+  noteBuffered(connection: FrameConnection, bytes = connection.bufferedBytes): void {
+    this.#bufferedBytes += bytes - this.buffered.get(connection)!;
+    this.buffered.set(connection, bytes);
+  }
+
+  /** Closes the connection with the largest buffers if `grown` has taken the user over the limit. */
+  limitBuffers(grown: FrameConnection): void {
+    this.noteBuffered(grown);
+    if (this.#bufferedBytes <= maxBytes) return;
+    let largest = grown;
+    for (const connection of this.buffered.keys()) {
+      this.noteBuffered(connection);
+      if (connection.bufferedBytes > largest.bufferedBytes) largest = connection;
+    }
+    if (this.#bufferedBytes <= maxBytes) return;
+    largest.close(
+      new WeirError("ProtocolError", `Cannot buffer more than ${maxBytes} bytes for one user`),
+    );
+  }
+}
+
+function valuesIn(method: string, body: Body): number {
+  try {
+    return countValues(body);
+  } catch (cause) {
+    const message = `Cannot decode "${method}": the bytes are not valid msgpack`;
+    throw new WeirError("ProtocolError", message, { cause });
+  }
+}

@@ -1,0 +1,50 @@
+/** Ends TLS connections when the peer's certificate expires or its CA is no longer trusted. */
+import { X509Certificate } from "node:crypto";
+import type { PeerCertificate, TLSSocket } from "node:tls";
+import { isSignedBy } from "./certificates.ts";
+import type { Credentials } from "./credentials.ts";
+
+interface Watched {
+  readonly der: Buffer;
+  readonly expiresAtMs: number;
+  /** The text of the CA file when the certificate was last checked. */
+  ca: string;
+}
+
+const checkEveryMs = 1000;
+const watches = new Map<Credentials, Map<TLSSocket, Watched>>();
+
+/** Watches `socket` until it closes. `ca` is the text that its handshake was verified with. */
+export function watchCertificate(
+  credentials: Credentials,
+  socket: TLSSocket,
+  { raw, valid_to }: PeerCertificate,
+  ca: string,
+): void {
+  const sockets = watches.get(credentials) ?? startWatch(credentials);
+  sockets.set(socket, { der: raw, expiresAtMs: Date.parse(valid_to), ca });
+  socket.once("close", () => sockets.delete(socket));
+}
+
+function startWatch(credentials: Credentials): Map<TLSSocket, Watched> {
+  const sockets = new Map<TLSSocket, Watched>();
+  watches.set(credentials, sockets);
+  const timer = setInterval(() => {
+    if (sockets.size === 0) {
+      watches.delete(credentials);
+      return clearInterval(timer);
+    }
+    const { ca } = credentials.tls().options;
+    for (const [socket, peer] of sockets) {
+      if (peer.expiresAtMs < Date.now() || !isStillTrusted(peer, ca)) socket.destroy();
+      peer.ca = ca;
+    }
+  }, checkEveryMs).unref();
+  return sockets;
+}
+
+/** A chain with an intermediate CA is left to OpenSSL: its holder has to reconnect. */
+function isStillTrusted(peer: Watched, ca: string): boolean {
+  if (ca === peer.ca || ca.includes(peer.ca)) return true;
+  return isSignedBy([new X509Certificate(peer.der)], ca);
+}

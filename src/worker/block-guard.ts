@@ -20,6 +20,7 @@ import type { Clock } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { type BlockToken, type BlockTokens, grantFor } from "../security/block-tokens.ts";
+import type { AuditLog } from "../security/audit-log.ts";
 
 /** Up to this age, a write token is accepted as proof that its lease still exists. */
 const freshMs = 2000;
@@ -31,6 +32,7 @@ export interface BlockGuardOptions {
   readonly tokens: BlockTokens;
   readonly blockSizeBytes: number;
   readonly clock: Pick<Clock, "wallMs">;
+  readonly audit?: AuditLog | undefined;
   /** Removed from error messages. */
   readonly tierPaths: readonly string[];
   /** Asks the masters. See `masterApi.writeState`. */
@@ -47,15 +49,35 @@ export class BlockGuard implements BlockService {
 
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
     const { service, tokens, blockSizeBytes } = this.#options;
-    if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
     try {
+      if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
       yield* service.read(request, signal, demand);
     } catch (error) {
+      this.#audit("readBlock", request.blockFile, request.token, error);
       this.#rethrow(error);
     }
   }
 
-  async openBlockFile(
+  openBlockFile(
+    blockFile: BlockFileId,
+    options: { resumeAt: number; token?: BlockToken | undefined },
+  ): Promise<BlockFileSink> {
+    return this.#open(blockFile, options).catch((error: unknown) => {
+      this.#audit("writeBlock", blockFile, options.token, error);
+      throw error;
+    });
+  }
+
+  #audit(operation: string, { inode }: BlockFileId, token: BlockToken | undefined, error: unknown) {
+    const { audit, tokens } = this.#options;
+    const details = () => ({
+      tokenOwner: token !== undefined && tokens.isAuthentic(token) ? token.owner : undefined,
+      target: { inode },
+    });
+    audit?.recordIfDenied({ peer: "nats", operation, details }, error);
+  }
+
+  async #open(
     blockFile: BlockFileId,
     { resumeAt, token: given }: { resumeAt: number; token?: BlockToken | undefined },
   ): Promise<BlockFileSink> {

@@ -48,6 +48,7 @@ import { tokenChecks } from "./user-tokens.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./block-guard.ts";
 import { authorizeControl } from "./control-access.ts";
+import { AuditLog } from "../security/audit-log.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -127,6 +128,11 @@ export async function startWorker(
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
   await removeTrees(scratchDir);
 
+  const audit = new AuditLog(
+    config.security.audit,
+    { name: `worker-${uuid}`, directory: stateDir },
+    logger,
+  );
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
@@ -143,6 +149,8 @@ export async function startWorker(
       credentials,
       ...tokenChecks(() => masters, systemClock),
       authorize: authorizeControl,
+      onOutcome: ({ principal, peer, method, result }) =>
+        audit.recordIfDenied({ principal, peer, operation: method }, result),
     });
   } catch (error) {
     await connection?.close();
@@ -186,6 +194,7 @@ export async function startWorker(
   const guard =
     tokens &&
     new BlockGuard({
+      audit,
       service,
       tokens,
       blockSizeBytes: own.blockSizeBytes,
@@ -321,6 +330,7 @@ export async function startWorker(
     if (!stopping.signal.aborted) fail(toWeirError(error, "Cannot register the worker"));
   });
 
+  const hangs = () => tiers.some(({ directories }) => directories.some((each) => each.hangs));
   return {
     port: rpc.port,
     uuid,
@@ -342,7 +352,7 @@ export async function startWorker(
       }
       return true;
     },
-    hangs: () => tiers.some(({ directories }) => directories.some((each) => each.hangs)),
+    hangs,
     prepareStop: async (signal) => {
       const parts = { blockStore, writers, masters, logger };
       if (id !== undefined && !signal.aborted) {
@@ -372,6 +382,8 @@ export async function startWorker(
       await mounts.close();
       await blockStore.close();
       await runner.close?.();
+      // The log is on a tier's disk, which may hang.
+      if (!hangs()) await audit.close();
       await removeTrees(scratchDir);
     },
   };

@@ -1,9 +1,14 @@
 import assert from "node:assert/strict";
 import { createSecretKey, randomBytes } from "node:crypto";
+import { readFileSync } from "node:fs";
 import type { BlockService } from "../../src/blocks/types.ts";
 import type { InodeId, WriteId } from "../../src/lib/ids.ts";
 import { BlockTokens } from "../../src/security/block-tokens.ts";
 import { BlockGuard } from "../../src/worker/block-guard.ts";
+import { AuditLog } from "../../src/security/audit-log.ts";
+import { loadConfig } from "../../src/lib/config/config.ts";
+import { silentLogger } from "../../src/lib/logger.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const blockFile = { inode: 5 as InodeId, writeId: 7 as WriteId };
 const lifetimeMs = 60_000;
@@ -30,8 +35,9 @@ function setUp({ size = 0 } = {}) {
     world.masterCalls++;
     return world;
   };
-  const newGuard = () =>
+  const newGuard = (audit?: AuditLog) =>
     new BlockGuard({
+      audit,
       service,
       tokens,
       clock,
@@ -57,6 +63,21 @@ describe("A write token", () => {
     await sink.close({ keep: true });
     assert.equal(world.masterCalls, 0);
   });
+
+  it("leaves an audit record if it is missing", () =>
+    withTempDir(async (directory) => {
+      const audit = new AuditLog(
+        loadConfig({}).security.audit,
+        { name: "w", directory },
+        silentLogger,
+      );
+      await assert.rejects(setUp().newGuard(audit).openBlockFile(blockFile, { resumeAt: 0 }));
+      await audit.close();
+      assert.match(
+        readFileSync(`${directory}/audit/denied.log`, "utf8"),
+        /"writeBlock".*"inode":5/,
+      );
+    }));
 
   it("opens no other block file, and none below the size committed when it was issued", async () => {
     await assert.rejects(setUp().open(0, { ...blockFile, writeId: 8 as WriteId }), denied);

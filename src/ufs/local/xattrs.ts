@@ -12,7 +12,7 @@ import type { PortableProperties } from "../types.ts";
 const maxBytes = 65_536;
 const aclName = "system.posix_acl_access";
 const objectName = "user.weir.object";
-/** Only user attributes, ACLs and labels are copied. Others, like capabilities, grant privileges. */
+/** User attributes, ACLs and labels. Others, such as capabilities, may grant privileges. */
 const copied = /^(user\..*|system\.(posix_acl_access|nfs4_acl)|security\.(selinux|NTACL))$/s;
 
 const strings = z.record(z.string(), z.string().regex(/^\P{Cc}*$/u)).optional();

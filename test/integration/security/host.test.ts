@@ -18,6 +18,9 @@ import { LocalCluster, programOf } from "../../support/local-cluster.ts";
 import { writeSecret } from "../../support/secrets.ts";
 import { serveDirectory } from "../../support/servers/static-server.ts";
 import { configOfUser } from "../../support/users.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
 
 describe("A secure cluster on its host", () => {
   const canary = randomUUID();
@@ -115,6 +118,26 @@ describe("A secure cluster on its host", () => {
       /.*"createToken".*"id":"user-777-.*/s,
     );
     assert(!records.includes(config.security.token!));
+  });
+
+  it("audits the denials of a worker", async () => {
+    const within = { deadlineMs: 5000, idempotent: true };
+    const { workers } = await admin.masters.call(
+      masterApi.workers,
+      { consistency: "stale" },
+      within,
+    );
+    const [host, port] = workers[0]!.address.split(":") as [string, string];
+    const credentials = cluster.credentials("nats");
+    const rpc = new RpcClient({
+      host,
+      port: Number(port),
+      logger,
+      credentials,
+      serverRole: "worker",
+    });
+    await assert.rejects(rpc.call(workerApi.tiers, {}, within).finally(() => rpc.close()));
+    await audited("worker-1/ssd/saved/audit/denied.log", /"role":"nats".*"tiers".*"NotPermitted"/);
   });
 
   it("leaves no UFS credential in files, backups, errors or process arguments", async () => {

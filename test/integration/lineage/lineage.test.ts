@@ -182,7 +182,7 @@ describe("Recorded jobs", function () {
   it("can use only the worker's mount point for their files", async () => {
     const job = ["--mount-point", "/usr", "--attempts", "1", "--out", "/never", "true"];
     const { stderr } = await weir(cluster.configPath, "run", ...job);
-    assert.match(stderr, /its files at "\/usr": this worker supports only ".*"/);
+    assert.match(stderr, /job files at "\/usr": this worker supports only ".*"/);
   });
 
   it("report progress to waiting readers", async () => {

@@ -10,6 +10,7 @@ import { serveLineage } from "../../../src/master/handlers/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
 import { permission } from "../../../src/rpc/posix/access.ts";
+import { insecurePrincipal } from "../../../src/security/principal.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/posix/acl.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Method } from "../../../src/rpc/transport/method.ts";
@@ -28,7 +29,7 @@ type Handler = (request: unknown, call: unknown) => unknown;
 class Served {
   readonly machine = Machine.make();
   readonly #handlers = new Map<string, Handler>();
-  readonly #call = { signal: new AbortController().signal };
+  readonly #call = { principal: insecurePrincipal, signal: new AbortController().signal };
 
   constructor() {
     const { state } = this.machine;

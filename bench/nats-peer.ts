@@ -1,11 +1,28 @@
 /**
  * The remote end of the plain NATS baseline in `stream`. It sends messages on request and counts
- * those it receives. Usage: `nats-peer.ts URL`.
+ * those it receives. Usage: `nats-peer.ts CONFIG_FILE`.
  */
+import { readFileSync } from "node:fs";
 import { connect, type NatsConnection } from "nats";
+import { natsOptions } from "../src/blocks/nats-access.ts";
+import { type Config, loadConfig } from "../src/lib/config/config.ts";
+import { loadCredentials, loadSecret } from "../src/security/credentials.ts";
+import { NatsAccount } from "../src/security/nats-account.ts";
 
-/** `send` requests messages, `take` receives them, and `taken` returns the count received. */
-export const peerSubjects = { send: "peer.send", take: "peer.take", taken: "peer.taken" } as const;
+/**
+ * `send` requests messages, `take` receives them, and `taken` returns the count received. The
+ * subjects have the form that a worker's login permits.
+ */
+export function peerSubject(action: "send" | "take" | "taken", connectionId: string): string {
+  return `weir.weir.w.peer.${action}.${connectionId}.0`;
+}
+
+/** Connects the unmodified NATS client over TLS, with a worker's login. */
+export async function connectBare(config: Config): Promise<{ nats: NatsConnection; id: string }> {
+  const login = await new NatsAccount(loadSecret(config)!, config.clusterName).workerLogin("peer");
+  const options = natsOptions(config.nats.urls, loadCredentials(config, "worker"), login);
+  return { nats: await connect(options), id: login.connectionId };
+}
 
 /** The data to send. Like real file data, it does not fit in the CPU caches. */
 export const source = Buffer.alloc(64 * 1024 * 1024, 7);
@@ -28,16 +45,17 @@ export async function sendAll(
   await Promise.all(unsent);
 }
 
-async function serve(url: string): Promise<void> {
-  const nats = await connect({ servers: url });
+async function serve(path: string): Promise<void> {
+  const file = { path, text: readFileSync(path, "utf8") };
+  const { nats } = await connectBare(loadConfig({ file }));
   let taken = 0;
-  nats.subscribe(peerSubjects.take, { callback: () => void (taken += 1) });
-  nats.subscribe(peerSubjects.taken, {
+  nats.subscribe(peerSubject("take", "*"), { callback: () => void (taken += 1) });
+  nats.subscribe(peerSubject("taken", "*"), {
     callback: (_, message) => {
       message.respond(String(taken));
     },
   });
-  nats.subscribe(peerSubjects.send, {
+  nats.subscribe(peerSubject("send", "*"), {
     callback: (_, message) => {
       void sendAll(nats, message.reply!, message.json());
     },
@@ -47,5 +65,5 @@ async function serve(url: string): Promise<void> {
   await nats.closed();
 }
 
-const [, program, url] = process.argv;
-if (program === import.meta.filename && url !== undefined) await serve(url);
+const [, program, path] = process.argv;
+if (program === import.meta.filename && path !== undefined) await serve(path);

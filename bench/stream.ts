@@ -10,9 +10,9 @@ import { setMaxListeners } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { connect, type NatsConnection } from "nats";
+import type { NatsConnection } from "nats";
 import { createBlockClient } from "../src/blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../src/blocks/connection.ts";
+import type { BlockConnection } from "../src/blocks/connection.ts";
 import type { BlockClient, BlockRead, BlockFileId } from "../src/blocks/types.ts";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
@@ -20,11 +20,12 @@ import type { WorkerId, WriteId } from "../src/lib/ids.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { FileLayout } from "../src/rpc/protocol/namespace.ts";
+import { openBlockConnection } from "../test/support/block-connection.ts";
 import { ControlledProcess, LocalCluster } from "../test/support/local-cluster.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
-import { peerSubjects, sendAll, source } from "./nats-peer.ts";
+import { connectBare, peerSubject, sendAll, source } from "./nats-peer.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
 import { BlockTokens } from "../src/security/block-tokens.ts";
 import { loadSecret } from "../src/security/credentials.ts";
@@ -52,30 +53,30 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     workers: 1,
     overrides: { client: { writeType: "MUST_CACHE", writeReplicas: 1 } },
   });
-  const url = cluster.config.nats.urls[0]!;
+  const program = fileURLToPath(new URL("nats-peer.ts", import.meta.url));
   const peer = new ControlledProcess({
     name: "peer",
     command: process.execPath,
-    args: ["--import", "tsx", fileURLToPath(new URL("nats-peer.ts", import.meta.url)), url],
+    args: ["--import", "tsx", program, cluster.configPath],
     logPath: join(directory, "peer.log"),
     environment: {},
   });
-  const options = { urls: [url], name: "bench", logger: silentLogger };
-  const connection = await connectBlocks(options);
+  let connection: BlockConnection | undefined;
   let nats: NatsConnection | undefined;
   try {
     peer.start();
     await peer.ready();
     // Connect sequentially, because the NATS client's transport setting is global.
-    await connection.ready(5000);
-    nats = await connect({ servers: url });
+    connection = await openBlockConnection(cluster.config, cluster.credentials());
+    const bare = await connectBare(cluster.config);
+    nats = bare.nats;
     const { clusterName } = cluster.config;
     const blocks = createBlockClient(connection, { clusterName, logger: silentLogger });
     const file = await writeFile(cluster);
-    return await new Stream({ cluster, peer, connection, blocks, nats, file }).measure();
+    return await new Stream({ cluster, peer, connection, blocks, ...bare, file }).measure();
   } finally {
     await nats?.close();
-    await connection.close();
+    await connection?.close();
     await peer.kill();
     await cluster.close();
     await rm(directory, { recursive: true, force: true });
@@ -106,6 +107,8 @@ interface Parts {
   readonly connection: BlockConnection;
   readonly blocks: BlockClient;
   readonly nats: NatsConnection;
+  /** The connection id of `nats`. */
+  readonly id: string;
   readonly file: FileLayout;
 }
 
@@ -137,7 +140,7 @@ class Stream {
 
   async measure(): Promise<Figure[]> {
     const messageBytes = this.#parts.connection.maxChunkBytes;
-    const peer = `bare NATS client, messages of ${String(messageBytes / 1024)} KiB`;
+    const peer = `bare NATS client over TLS, messages of ${String(messageBytes / 1024)} KiB`;
     const size = `${String(fileBytes / 2 ** 20)} MiB, tier on tmpfs, one stream, median of ${String(rounds)} rounds`;
     const row = (name: string, value: number, unit: string, setup: string) =>
       figure("stream", name, value, unit, setup);
@@ -225,8 +228,8 @@ class Stream {
   }
 
   async #peerRead(count: number, bytes: number): Promise<void> {
-    const { nats } = this.#parts;
-    const inbox = `inbox.${String(performance.now()).replace(".", "-")}`;
+    const { nats, id } = this.#parts;
+    const inbox = `weir.weir.r.${id}.${String(performance.now()).replace(".", "-")}`;
     await new Promise<void>((resolve) => {
       let received = 0;
       nats.subscribe(inbox, {
@@ -236,7 +239,7 @@ class Stream {
           if (received === count) resolve();
         },
       });
-      nats.publish(peerSubjects.send, JSON.stringify({ count, bytes }), { reply: inbox });
+      nats.publish(peerSubject("send", id), JSON.stringify({ count, bytes }), { reply: inbox });
     });
   }
 
@@ -260,11 +263,13 @@ class Stream {
   }
 
   async #peerWrite(bytes: number): Promise<void> {
-    const { nats } = this.#parts;
-    const taken = async () => Number((await nats.request(peerSubjects.taken)).string());
+    const { nats, id } = this.#parts;
+    const options = { noMux: true, reply: `weir.weir.r.${id}.taken`, timeout: 10_000 };
+    const taken = async () =>
+      Number((await nats.request(peerSubject("taken", id), "", options)).string());
     const count = Math.ceil(fileBytes / bytes);
     const before = await taken();
-    await sendAll(nats, peerSubjects.take, { count, bytes });
+    await sendAll(nats, peerSubject("take", id), { count, bytes });
     // The request is ordered after the messages, so its response counts all of them.
     if ((await taken()) !== before + count)
       throw new WeirError("Internal", "The baseline transfer lost data");

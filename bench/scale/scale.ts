@@ -17,6 +17,8 @@ import { mkdtemp, readdir, stat } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { loadConfig } from "../../src/lib/config/config.ts";
+import { natsServerConfig } from "../../src/security/nats-config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
@@ -94,7 +96,8 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
     }
     connection = cluster.connect();
     // A worker must write back the directories, or recursive operations would wait on the backlog.
-    nats = await startNatsServer();
+    const config = loadConfig({ flags: { security: cluster.security } });
+    nats = await startNatsServer({ config: await natsServerConfig(config) });
     worker = workerOf(cluster, nats.url);
     worker.start();
     await worker.ready(firstStartMs);

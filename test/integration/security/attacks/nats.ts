@@ -1,0 +1,145 @@
+/** Attacks with a bare NATS client. The intruder is even told the victim's random connection id. */
+import { text } from "node:stream/consumers";
+import { connect, type Msg, type NatsConnection } from "nats";
+import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
+import { natsOptions } from "../../../../src/blocks/nats-access.ts";
+import { WeirClient } from "../../../../src/client/client.ts";
+import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
+import { silentLogger } from "../../../../src/lib/logger.ts";
+import { loadSecret } from "../../../../src/security/credentials.ts";
+import { NatsAccount } from "../../../../src/security/nats-account.ts";
+import { natsLoginOf, openBlockConnection } from "../../../support/block-connection.ts";
+import { eventually } from "../../../support/eventually.ts";
+import type { Attack, Scene } from "../attack.ts";
+
+const root = "weir.weir";
+const content = "only for the admin";
+const alive = encodeMessage({ kind: "alive" });
+
+interface NatsScene extends Scene {
+  readonly nats: NatsConnection;
+  /** The intruder's connection id. */
+  readonly id: string;
+  readonly closeLater: <T extends { close(): Promise<void> }>(opened: T) => T;
+}
+
+function overNats(goal: string, run: (scene: NatsScene) => Promise<boolean>): Attack {
+  return {
+    goal,
+    async run(scene) {
+      const { config, credentials, kind } = scene.intruder;
+      // A user must get in, or the permissions would not be tested.
+      const refused = (error: unknown): undefined => {
+        if (kind === "user") throw error;
+      };
+      const login = credentials && (await natsLoginOf(config, credentials).catch(refused));
+      const nats = await connect(natsOptions(config.nats.urls, credentials, login)).catch(refused);
+      if (nats === undefined) return false;
+      const opened: { close(): Promise<void> }[] = [nats];
+      const closeLater: NatsScene["closeLater"] = (each) => {
+        opened.push(each);
+        return each;
+      };
+      try {
+        return await run({ ...scene, nats, id: login?.connectionId ?? "intruder", closeLater });
+      } finally {
+        await Promise.all(opened.map((each) => each.close()));
+      }
+    },
+  };
+}
+
+/** Returns whether the server accepted the subscription. */
+async function listen(nats: NatsConnection, subject: string, onMessage: (message: Msg) => void) {
+  const subscription = nats.subscribe(subject, {
+    callback: (error, message) => void (error === null && onMessage(message)),
+  });
+  await nats.flush();
+  return !subscription.isClosed();
+}
+
+/** Writes a file, and returns a function that reads it over NATS as the admin. */
+async function adminsFile({ cluster, admin, name, closeLater }: NatsScene) {
+  await admin.writeFile(`/${name}`, [Buffer.from(content)], { writeType: "MUST_CACHE" });
+  const config = { ...cluster.config, client: { ...cluster.config.client, shortCircuit: false } };
+  const reader = closeLater(await WeirClient.connect({ config, logger: silentLogger, name }));
+  return () => text(reader.readFile(`/${name}`));
+}
+
+/** Opens an inbox of the admin. `wasReached` tells whether anything has been sent to it. */
+async function adminsInbox({ cluster, closeLater }: NatsScene) {
+  const connection = closeLater(await openBlockConnection(cluster.config, cluster.credentials()));
+  let count = 0;
+  const handler = { message: () => void count++, noResponders() {}, disconnected() {} };
+  const { subject } = connection.openInbox(`${root}.r`, handler);
+  await connection.subscribed(10_000);
+  return { subject, wasReached: () => connection.subscribed(10_000).then(() => count > 0) };
+}
+
+export const attacks: Attack[] = [
+  overNats("eavesdrop on the admin's read", async (scene) => {
+    const read = await adminsFile(scene);
+    let heard = "";
+    for (const subject of [">", `${root}.r.>`, `${root}.r.*.*`, "*.*.*.*.1"]) {
+      await listen(scene.nats, subject, (message) => (heard += message.string()));
+    }
+    await read();
+    await scene.nats.flush();
+    return heard.includes(content);
+  }),
+
+  overNats("subscribe to an inbox of the admin", async (scene) =>
+    listen(scene.nats, (await adminsInbox(scene)).subject, () => {}),
+  ),
+
+  overNats("answer the admin's read as a worker, with forged bytes", async (scene) => {
+    const read = await adminsFile(scene);
+    const forged = Buffer.alloc(content.length, "x");
+    const chunk = { kind: "chunk", offset: 0, crc: bufferChecksumOf(forged), last: true } as const;
+    const isListening = await listen(scene.nats, `${root}.w.*.read.*.*`, (message) =>
+      message.respond(encodeMessage(chunk, forged)),
+    );
+    // Let the intruder win the race against the real worker.
+    const worker = scene.cluster.workers[0]!;
+    if (isListening) worker.pause();
+    return (await read().finally(() => worker.resume())) === forged.toString();
+  }),
+
+  overNats("publish into an inbox of the admin", async (scene) => {
+    const inbox = await adminsInbox(scene);
+    scene.nats.publish(inbox.subject, alive);
+    await scene.nats.flush();
+    return inbox.wasReached();
+  }),
+
+  overNats("send to a worker on a stream of the admin", async (scene) => {
+    const { config } = scene.cluster;
+    const stream = streamOfInbox((await adminsInbox(scene)).subject);
+    const login = await new NatsAccount(loadSecret(config)!, config.clusterName).workerLogin("w");
+    const options = natsOptions(config.nats.urls, scene.cluster.credentials("worker"), login);
+    const worker = scene.closeLater(await connect(options));
+    const subjects: string[] = [];
+    await listen(worker, `${root}.w.0.>`, ({ subject }) => subjects.push(subject));
+    for (const action of ["read", "open", "flow"]) {
+      scene.nats.publish(`${root}.w.0.${action}.${stream}`, alive);
+    }
+    const own = `${root}.w.0.flow.${scene.id}.1`;
+    scene.nats.publish(own, alive);
+    await eventually("the intruder's own message", () => subjects.includes(own));
+    return subjects.length > 1;
+  }),
+
+  {
+    isAlwaysRefused: true,
+    ...overNats("make a worker publish to a forged reply subject", async (scene) => {
+      const { nats, id, cluster } = scene;
+      const inbox = await adminsInbox(scene);
+      const flow = `${root}.w.${String((await cluster.workers[0]!.ready())["worker"])}.flow.${id}`;
+      nats.publish(`${flow}.1`, alive, { reply: inbox.subject });
+      // The worker answers in order.
+      const reply = `${root}.r.${id}.2`;
+      await nats.request(`${flow}.2`, alive, { noMux: true, reply, timeout: 10_000 });
+      return inbox.wasReached();
+    }),
+  },
+];

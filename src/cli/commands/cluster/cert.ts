@@ -25,6 +25,7 @@ import {
 } from "../../context.ts";
 import { printResult, table } from "../../output.ts";
 import { parseDuration } from "../../units.ts";
+import { registerNatsConfig } from "./nats-config.ts";
 
 interface CertOptions extends CommonOptions {
   readonly dir?: string;
@@ -96,6 +97,8 @@ export function registerCert(program: Command, context: CliContext): void {
       const reload = role === "nats" ? ", and send SIGHUP to a running nats-server" : "";
       report(options, files, `Put them in security.certsDir on the host${reload}`);
     });
+
+  registerNatsConfig(group, context);
 
   command("ls", "List and check certificates; exit status 1 if one is unusable or expiring", ["ls"])
     .option("--dir <dir>", "Directory to list (default: security.certsDir)")

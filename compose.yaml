@@ -1,10 +1,13 @@
 # A Weir cluster: nats-server, three masters, two workers and an optional FUSE mount.
 #
 #   docker-compose up -d --build               Start the cluster.
-#   docker-compose exec worker-1 weir status   Show its status.
+#   docker-compose exec cli weir status        Show its status, or run any other command as admin.
 #   docker-compose --profile fuse up -d        Also mount Weir at ./mnt on the host.
 #   docker-compose down                        Persist dirty data and stop, keeping the volumes.
 #   docker-compose down --volumes              Stop and delete all data.
+#
+# Each service has a volume with only its own credentials. Every `up` renews the certificates for a
+# year; a running nats-server then needs `docker-compose kill -s HUP nats`.
 #
 # To use another base image: WEIR_BASE=NAME:TAG docker-compose build
 
@@ -20,68 +23,101 @@ x-weir: &weir
   stop_grace_period: 10s
 
 x-healthcheck: &healthcheck
-  # Checks only for a leader. The exit status would also reflect problems in other containers.
-  test: ["CMD-SHELL", "weir status --json | grep -q '\"leader\":\"'"]
   interval: 10s
   timeout: 5s
   retries: 3
   start_period: 15s
 
 services:
+  # Creates the CA and the cluster secret once, issues all certificates, and exits.
+  certs:
+    <<: *weir
+    restart: "no"
+    user: root
+    network_mode: none
+    working_dir: /certs
+    entrypoint: ["sh", "-ec"]
+    command:
+      - |
+        [ -e ca/ca.crt ] || weir cert init --dir ca
+        for name in master-* worker-* nats mount admin; do
+          weir cert issue "$${name%-*}" --dir ca --name "$$name" --out "$$name"
+          chown -R weir "$$name"
+        done
+        weir cert nats-config --dir ca > nats/nats.conf
+    volumes:
+      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ca:/certs/ca
+      - certs-master-1:/certs/master-1
+      - certs-master-2:/certs/master-2
+      - certs-master-3:/certs/master-3
+      - certs-worker-1:/certs/worker-1
+      - certs-worker-2:/certs/worker-2
+      - certs-nats:/certs/nats
+      - certs-mount:/certs/mount
+      - certs-admin:/certs/admin
+
   nats:
     <<: *weir
     entrypoint: ["nats-server"]
-    command: ["-a", "0.0.0.0", "-p", "4222"]
+    command: ["-c", "/etc/weir/certs/nats.conf"]
     environment:
       GOGC: "400"
-
-  # Generates the cluster secret once. Masters and workers restart until it exists.
-  secret:
-    <<: *weir
-    restart: "no"
-    entrypoint: ["sh", "-c"]
-    command:
-      - "umask 077; cd /var/lib/weir/secret; [ -e text ] || { head -c 32 /dev/urandom | base64 > new && mv new text; }"
+    depends_on: &after-certs
+      certs: { condition: service_completed_successfully }
     volumes:
-      - secret:/var/lib/weir/secret
+      - certs-nats:/etc/weir/certs:ro
+
+  cli:
+    <<: *weir
+    entrypoint: ["sleep"]
+    command: ["infinity"]
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "weir", "status"]
+    depends_on: *after-certs
+    volumes:
+      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - certs-admin:/etc/weir/certs:ro
 
   master-1: &master
     <<: *weir
     command: ["master", "--name", "master-1"]
-    environment: &shared
-      WEIR_SECURITY_SECRET_FILE: /var/lib/weir/secret/text
-    healthcheck: *healthcheck
-    depends_on: [secret]
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "bash", "-c", ": </dev/tcp/$$HOSTNAME/19998"]
+    depends_on: *after-certs
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
-      - secret:/var/lib/weir/secret:ro
+      - certs-master-1:/etc/weir/certs:ro
       - master-1:/var/lib/weir/master
   master-2:
     <<: *master
     command: ["master", "--name", "master-2"]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
-      - secret:/var/lib/weir/secret:ro
+      - certs-master-2:/etc/weir/certs:ro
       - master-2:/var/lib/weir/master
   master-3:
     <<: *master
     command: ["master", "--name", "master-3"]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
-      - secret:/var/lib/weir/secret:ro
+      - certs-master-3:/etc/weir/certs:ro
       - master-3:/var/lib/weir/master
 
   worker-1: &worker
     <<: *weir
     command: ["worker"]
     environment:
-      <<: *shared
       WEIR_WORKER_HOST: worker-1
       # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
       # Return large buffers to the operating system as soon as they are freed.
       MALLOC_MMAP_THRESHOLD_: "131072"
-    healthcheck: *healthcheck
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "bash", "-c", ": </dev/tcp/$$HOSTNAME/29999"]
     shm_size: 512m
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
@@ -89,19 +125,18 @@ services:
     depends_on: [nats, master-1, master-2, master-3]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
-      - secret:/var/lib/weir/secret:ro
+      - certs-worker-1:/etc/weir/certs:ro
       - worker-1:/var/lib/weir/blocks
       - root:/var/lib/weir/root
   worker-2:
     <<: *worker
     environment:
-      <<: *shared
       WEIR_WORKER_HOST: worker-2
       UV_THREADPOOL_SIZE: "32"
       MALLOC_MMAP_THRESHOLD_: "131072"
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
-      - secret:/var/lib/weir/secret:ro
+      - certs-worker-2:/etc/weir/certs:ro
       - worker-2:/var/lib/weir/blocks
       - root:/var/lib/weir/root
 
@@ -120,6 +155,7 @@ services:
     depends_on: [worker-1, worker-2]
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - certs-mount:/etc/weir/certs:ro
       - type: bind
         source: ./mnt
         target: /mnt/weir
@@ -127,8 +163,16 @@ services:
           propagation: rshared
 
 volumes:
-  # Shared by masters and workers. FUSE mounts must not have it.
-  secret:
+  # The CA's key and the cluster secret. No long-running service mounts this volume.
+  ca:
+  certs-master-1:
+  certs-master-2:
+  certs-master-3:
+  certs-worker-1:
+  certs-worker-2:
+  certs-nats:
+  certs-mount:
+  certs-admin:
   master-1:
   master-2:
   master-3:

@@ -6,6 +6,7 @@ masters:
 nats:
   urls: ["nats://nats:4222"]
 worker:
+  port: 29999
   tiers:
     - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 268435456 }
     - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }

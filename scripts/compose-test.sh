@@ -12,7 +12,7 @@ command -v "${compose%% *}" >/dev/null 2>&1 && docker info >/dev/null 2>&1 || {
 }
 compose="$compose --project-name weir-compose-test --file compose.yaml"
 say() { printf '%s\n' "· $*"; }
-weir() { $compose exec -T worker-1 weir "$@"; }
+weir() { $compose exec -T cli weir "$@"; }
 fail() {
   printf '%s\n' "✗ $*" >&2
   $compose ps >&2
@@ -39,6 +39,14 @@ until_up() {
 until_up
 leader=$(leader_of)
 say "leader $leader, two workers"
+
+for expected in "master-1 ca.crt master.pem secret" "worker-1 ca.crt secret worker.pem" \
+  "nats ca.crt nats.conf nats.pem" "cli admin.pem ca.crt"; do
+  found=$($compose exec -T "${expected%% *}" ls /etc/weir/certs | xargs)
+  [ "$found" = "${expected#* }" ] || fail "${expected%% *} has the credentials: $found"
+done
+weir status >&2 || fail "the cluster has problems"
+say "each service has only its own credentials"
 
 date >expected.$$
 trap 'rm -f expected.$$; $compose down --volumes --timeout 10 >/dev/null 2>&1' EXIT INT TERM

@@ -425,20 +425,23 @@ class ServedConnection {
   watchToken(isRevoked: RpcServerOptions["isRevoked"]): void {
     if (this.#tokenTimer !== undefined) return;
     this.#isRevoked = isRevoked;
-    this.#tokenTimer = setInterval(() => this.#endIfTokenLapsed(), tokenCheckMs);
+    this.#tokenTimer = setInterval(() => this.#endIfLapsed(), tokenCheckMs);
     this.onClose(() => clearInterval(this.#tokenTimer));
   }
 
   /**
    * Calls fail as in a failover, so the client reconnects and retries. It then either presents a
-   * renewed token or gets `Unauthenticated`.
+   * renewed token or certificate, or gets `Unauthenticated`.
    */
-  #endIfTokenLapsed(): boolean {
+  #endIfLapsed(): boolean {
     const { identity } = this;
-    if (identity instanceof WeirError || identity.kind !== "token") return false;
+    if (identity instanceof WeirError || identity.kind === "insecure") return false;
+    const isToken = identity.kind === "token";
     const isExpired = identity.expiresAtMs <= Date.now();
-    if (!isExpired && this.#isRevoked?.(identity) !== true) return false;
-    const { message } = refusedToken(isExpired ? "has expired" : "was revoked");
+    if (!isExpired && !(isToken && this.#isRevoked?.(identity) === true)) return false;
+    const message = isToken
+      ? refusedToken(isExpired ? "has expired" : "was revoked").message
+      : "Cannot continue: the client's certificate has expired. Hint: run weir cert issue";
     const error = new WeirError("Unavailable", message, { outcome: "unknown" });
     for (const id of this.#calls.keys()) this.#refuse(id, error);
     this.#connection.end(error);
@@ -480,7 +483,7 @@ class ServedConnection {
     }
     switch (frame.kind) {
       case "request":
-        if (!this.#endIfTokenLapsed()) this.#accept(frame);
+        if (!this.#endIfLapsed()) this.#accept(frame);
         return;
       case "cancel": {
         const call = this.#calls.get(frame.id);

@@ -77,7 +77,7 @@ describe("A running cluster", function () {
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), "weir-certificates-"));
-    const overrides = { client: { shortCircuit: false } };
+    const overrides = { client: { shortCircuit: false, operationTimeoutMs: 15_000 } };
     cluster = await LocalCluster.start({ directory, workers: 1, overrides });
     certs = cluster.config.security.certsDir;
     client = await connect();

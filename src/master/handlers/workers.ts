@@ -25,6 +25,11 @@ import { hasRole } from "../../security/principal.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
+/**
+ * The long poll of a heartbeat that releases replicas. It cannot be skipped: a worker reports a
+ * replica again while an abandoned write stream has it open, and would get no tasks meanwhile.
+ */
+const releaseWaitMs = 10;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
@@ -66,14 +71,14 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const register = leadership.leaderTerm !== undefined && state !== "live";
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
-    const waitMs = Math.min(beat.waitMs, maxWaitMs);
+    const waitMs = Math.min(beat.waitMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
     // Respond at once if the terms differ. The worker cancels an old leader's tasks on seeing
     // this term, and write-back waits for that. A worker in a newer term rejects our tasks.
     const followsOther =
       leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
     const hasSlot = registry.takeSlot(beat) === true;
     const tasks =
-      hasSlot || resync || register || released.length > 0 || followsOther || waitMs === 0
+      hasSlot || resync || register || followsOther || waitMs === 0
         ? []
         : await registry.poll({ ...beat, waitMs }, connection.id, signal);
     return {
@@ -83,7 +88,10 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       tasks,
       resync,
       register,
-      released: [...released, ...newlyReleased(parts, beat.worker)],
+      released: [
+        ...released.filter((each) => isReleased(parts, beat.worker, each)),
+        ...newlyReleased(parts, beat.worker),
+      ],
       // Try again: a slot for sending a full block report may have become free during the poll.
       slot: hasSlot || registry.takeSlot(beat),
       writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),

@@ -78,6 +78,23 @@ describe("a heartbeat response", () => {
     assert.deepEqual(await released(2), []);
   });
 
+  it("can carry tasks for a worker that keeps reporting a released replica", async () => {
+    const machine = ObservedMachine.start();
+    const worker = machine.worker("a");
+    const written = machine.write("/x", 50, { session: machine.openSession(), holders: [worker] });
+    machine.settle("print");
+    const { registry, answer } = answering(machine, new Locations());
+    let polls = 0;
+    registry.onPoll((poll) => {
+      polls++;
+      poll.answer([]);
+    });
+    const changed = [{ ...written, blocks: [0], kept: true, length: 50 }];
+    const beat = { worker, incarnation: "a", full: true, sequence: 0, waitMs: 1000, changed };
+    assert.deepEqual((await answer(beat)).released, [written]);
+    assert.equal(polls, 1);
+  });
+
   it("carries tasks only for workers that follow this leader", async () => {
     const machine = ObservedMachine.start();
     const worker = machine.worker("a");

@@ -14,20 +14,8 @@ masters:
 
 # Connection to NATS, which carries block data between clients and workers.
 nats:
-  # Servers of one NATS cluster. A `tls://` URL makes TLS mandatory.
+  # Servers of one NATS cluster, configured with `weir cert nats-config`.
   urls: ["nats://127.0.0.1:4222"]
-  # User name for NATS authentication.
-  # user: weir
-  # Password for NATS authentication.
-  # password: …
-  # File with an NKey seed, used instead of a user and password.
-  # nkeyFile: /etc/weir/weir.nk
-  # PEM file of the CA that signed the server certificates, if it is private.
-  # caFile: /etc/weir/ca.pem
-  # PEM client certificate, for servers that require mutual TLS.
-  # certFile: /etc/weir/weir.pem
-  # PEM private key of the client certificate.
-  # keyFile: /etc/weir/weir-key.pem
 
 # Settings for masters, which store and replicate the metadata.
 master:
@@ -88,6 +76,11 @@ worker:
   tiers:
     - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 1073741824 }
     - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }
+  # Directories that `file://` mounts may use, in addition to `master.rootUri`.
+  localRoots: []
+  # Host paths that no `file://` mount or sandboxed job can see. This file, its credentials, tiers
+  # and state directories are always hidden, as are /etc/weir, /proc and /sys.
+  hiddenPaths: []
   # Block size. It cannot be changed after the cluster's first start.
   blockSizeBytes: 67108864
   # Controls when and in which order cached data is evicted from a tier.
@@ -109,8 +102,8 @@ worker:
   jobSlots: 2
   # Directory for the temporary files of jobs.
   scratchDir: /var/tmp/weir
-  # User name or uid to run jobs as, in a sandbox that exposes only their own files and `jobPaths`.
-  # The worker must run as root. By default jobs run as the worker, unsandboxed.
+  # User name or uid that admins' jobs run as, in the sandbox. By default they run as the worker,
+  # unsandboxed. Other jobs always run in the sandbox, as the user who recorded them.
   # jobUser: nobody
   # Directories that sandboxed jobs can read but not modify.
   jobPaths: [/usr, /bin, /sbin, /lib, /lib32, /lib64, /libx32, /etc, /opt]
@@ -157,25 +150,40 @@ client:
   # Total read-ahead memory for all open files.
   readAheadBytes: 134217728
 
-# Access control. Use the same values on masters and clients, except for `secretFile`.
+# Authentication and access control.
 security:
-  # File with a secret shared only by masters and workers (mode 0600, at least 32 bytes). Without
-  # it, anyone who can reach the masters can pose as a worker and get UFS credentials.
+  # Turns off TLS and authentication. Anyone who can reach a port then has full access.
+  insecure: false
+  # Directory with `ca.crt`, this process's `ROLE.pem` and, on servers, `secret`.
+  certsDir: /etc/weir/certs
+  # PEM file of the trusted CAs. Default: `ca.crt` in `certsDir`.
+  # caFile: /etc/weir/tls/ca.crt
+  # PEM certificate of this process. Default: `ROLE.pem` in `certsDir`.
+  # certFile: /etc/weir/tls/tls.crt
+  # PEM private key, if it is not in the certificate's file.
+  # keyFile: /etc/weir/tls/tls.key
+  # A user's token, usually given as `WEIR_TOKEN`. Clients prefer it to a certificate.
+  # token: …
+  # File that holds a user's token. A running client picks up a replacement.
+  # tokenFile: /home/ann/.weir-token
+  # File with the secret of masters and workers. Default: `secret` in `certsDir`.
   # secretFile: /etc/weir/secret
-  # Enforces file permissions. If false, every caller is a superuser.
-  permissionChecks: true
-  # Uids of superusers. The user that a master runs as is also a superuser.
+  # The audit log of masters and workers, which records administration and denials.
+  audit: { enabled: true, fileOperations: false, fileBytes: 16777216, rotatedFiles: 4 }
+  # Lifetime of block access tokens. Server clocks must differ by less than half of it.
+  blockTokenLifetimeMs: 300000
+  # Uids that bypass file permissions on trusted mounts. They are not admins.
   superusers: [0]
-  # Gid of a group whose members are superusers.
+  # Gid of a group whose members are superusers on trusted mounts.
   # supergroup: 1000
-  # Source of group memberships: the client, the master's /etc/group (`system`), or `staticGroups`
-  # (`static`).
+  # Source of group memberships on trusted mounts: the client, the master's /etc/group (`system`),
+  # or `staticGroups` (`static`).
   groupMapping: client
   # How long a master caches /etc/passwd and /etc/group.
   groupCacheMs: 60000
   # Maps each uid to its gids, with the primary group first.
   staticGroups: {}
-  # Callers treated as the anonymous user: none, uid 0, or all except superusers.
+  # Callers on trusted mounts who become anonymous: none, uid 0, or all but superusers.
   squash: none
   # Uid of the anonymous user.
   anonymousUid: 65534

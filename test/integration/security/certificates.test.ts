@@ -114,10 +114,13 @@ describe("A running cluster", function () {
   });
 
   it("keeps serving when the renewed certificates of open connections expire", async () => {
-    await issueAll("--ttl", "12s");
-    const [short] = certificatesIn(readFileSync(join(certs, "nats.pem"), "utf8"));
+    for (const role of ["worker", "admin"])
+      await cert("issue", role, "--out", certs, "--ttl", "8s");
+    const [short] = certificatesIn(readFileSync(join(certs, "admin.pem"), "utf8"));
     await client.close();
     client = await connect();
+    await client.stat("/");
+    await cert("issue", "admin", "--out", certs);
     await whileWriting("expiry", async () => {
       await restartLeader();
       await issueAll();

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
+import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
@@ -244,9 +244,10 @@ describe("A running cluster", function () {
 
   it("rejects a master that has data from another cluster", async () => {
     await begin(1);
-    const other = await MasterCluster.start(await mkdtemp(join(tmpdir(), "weir-members-")), {
-      count: 1,
-    });
+    const directory = await mkdtemp(join(tmpdir(), "weir-members-"));
+    // With different CAs, TLS would fail before the masters compare their identities.
+    await cp(join(cluster.directory, "certs"), join(directory, "certs"), { recursive: true });
+    const other = await MasterCluster.start(directory, { count: 1 });
     try {
       const { raftPort, rpcPort } = other.configs[0]!;
       const ports = ["--raft-port", String(raftPort), "--rpc-port", String(rpcPort)];

@@ -1,4 +1,7 @@
-/** Relates block reads to the grants of block tokens. */
+/**
+ * Authorization of block reads. A block token lists grants, each of which allows access to one
+ * block file. This module builds the grant that a read needs, and checks a read against a token.
+ */
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
 import type { BlockRead } from "./types.ts";
 
@@ -17,7 +20,8 @@ export function allowsRead(token: BlockToken, read: BlockRead, blockSizeBytes: n
   const grant = token.mode === "read" ? grantFor(token, read.blockFile) : undefined;
   const blockOffset = read.blockIndex * blockSizeBytes;
   if (grant === undefined || blockOffset + read.offset + read.length > grant.size) return false;
-  // The worker caches a loaded block for all readers, so it must not be shifted or cut short.
+  // The worker caches a block that it loads from the UFS and serves it to other readers. The
+  // request must therefore give the block's true offset and length, or it could poison the cache.
   return (
     read.ufs === undefined ||
     (read.ufs.blockOffset === blockOffset &&

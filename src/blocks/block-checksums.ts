@@ -84,7 +84,10 @@ export class GrowingBlocks {
     );
   }
 
-  /** Drops all but the last block, once checksums up to `length` have been saved. */
+  /**
+   * Stops tracking completed blocks, once the caller has saved the checksums up to `length`. Only
+   * the last block can still grow.
+   */
   settle(length: number): void {
     const last = Math.floor(length / this.#blockSizeBytes);
     for (const index of this.#growing.keys()) if (index !== last) this.#growing.delete(index);

@@ -112,7 +112,7 @@ export class ClientStream {
       try {
         this.#options.connection.send(this.#flow, encodeMessage({ kind: "cancel" }));
       } catch {
-        // The worker's idle timeout will end the stream.
+        // If the cancel message cannot be sent, the worker ends the stream after its idle timeout.
       }
     }
   }

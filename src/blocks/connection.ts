@@ -65,9 +65,15 @@ export class BlockConnection {
   /** The function that ends the subscription of each inbox root. */
   readonly #inboxRoots = new Map<string, () => void>();
   readonly #broken = new Set<(error: WeirError) => void>();
-  /** The connection id in subjects. With security, the login dictates it. */
+  /**
+   * Identifies this connection in NATS subjects. In a secure cluster, the id that comes with the
+   * login replaces this random one.
+   */
   #id = nuid.next();
-  /** Kept until the server rejects it, so that a NATS outage puts no load on the masters. */
+  /**
+   * The cached NATS login, issued by a master. It is reused until NATS rejects it, so that
+   * reconnect attempts during an outage put no load on the masters.
+   */
   #login: NatsLogin | undefined;
   #streams = 0;
   /** The connection, once it is ready for use. */
@@ -98,7 +104,7 @@ export class BlockConnection {
     return Math.max(1024, Math.min(largestChunkBytes, limit - headerReserveBytes));
   }
 
-  /** The error of a call while NATS is down. */
+  /** Returns the error with which calls fail while NATS is down. */
   unreachable(cause?: unknown): WeirError {
     const urls = this.#options.urls.join(", ");
     const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
@@ -272,7 +278,8 @@ export class BlockConnection {
         await Promise.race([nats.flush(), nats.closed()]);
         if (nats.isClosed())
           throw new WeirError("Unavailable", "the server closed the connection immediately");
-        // `close` may have run before there was a connection to close.
+        // If `close` was called while we were connecting, it missed this connection, so close it
+        // here.
         if (signal.aborted) {
           await nats.close();
           return;

@@ -66,7 +66,8 @@ export class CreditPool {
   }): Promise<CreditShare> {
     options.signal?.throwIfAborted();
     const behind = options.behind ?? 0;
-    // If this stream fits, it may skip the queue: queued streams wait for other kinds of slots.
+    // A stream for which a slot is free may skip the queue. Any queued stream has more downstream
+    // workers and is waiting on a stricter limit, so it could not use this slot.
     if (this.#hasSpace(behind)) this.#count(behind, 1);
     else await this.#waitForSlot(behind, options);
     let held = 0;
@@ -174,7 +175,7 @@ export class CreditPool {
   }
 }
 
-/** One stream's part of a pool. */
+/** The flow control credit that one stream holds from a `CreditPool`. */
 export interface CreditShare {
   /** Bytes taken and not given back. */
   readonly held: number;

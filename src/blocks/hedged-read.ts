@@ -54,7 +54,7 @@ type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: 
 /** A read in flight from one source. */
 class Reading {
   readonly place: ReadSource;
-  /** Never rejects. */
+  /** Resolves with the first chunk or with the read's error. Never rejects. */
   readonly first: Promise<{ readonly reading: Reading; readonly result: First }>;
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #abort = new AbortController();
@@ -142,7 +142,8 @@ export async function* hedgedRead(
     }
     cancelHedge?.();
     for (const slower of asked) {
-      // Only the first request counts as slow when it loses, because the second started later.
+      // Record the losing worker as slow only if it was asked first. The hedged request started
+      // later, so its losing says nothing about its worker's speed.
       slower.cancel(slower === preferred ? "late" : "done");
       places.push(slower.place);
     }

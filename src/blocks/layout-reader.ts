@@ -133,7 +133,8 @@ async function* readSegment(
 
   const source = sourceOf(layout, block);
   const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
-  // A worker that has evicted its replica falls back to the UFS.
+  // Send the UFS location even to workers that have a replica, so that they can still serve the
+  // read if they have evicted it in the meantime.
   const places: ReadSource[] = holders.map((worker) => ({ worker, ufs: source, hasReplica: true }));
   if (source !== undefined) {
     for (const worker of sources.anyWorker()) {

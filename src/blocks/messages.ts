@@ -88,7 +88,7 @@ export type OpenHeader = Extract<Header, { kind: "open" }>;
 
 export interface Message {
   readonly header: Header;
-  /** A view of the received message. */
+  /** The block data. It shares memory with the received message and is not a copy. */
   readonly payload: Uint8Array;
 }
 

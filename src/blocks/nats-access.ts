@@ -33,7 +33,8 @@ export function natsOptions(
       tls: clientTlsOptions(credentials, "nats") as TlsOptions,
       ...(login && { authenticator: jwtAuthenticator(login.jwt) }),
     }),
-    // The library's reconnect would replay pending messages into streams that have failed.
+    // `BlockConnection` reconnects by itself. The library's automatic reconnect would replay
+    // pending messages into streams that have already failed.
     reconnect: false,
     timeout: connectTimeoutMs,
     pingInterval: 5000,

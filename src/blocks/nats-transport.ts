@@ -91,7 +91,10 @@ class BulkTransport extends NodeTransport {
     this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
   }
 
-  /** The library would leak the socket if the server has not sent INFO yet. */
+  /**
+   * Also destroys a socket that is still waiting for the server's INFO greeting, which the
+   * library's `close` would leak.
+   */
   override close(error?: Error): Promise<void> {
     if (!this.connected) this.#dialed?.destroy();
     return super.close(error);

@@ -107,7 +107,8 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
         share.give(chunk.length);
         const remaining = endOffset - grantedTo;
         if (remaining > 0 && !stream.ended) {
-          // The sender would wait forever if its remaining credit is too small for a chunk.
+          // If the sender has too little credit left for one chunk, send even a small grant now.
+          // Otherwise both sides would wait forever.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
           const more = takeCredit(remaining);
           if (more >= Math.min(share.held * smallGrant, remaining) || isShort) {

@@ -56,8 +56,8 @@ export function serveBlocks(
   const onMessage = (received: Msg): void => {
     const [, action, key] = streamSubject.exec(received.subject.slice(root.length)) ?? [];
     if (key === undefined) return;
-    // A message that expects no response, such as a cancel, has an empty reply subject. Any other
-    // value is ignored, because the sender can forge it.
+    // Use the reply subject only to learn whether a response is expected (it is empty for a
+    // cancel). The sender could forge it, so derive the inbox from the request's subject instead.
     const reply = received.reply === "" ? undefined : `${inboxRoot(options.clusterName)}.${key}`;
     const message = decodeMessage(received.data);
     const { header } = message;

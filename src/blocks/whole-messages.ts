@@ -65,7 +65,8 @@ export class WholeMessages {
       start = end;
       end = endOf(received, start);
     }
-    // A line that fills the buffer cannot be a message's control line.
+    // A line that fills the whole buffer is too long to start a message. Pass it on to the
+    // library's parser as it is, to free the buffer.
     if (start === 0 && end === undefined && received.length === readBytes) start = readBytes;
     const whole = start > 0 ? Buffer.from(received.subarray(0, start)) : undefined;
     if (end !== undefined) this.#memory = Buffer.allocUnsafeSlow(end - start);

@@ -140,7 +140,8 @@ class StreamWriter implements BlockFileWriter {
     if (this.#closed) return;
     this.#closed = true;
     try {
-      // After a failure the worker discards unflushed data when the stream ends.
+      // A failed stream needs no close message: the worker discards unflushed data by itself when
+      // the stream ends.
       if (this.#failure === undefined) {
         await this.#call((id) => this.#stream.send({ kind: "close", id, keep: options.keep }));
       } else if (options.keep) throw this.#failure;

@@ -113,7 +113,8 @@ export async function createFor(user: JobUser | undefined, path: string): Promis
 export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promise<JobOutcome> {
   if (outcome.exitCode !== 0 || attempt.signal.aborted) {
     await removeOutputs(attempt);
-    // A terminated program may exit with 0 without having finished.
+    // Report a cancellation even if the exit status is 0, because a terminated program may exit
+    // with 0 without having finished.
     throwIfCancelled(attempt);
     return outcome;
   }

@@ -21,7 +21,9 @@ import {
   type UnpersistedJobs,
 } from "./recovery-time.ts";
 
-/** Outputs with more readers than this are hot. */
+/**
+ * Outputs that more than this many jobs read count as hot, which makes them worth checkpointing.
+ */
 const fewReaders = 2;
 /**
  * Maximum number of cuts to compare. A cut is a set of jobs whose outputs would be checkpointed.
@@ -55,7 +57,7 @@ export function mayRun(jobs: UnpersistedJobs, id: LineageId, bound: Bound): bool
 interface Cut {
   readonly stored: readonly LineageId[];
   readonly bytes: number;
-  /** Recovery time once the cut is persisted. */
+  /** Recovery time once the outputs of the jobs in `stored` are persisted. */
   readonly timeMs: number;
 }
 
@@ -74,7 +76,8 @@ export function cheapestCut(
   if (job === undefined || isStored(lineage)) return [];
   const recovery = recoveryOf(jobs, lineage, isStored);
   const max = Math.min(maxCuts, Math.floor(visitsPerCut / recovery.visits));
-  // The graph is too large to compare cuts, so take the nearest one.
+  // The graph is too large to compare alternative sets of jobs, so checkpoint the nearest jobs
+  // whose outputs can be persisted.
   if (max < minCuts) return [...nearestPersistable(jobs, lineage, isStored)];
   const cuts: Cut[] = [];
   const remainingMs = remainingTimes(recovery);
@@ -92,7 +95,7 @@ export function cheapestCut(
     const within = cuts.filter(({ timeMs }) => timeMs <= limitMs);
     const cost = (cut: Cut) => (limitMs === Infinity ? cut.timeMs : cut.bytes);
     if (within.length === 0) continue;
-    // Ties go to the last cut, which has the oldest jobs.
+    // Among candidates of equal cost, prefer the last one, which checkpoints the oldest jobs.
     return within.reduce((best, cut) => (cost(cut) <= cost(best) ? cut : best)).stored;
   }
   return [];
@@ -178,7 +181,10 @@ export interface EdgeChoice {
   readonly needed: number;
 }
 
-/** Scans all jobs incrementally. The jobs may change between steps. */
+/**
+ * Scans all jobs to choose which ones to checkpoint. The scan runs in small steps, and the jobs may
+ * change between steps.
+ */
 export class EdgeSurvey {
   readonly #jobs: UnpersistedJobs;
   readonly #options: EdgeOptions;

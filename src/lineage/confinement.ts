@@ -183,7 +183,10 @@ export function inGroup({ command, ...start }: ProcessStart, group: string): Pro
 
 const exportsName = "WEIR_JOB_VARIABLES";
 
-/** Runs as the job's user. `$0` is the working directory and `$@` the command. */
+/**
+ * Shell script that runs as the job's user. It enters the directory `$0`, sets the job's
+ * environment variables and executes the command `$@`.
+ */
 const beginJob = `cd "$0" && eval "$${exportsName}" && unset ${exportsName} && exec "$@"`;
 
 /**
@@ -193,7 +196,7 @@ const beginJob = `cd "$0" && eval "$${exportsName}" && unset ${exportsName} && e
 const showTree =
   'mkdir -p "$1" 2>/dev/null; mount --no-canonicalize --bind "$0" "$1" && shift && exec "$@"';
 
-/** `$0` is the cgroup and `$@` the command. */
+/** Shell script that moves itself into the cgroup `$0` and then executes the command `$@`. */
 const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 
 /**

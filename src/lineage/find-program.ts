@@ -13,7 +13,7 @@ export interface ProgramSearch {
   readonly mount?: MountTree | undefined;
   /** Limits the search, so that errors do not reveal which other files exist on the host. */
   readonly view?: JobView | undefined;
-  /** The job's staged inputs, which it may run whatever the view. */
+  /** The job's input files. The job may execute them even if they are outside `view`. */
   readonly inputs?: readonly JobFile[];
 }
 

@@ -13,7 +13,8 @@ export async function locateHidden(view: JobView): Promise<JobView> {
   const targets = await Promise.all(resolved);
   const hidden: string[] = [];
   for (const path of view.paths) {
-    // The sandbox copies a symbolic link instead of mounting its target.
+    // Only real directories can expose private files. For a symbolic link, the sandbox copies the
+    // link and does not mount its target.
     if ((await lstat(path).catch(() => undefined))?.isDirectory() !== true) continue;
     const source = await realpath(path);
     for (const target of targets) {
@@ -25,8 +26,9 @@ export async function locateHidden(view: JobView): Promise<JobView> {
 }
 
 /**
- * Returns the first path on the way to `below` that only its owner can search, or else the last.
- * Hiding a closed directory entirely lets a job reach its own files, which may be mounted inside.
+ * Walks from `directory` down to `below` and returns the first path that only its owner can search,
+ * or else the full path. Hiding such a directory replaces it with an empty, searchable one, so the
+ * job can still reach its own files if they are mounted inside.
  */
 async function firstClosed(directory: string, below: string): Promise<string> {
   let path = directory;

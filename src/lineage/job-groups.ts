@@ -43,7 +43,7 @@ export class JobGroups {
       await enableControllers(directory);
       for (const name of await readdir(directory)) {
         const path = join(directory, name);
-        // A cgroup that cannot be removed does not affect new jobs.
+        // Ignore a failure to remove an old cgroup, because new jobs get their own.
         if (path.startsWith(prefix))
           await new JobGroup(path, undefined).remove().catch(() => undefined);
       }

@@ -118,7 +118,7 @@ function isInheritable(fd: number): boolean {
     const [, flags] = /^flags:\s*(\d+)/m.exec(readFileSync(`/proc/self/fdinfo/${fd}`, "utf8"))!;
     return (Number.parseInt(flags!, 8) & closeOnExec) === 0;
   } catch {
-    // The file has been closed.
+    // The descriptor was closed after it was listed, so the job cannot inherit it.
     return false;
   }
 }

@@ -6,7 +6,10 @@
 import { join, relative } from "node:path";
 import type { JobAttempt } from "./runner.ts";
 
-/** Absolute host paths. */
+/**
+ * The directory with a job's staged files (`tree`), and the path where the job sees it (`point`).
+ * Both are absolute host paths.
+ */
 export interface MountTree {
   readonly tree: string;
   readonly point: string;

@@ -132,7 +132,7 @@ export class GuardedUfs implements UnderFileSystem {
     } finally {
       controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
       const closing = source?.return?.()?.catch(() => undefined);
-      // Closing a hung iterator would hang as well.
+      // Do not wait for the close if a read may still be hanging, because the close would hang too.
       if (!hangs) await closing;
       this.#ended();
     }
@@ -304,7 +304,7 @@ export class GuardedUfs implements UnderFileSystem {
     const signal = joined(control.signal, controller.signal);
     let cancelWatch: () => void = () => undefined;
     const watch = () => {
-      // The change may have finished during the probe.
+      // Schedule no further probe if the change finished during the last one.
       if (controller.signal.aborted) return;
       cancelWatch = this.#clock.after(this.#limits.watchMs, () => {
         void this.#probe().then(watch, (thrown: unknown) => {

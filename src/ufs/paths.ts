@@ -59,7 +59,9 @@ export function internalComponentsOf(path: string, operation: string): readonly 
 }
 
 /**
- * Rejects a temporary path of an exchange (`exchangePath`), which listings would hide.
+ * Rejects the temporary names that Weir uses while swapping two files (`exchangePath`). A file
+ * created under such a name would be hidden from listings.
+ *
  * @throws WeirError `InvalidArgument`
  */
 export function rejectExchangePath(path: string, operation: string): void {

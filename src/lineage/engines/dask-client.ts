@@ -73,7 +73,8 @@ export class DaskClient {
 
   constructor(settings: DaskSettings) {
     this.#settings = settings;
-    // Start in "/", because Python imports modules from its working directory.
+    // Python imports modules from its working directory, so start it in "/", where no stray file
+    // can shadow a module.
     const child = spawn(settings.python, ["-c", program, JSON.stringify(settings)], { cwd: "/" });
     this.#child = child;
     this.#responses = createInterface(child.stdout)[Symbol.asyncIterator]();

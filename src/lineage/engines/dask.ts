@@ -11,7 +11,10 @@ export class Dask implements Engine {
   readonly title = "Dask";
   readonly #settings: DaskSettings;
   readonly #owner: EngineOwner;
-  /** Shared by all jobs because it starts slowly. If it exits, its tasks are dropped. */
+  /**
+   * The Python client process, shared by all jobs because it is slow to start. If the process
+   * exits, Dask drops the tasks that it submitted.
+   */
   #client: DaskClient | undefined;
 
   constructor(settings: DaskSettings, owner: EngineOwner) {

@@ -37,7 +37,7 @@ export interface EngineRunnerOptions extends Pick<Confinement, "programs"> {
   readonly logger: Logger;
 }
 
-/** 128 + SIGKILL. */
+/** The exit status that a shell reports for a process killed by SIGKILL (128 + 9). */
 const killedExitCode = 137;
 
 export class EngineRunner implements JobRunner {
@@ -105,7 +105,7 @@ export class EngineRunner implements JobRunner {
     const command = nodeCommand(mailbox.scriptPath, user.uid);
     const lifetimeMs =
       Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
-    // Renew on a separate timer, because engine calls can be slow.
+    // Renew the job's lease on a separate timer, so that a slow engine call cannot let it expire.
     const renewing = setInterval(() => {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());
     }, times.beatMs);

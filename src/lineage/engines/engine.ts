@@ -11,7 +11,9 @@ export interface EngineJob {
   readonly command: readonly string[];
   /** Directory that must be visible on the node at this path. */
   readonly root: string;
-  /** Default: the owner's user. Only Kubernetes supports others. */
+  /**
+   * The user to run the job as. Default: `EngineOwner.user`. Only Kubernetes supports other users.
+   */
   readonly user?: JobUser;
   readonly limits: JobLimits;
   /** Run time after which the engine may kill the job. Exceeds the job's own timeout. */
@@ -29,10 +31,10 @@ export interface EngineOwner {
 export type EngineState =
   /** Queued or running. `detail` is the engine's status text. */
   | { readonly kind: "inFlight"; readonly detail: string }
-  /** The command exited unexpectedly. */
+  /** The command exited on its own, successfully or not. */
   | { readonly kind: "exited"; readonly exitCode: number }
   | { readonly kind: "outOfMemory" }
-  /** It was cancelled or evicted, its node has died, or the engine does not know it any more. */
+  /** The job was cancelled or evicted, its node has died, or the engine no longer knows the job. */
   | { readonly kind: "lost"; readonly detail: string };
 
 /** Methods throw `Unavailable` if the engine is down, and `ConfigInvalid` for bad settings. */

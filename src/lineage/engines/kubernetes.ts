@@ -84,7 +84,7 @@ export class Kubernetes implements Engine {
   }
 
   async #delete(labelSelector: string): Promise<void> {
-    // By default, deleting a Job leaves its pod running.
+    // Delete the Job's pod too. Without a propagation policy, Kubernetes leaves it running.
     const query = { labelSelector, propagationPolicy: "Background" };
     await callApi(this.#settings, { method: "DELETE", resource: "jobs", query });
   }
@@ -100,7 +100,8 @@ function stateOfPod(pod: Status): EngineState {
   const { waiting, terminated } =
     pod.containerStatuses?.find(({ name }) => name === containerName)?.state ?? {};
   if (terminated?.reason === "OOMKilled") return { kind: "outOfMemory" };
-  // `pod.reason` is set after an eviction or a node shutdown.
+  // `pod.reason` is set after an eviction or a node shutdown. The exit code is then not the job's
+  // own result, so it is ignored.
   if (
     pod.reason === undefined &&
     (terminated?.reason === "Completed" || terminated?.reason === "Error")
@@ -153,12 +154,13 @@ function manifestOf(
     automountServiceAccountToken: false,
     enableServiceLinks: false,
     securityContext: { supplementalGroups: user.groups },
-    // The job already had a grace period when its lease ended.
+    // Kill the pod quickly. By the time it is deleted, the job has already been told to stop and
+    // has had its grace period.
     terminationGracePeriodSeconds: 1,
   };
   const spec = {
     template: { metadata: { labels }, spec: pod },
-    // The Weir leader handles retries.
+    // Kubernetes must not retry a failed pod, because the Weir leader retries jobs itself.
     backoffLimit: 0,
     // These two fields clean up the Jobs of a worker that never returns.
     activeDeadlineSeconds: Math.ceil((queueTimeoutMs + lifetimeMs) / 1000),

@@ -24,7 +24,7 @@ export interface NodeReport {
   readonly end: number | "late" | "abandoned" | undefined;
   /** All of the job's processes have exited, and its output tails are written. */
   readonly isOver: boolean;
-  /** Changes while the job runs. */
+  /** The node's heartbeat counter, which keeps changing while the job runs. */
   readonly pulse: string;
 }
 

@@ -31,7 +31,7 @@ export class Slurm implements Engine {
 
   async open(): Promise<{ limitsJobs: boolean }> {
     const { configFile, options } = this.#settings;
-    // Slurm would wait a minute for a missing file.
+    // Check for the file here, because Slurm's commands wait a minute before failing without it.
     if (configFile !== undefined && !existsSync(configFile)) {
       throw new WeirError(
         "ConfigInvalid",
@@ -51,7 +51,8 @@ export class Slurm implements Engine {
 
   async submit({ name, command, limits, lifetimeMs }: EngineJob): Promise<void> {
     const args = [
-      // Later options win, so the operator can override only the time limit.
+      // In sbatch, later options override earlier ones. This order lets the operator's options
+      // override the time limit, but none of the options below.
       ...[`--time=${Math.ceil(lifetimeMs / 60_000)}`, ...this.#settings.options],
       ...(hasLimits(limits) ? limitOptions(limits, await this.#config()) : []),
       ...[`--job-name=${name}`, "--nodes=1", "--ntasks=1", "--no-requeue", "--chdir=/"],
@@ -61,7 +62,8 @@ export class Slurm implements Engine {
       // Report a rejection as `ConfigInvalid`, so that a full queue is not blamed on the job.
       await this.#call(["sbatch", ...args], "ConfigInvalid");
     } catch (rejection) {
-      // sbatch exits with 1 for any error. It was a rejection only if Slurm is reachable.
+      // sbatch exits with 1 both when it rejects a job and when Slurm is down. This call tells the
+      // two apart by throwing `Unavailable` if Slurm is down.
       await this.#config();
       throw rejection;
     }
@@ -89,7 +91,8 @@ export class Slurm implements Engine {
     [program, ...args]: readonly [string, ...string[]],
     failure: ErrorCode = "Unavailable",
   ): Promise<string> {
-    // sbatch passes its environment to the job, and the worker's environment contains secrets.
+    // Pass only the variables that Slurm needs. sbatch forwards its environment to the job, and the
+    // worker's environment contains secrets.
     const { PATH, SLURM_CONF, SLURM_CONF_SERVER } = process.env;
     const env = { PATH, SLURM_CONF: this.#settings.configFile ?? SLURM_CONF, SLURM_CONF_SERVER };
     const options = {
@@ -157,7 +160,7 @@ export function limitOptions({ cpuMillis, memoryBytes }: JobLimits, config: stri
   if (memoryBytes !== undefined) {
     if (!enforcesMemory(config))
       throw rejection("task/cgroup, CR_Core_Memory and ConstrainRAMSpace=yes");
-    // 0 would request all of the node's memory.
+    // Request at least 1 MiB, because `--mem=0` means all of the node's memory.
     options.push(`--mem=${Math.max(1, Math.floor(memoryBytes / 2 ** 20))}M`);
   }
   return options;

@@ -17,11 +17,14 @@ import { eventsOf, type FileEvent } from "./strace-log.ts";
  * Trace events to process before yielding to the event loop, so that the worker stays responsive.
  */
 const eventsPerYield = 2000;
-/** The job can write to its own log, which must not exhaust the worker's memory. */
+/**
+ * Limits on the strace log. The job can write to that log, and could otherwise make it large enough
+ * to exhaust the worker's memory.
+ */
 const maxLogBytes = 256 * 1024 ** 2;
 const maxLogLines = 4_000_000;
 
-/** Paths are namespace paths, decoded as UTF-8. */
+/** A traced re-run to verify. Unless noted, paths are Weir namespace paths, decoded as UTF-8. */
 export interface Rerun {
   readonly mount: NonNullable<Job["mount"]>;
   /** Host paths: the strace log, and the job's first working directory. */

@@ -1,7 +1,7 @@
 /** Options for strace(1), and a parser that turns its log into file events. */
 import { resolve } from "node:path";
 
-/** Paths are absolute, one character per byte. */
+/** A file access by the traced program. Paths are absolute and latin1 (one character per byte). */
 export type FileEvent =
   | {
       readonly kind: "read" | "write" | "remove" | "mkdir" | "enter" | "list";
@@ -58,7 +58,8 @@ interface Call {
 /** Yields a log's events in order. `startsIn` is the first process's working directory. */
 export function* eventsOf(lines: readonly string[], startsIn: string): Generator<FileEvent> {
   const calls = lines.flatMap(callOf);
-  // A child's calls may be logged before the parent's fork returns.
+  // Index all forks first. A child inherits its parent's working directory, but its calls may be
+  // logged before the parent's fork returns.
   const forks = new Map(
     calls.filter(({ kind }) => kind === "fork").map((call) => [call.result, call]),
   );

@@ -3,7 +3,7 @@ import { dirname } from "node:path";
 import { pathBelow } from "../mount-tree.ts";
 import type { FileEvent } from "./strace-log.ts";
 
-/** Paths of the namespace, sorted. */
+/** The files and directories that a traced program used, as sorted Weir namespace paths. */
 export interface TouchedFiles {
   /** Paths read before being written. May include directories that were opened like files. */
   readonly inputs: readonly string[];

@@ -31,7 +31,7 @@ export async function traceJob(
     const attempt = { job, inputs: [], outputs: [], root, directory: join(root, "work"), signal };
     await mkdir(attempt.directory);
     const start = startOf(attempt);
-    // The log has latin1 paths with symlinks resolved.
+    // Convert both paths to the form used in the strace log: latin1, with symlinks resolved.
     const startsIn = await realpath(start.directory, "latin1");
     const point = await realpath(job.mount.point, "latin1");
     const log = join(root, "log");

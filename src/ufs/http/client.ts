@@ -1,4 +1,7 @@
-/** HTTP client of the web server and WebHDFS mounts: undici with the retry strategy of S3. */
+/**
+ * HTTP client for web server and WebHDFS mounts. It uses undici, and retries failed requests with
+ * the same policy as the S3 client.
+ */
 import type { IncomingHttpHeaders } from "node:http";
 import { Readable } from "node:stream";
 import { setTimeout as pause } from "node:timers/promises";
@@ -63,12 +66,15 @@ export class HttpClient {
         ...{ method, signal, origin: url.origin, path: url.pathname + url.search },
         headers: { authorization: credentials?.authorization, ...request.headers },
         body: request.body ? Readable.from(request.body, { objectMode: false }) : null,
-        // By default undici closes the connection after a HEAD, and listings send one per file.
+        // Keep the connection open. By default undici closes it after a HEAD request, and a listing
+        // sends one such request per file.
         reset: false,
       });
-      // A body may fail before anyone reads it. Its reader still gets the error.
+      // Prevent an unhandled error event if the body fails before anyone reads it. A later reader
+      // still gets the error.
       body.on("error", () => undefined);
-      // Proxies sometimes repeat single-valued headers such as ETag.
+      // Keep only the first value of each header, because proxies sometimes repeat single-valued
+      // headers such as ETag.
       for (const [name, value] of Object.entries(headers)) headers[name] = [value].flat()[0];
       return { status: statusCode, headers, body };
     } catch (thrown) {

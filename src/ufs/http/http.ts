@@ -66,7 +66,7 @@ export async function openHttp(
 
 class HttpFiles {
   readonly uri: string;
-  /** Ends with "/". */
+  /** URL of the mount's root directory, ending with "/". */
   readonly #root: URL;
   readonly #client: HttpClient;
   /** Path of the index file, relative to the root. */
@@ -84,7 +84,8 @@ class HttpFiles {
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const { after = "", limit, signal, onProgress } = options;
     const operation = cannot(this, "list", path);
-    // Always fetch the root's listing, so that mounting fails if the server provides none.
+    // A limit of 0 only tests that the directory exists, so a stat is enough. The root is listed
+    // anyway, so that mounting fails if the server provides no listings.
     if (limit === 0 && path !== "") {
       if ((await this.stat(path))?.kind === "directory") return { entries: [], last: false };
       throw new WeirError("NotFound", `${operation}: there is no such directory`);

@@ -66,7 +66,8 @@ function openAtOnce(path: Buffer): Promise<number> {
 async function openDirectory(path: Buffer, operation: string): Promise<number> {
   let fd = await openAtOnce(path);
   if (fd >= 0) return fd;
-  // The walk yields the exact error, and also handles paths that exceed PATH_MAX.
+  // Fall back to opening one component at a time. This reports the exact error, and also handles
+  // paths that exceed PATH_MAX.
   fd = await openDescriptor("/", directoryFlags);
   for (const name of path.toString("latin1").match(/[^/]+/g) ?? []) {
     const parent = fd;
@@ -76,7 +77,7 @@ async function openDirectory(path: Buffer, operation: string): Promise<number> {
     } catch (thrown) {
       throw (await lstat(child)).isSymbolicLink() ? symlinkInPathError(operation) : thrown;
     } finally {
-      // Closing an O_PATH descriptor does no I/O.
+      // A synchronous close cannot block here, because closing an O_PATH descriptor does no I/O.
       fs.closeSync(parent);
     }
   }

@@ -11,7 +11,10 @@ import { openNoFollow } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
 
 const fileBits = 0o1777;
-/** On a directory, setgid only selects the group of new files. */
+/**
+ * Mode bits that may be set on a directory. Unlike on a file, setgid is safe here, because it only
+ * selects the group of new files.
+ */
 const directoryBits = 0o3777;
 
 /** Sets the attributes of a new file. Call after the last write. */
@@ -34,7 +37,8 @@ export async function applyToEntry(
 ): Promise<BigIntStats> {
   const opened = await openNoFollow(host);
   const statNow = () => opened?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true });
-  // The descriptor path of a symbolic link resolves to the link itself, not to its target.
+  // Using the /proc/self/fd path is safe even for a symbolic link: it resolves to the link itself,
+  // so the link's target is never changed.
   const path = opened?.path ?? host;
   const [setOwner, setTimes] = opened === undefined ? [lchown, lutimes] : [chown, utimes];
   try {
@@ -43,7 +47,8 @@ export async function applyToEntry(
     const { uid = Number(stat.uid), gid = Number(stat.gid), mode, mtime } = attributes;
     const bits = stat.isDirectory() ? directoryBits : fileBits;
     if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
-      // chown(2) does not clear both bits in every case, or on every file system.
+      // Clear setuid and setgid before changing the owner, because chown(2) does not clear them in
+      // every case or on every file system.
       const before = Number(stat.mode) & 0o7777;
       if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
       await ignoreEperm(setOwner(path, uid, gid));

@@ -72,7 +72,8 @@ async function removeAll(
   for (const file of files) {
     const error = errors.get(file);
     const retained = file.aside && unlinkedDir?.child(splitPath(file.aside.path).name);
-    // An earlier attempt whose response was lost may have retained the file.
+    // Look for the file in the hidden directory even if this call did not move it there. An earlier
+    // attempt, whose response was lost, may have done so.
     const aside = retained !== undefined && (await lstatIfAny(retained)) !== undefined;
     if (error === "changed") results.push({ aside, isChanged: true });
     else results.push(error === undefined ? { aside } : { aside: false, error });

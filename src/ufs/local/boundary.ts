@@ -4,13 +4,16 @@ import { join, relative, resolve } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { latin1Of, quoteUfsPath } from "../paths.ts";
 
-/** Absolute host paths. The longest one that contains a directory decides; a tie hides it. */
+/**
+ * The absolute host paths that may be mounted (`roots`) and that may not (`hidden`). If a directory
+ * is below both kinds, the longer path decides, and `hidden` wins a tie.
+ */
 export interface HostBoundary {
   readonly roots: readonly string[];
   readonly hidden: readonly string[];
 }
 
-/** The limit of path_resolution(7). */
+/** Maximum number of symbolic links to follow in one path, as in Linux (path_resolution(7)). */
 const maxSymlinks = 40;
 
 /** Returns whether the normalized `path` is `directory` or lies below it. */
@@ -47,8 +50,8 @@ export async function resolveRoot(
 }
 
 /**
- * Like realpath(3), but follows only the links of root and of this process's user. A root is
- * resolved again at every restart, so another user's link could redirect an existing mount.
+ * Like realpath(3), but follows only symbolic links owned by uid 0 or by this process's user. A
+ * mount's path is resolved again at every restart, so another user's link could redirect the mount.
  */
 async function trustedRealPath(path: string, operation: string): Promise<string> {
   const names = path.split("/");

@@ -156,7 +156,8 @@ export async function publish(
 ): Promise<void> {
   if (options.expected === null) {
     requirePermit(options, operation);
-    // Unlike rename(2), link(2) never replaces. Not every file system supports it.
+    // The target must not exist, so try link(2), which unlike rename(2) never replaces a file. If
+    // that fails (some file systems lack hard links), check the target and rename instead.
     const isLinked = await link(hidden, anchor.child(name)).then(
       () => true,
       () => false,
@@ -171,6 +172,6 @@ export async function publish(
 /** Returns whether a chunk is all zeros. Such chunks are skipped to keep sparse files sparse. */
 function isHole(chunk: Uint8Array): boolean {
   if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
-  // Check that every byte equals its predecessor.
+  // The first byte is zero, so the chunk is all zeros if every byte equals its predecessor.
   return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;
 }

@@ -57,7 +57,7 @@ export interface Search extends ListOptions {
 export class LocalListing {
   readonly #windowLength: number;
   readonly #nowMs: () => number;
-  /** Windows cached for later pages, least recently used first. */
+  /** Results of earlier directory scans, cached for later pages, least recently used first. */
   #windows: Window[] = [];
 
   constructor({ windowLength = defaultWindowLength, nowMs = Date.now } = {}) {
@@ -71,7 +71,8 @@ export class LocalListing {
    */
   async next(path: string, anchor: Anchor, search: Search): Promise<Names> {
     const { after, limit } = search;
-    // Always rescan for the first page, because some file systems update timestamps late.
+    // Never serve a first page from the cache. The cache is validated by the directory's
+    // timestamps, which some file systems update late.
     if (after === "") this.forget(path);
     const { state, changedMs } = await stateOf(anchor);
     const isSettled = Math.abs(this.#nowMs() - changedMs) >= timeStepMs;
@@ -91,7 +92,7 @@ export class LocalListing {
   }
 
   #take(path: string, state: string, after: string): Window | undefined {
-    // Discard the directory's windows if it has changed.
+    // Discard the cached names of this directory if it has changed since they were read.
     this.#windows = this.#windows.filter((each) => each.path !== path || each.state === state);
     const found = this.#windows.find(
       (each) =>
@@ -131,7 +132,8 @@ async function scan(anchor: Anchor, search: Search, limit: number): Promise<Name
       onProgress?.();
     }
     if (name.startsWith(temporaryPrefix)) {
-      // Clean up only once per listing.
+      // Remove abandoned temporary files only on the first page, so that it happens once per
+      // listing.
       if (after === "" && !isExchangePath(name)) await removeAbandoned(anchor.child(name));
     } else if (name > after) first.add(name);
   }

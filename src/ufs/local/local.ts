@@ -121,7 +121,7 @@ export class LocalFileSystem implements UnderFileSystem {
         const visible = names.filter((name) => !this.#directories.isHidden(joinPath(path, name)));
         const entries = await this.#entriesOf(anchor, visible, options.signal, operation);
         if (entries.length > 0 || last) return { entries, last };
-        // All of these entries are hidden, or were deleted after the scan.
+        // All entries of this page are hidden or were deleted after the scan, so try the next page.
         after = names.at(-1)!;
       }
     });

@@ -8,11 +8,17 @@ import { promisify } from "node:util";
 import { z } from "zod";
 import type { PortableProperties } from "../types.ts";
 
-/** XATTR_SIZE_MAX and XATTR_LIST_MAX. */
+/**
+ * Linux's size limit for an attribute value and for the list of names (XATTR_SIZE_MAX and
+ * XATTR_LIST_MAX).
+ */
 const maxBytes = 65_536;
 const aclName = "system.posix_acl_access";
 const objectName = "user.weir.object";
-/** User attributes, ACLs and labels. Others, such as capabilities, may grant privileges. */
+/**
+ * The attributes to copy: user attributes, ACLs and security labels. Others, such as capabilities,
+ * are left out because they may grant privileges.
+ */
 const copied = /^(user\..*|system\.(posix_acl_access|nfs4_acl)|security\.(selinux|NTACL))$/s;
 
 const strings = z.record(z.string(), z.string().regex(/^\P{Cc}*$/u)).optional();
@@ -21,7 +27,10 @@ const objectSchema = z.object({ headers: strings, metadata: strings, grants: str
 type Call = (...args: unknown[]) => Promise<number>;
 let calls: Promise<Record<"list" | "get" | "set" | "remove", Call> | undefined> | undefined;
 
-/** The calls run in the thread pool, since a network file system may hang. */
+/**
+ * Loads the xattr system calls. They run in the thread pool, so that a hung network file system
+ * does not block the event loop.
+ */
 function systemCalls(): NonNullable<typeof calls> {
   calls ??= import("koffi")
     .then(({ default: koffi }) => {
@@ -71,7 +80,7 @@ export async function applyProperties(
   for (const [name, value] of xattrs) if (name !== aclName) await set(name, value);
   // Set the ACL last: it may revoke the permission needed to set the other attributes.
   const acl = xattrs.get(aclName);
-  // The new file may have inherited an ACL from its directory that the old one did not have.
+  // If the old file had no ACL, remove any that the new file inherited from its directory.
   await (acl === undefined ? system.remove(fd, terminated(aclName)) : set(aclName, acl));
 }
 

@@ -76,7 +76,10 @@ export class Retries {
   }
 }
 
-/** Returns the delay before a throttled fast-path request is retried through the SDK. */
+/**
+ * Returns how long to wait after S3 throttles a direct GET (s3/quick-get.ts), before the request is
+ * retried through the SDK.
+ */
 export function throttledPauseMs(): number {
   return drawn(throttling.firstPauseMs, Math.random());
 }

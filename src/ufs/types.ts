@@ -119,7 +119,9 @@ export interface RetainOptions {
   readonly must: boolean;
 }
 
-/** Selects one object that is not a directory, or a directory if it is empty. */
+/**
+ * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
+ */
 export type Removal =
   | {
       readonly of: "file";
@@ -149,7 +151,10 @@ export interface Move {
   readonly of: "file" | "directory";
   /** Precondition on the target. For a directory, null means that no file in it is overwritten. */
   readonly expected?: Expected;
-  /** Precondition on the source file. With null, the call only completes an earlier attempt. */
+  /**
+   * Precondition on the source file. Null means that the source must already be gone, in which case
+   * the call only finishes an interrupted earlier attempt.
+   */
   readonly source?: Expected;
   /** Properties of the replaced file, if that is in another layer of a union. */
   readonly replacedProperties?: PortableProperties | undefined;
@@ -169,7 +174,7 @@ export interface WriteOptions extends Conditional {
   /** Exact length of the source, in bytes. */
   readonly size: number;
   readonly attributes?: UfsAttributes | undefined;
-  /** Defaults to the properties of the replaced file. */
+  /** Properties for the new file. Default: those of the file that it replaces. */
   readonly properties?: PortableProperties | undefined;
   /**
    * If the replaced file has this fingerprint, keep it readable until `forgetReplaced`, because a
@@ -178,7 +183,10 @@ export interface WriteOptions extends Conditional {
   readonly keeps?: string | undefined;
   /** Returns the total size of the file's holes. Called only if a limit might be exceeded. */
   readonly holeBytes?: (() => Promise<number>) | undefined;
-  /** Wraps a wait that the UFS did not cause, to exclude it from the write timeout. */
+  /**
+   * Pauses the write timeout until `waiting` settles. Used for waits that the UFS did not cause,
+   * such as waiting for upload memory.
+   */
   readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }
 

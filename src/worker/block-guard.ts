@@ -24,7 +24,10 @@ import type { AuditLog } from "../security/audit-log.ts";
 
 /** Up to this age, a write token is accepted as proof that its lease still exists. */
 const freshMs = 2000;
-/** Exceeds the number of block files that a worker can open within `freshMs`. */
+/**
+ * Number of recently opened block files to remember, in order to detect a token that is used to
+ * open one twice. It exceeds the number that a worker can open within `freshMs`.
+ */
 const rememberedOpens = 50_000;
 
 export interface BlockGuardOptions {
@@ -33,9 +36,14 @@ export interface BlockGuardOptions {
   readonly blockSizeBytes: number;
   readonly clock: Pick<Clock, "wallMs">;
   readonly audit?: AuditLog | undefined;
-  /** Removed from error messages. */
+  /**
+   * Host paths of the tier directories, which are redacted from errors that are sent to clients.
+   */
   readonly tierPaths: readonly string[];
-  /** Asks the masters. See `masterApi.writeState`. */
+  /**
+   * Asks the masters whether the block file's write lease still exists, and how many of its bytes
+   * are committed.
+   */
   writeState(blockFile: BlockFileId): Promise<{ isLeased: boolean; committedBytes: number }>;
 }
 
@@ -104,7 +112,8 @@ export class BlockGuard implements BlockService {
       get length() {
         return sink.length;
       },
-      // The same claims make the next worker apply the same checks. Only the expiry is new.
+      // Issue the next worker in the chain a token with the client's claims, so that it applies the
+      // same checks. Only the expiry time is renewed.
       downstreamToken: () => tokens.issue(token, token.issuedAtMs),
       append: async (chunk) => {
         if (isClient && clock.wallMs() >= checkAtMs) {
@@ -115,7 +124,8 @@ export class BlockGuard implements BlockService {
       },
       flush: (options) => sink.flush(options).catch(this.#rethrow),
       close: async ({ keep }) => {
-        // If this throws, the stream is aborted, which keeps the flushed data.
+        // A client must not discard committed bytes. Throwing here aborts the stream, which keeps
+        // all flushed data.
         if (isClient && !keep && (await this.#stateOf(blockFile)).committedBytes > openedAt) {
           throw committed();
         }
@@ -135,7 +145,8 @@ export class BlockGuard implements BlockService {
     try {
       return await this.#options.writeState(blockFile);
     } catch (cause) {
-      // This code makes the client get a fresh token, which needs no confirmation.
+      // `Unauthenticated` makes the client fetch a new token, which the worker can accept for a new
+      // write without asking the masters.
       const message = "Cannot confirm the block token: the worker cannot reach the masters";
       throw new WeirError("Unauthenticated", message, { cause });
     }

@@ -16,7 +16,10 @@ import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { StagedObject } from "../rpc/protocol/namespace.ts";
 
-/** Asks the masters for the staging object of a block file. */
+/**
+ * Asks the masters for a block file's staging object: the temporary UFS object to which it was
+ * uploaded to free space on the workers.
+ */
 type FindStaged = (
   blockFile: BlockFileId,
   signal: AbortSignal,

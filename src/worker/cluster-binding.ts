@@ -23,12 +23,13 @@ export async function bindToCluster(
       if (directory.hangs) directory.disableUntilRestart();
     });
     if (known === clusterId) continue;
-    // The checks below need the directory's contents.
+    // Wait for the startup scan, because the checks below depend on which block files the directory
+    // has.
     if (known !== undefined || directory.failure !== undefined) await blockStore.scanned;
     if (known !== undefined && !blockStore.isScanned) {
       throw new WeirError("Cancelled", "The worker stopped before its tier scan finished");
     }
-    // A failed, empty directory is neither read nor written.
+    // A failed, empty directory is neither read nor written, so it needs no cluster id.
     if (directory.failure !== undefined && directory.usedBytes === 0) continue;
     if (known !== undefined) {
       const dirtyCount = blockStore.dirtyCountIn(directory);

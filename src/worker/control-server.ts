@@ -59,7 +59,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return { local };
   });
 
-  // Before registration, the local data may belong to another cluster.
+  // Allow no direct file access until the worker has registered. Before that, the tier directories
+  // may still hold another cluster's data.
   const isKnown = () => options.worker() !== undefined;
 
   server.handle(workerApi.leaseBlockFile, async (request, { connection }) => {
@@ -70,7 +71,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     }
     // While the tiers are full, do not lease clean block files: writers need to evict them.
     if (blockStore.isFull && !blockFile.kept) return { address: undefined };
-    // A hung disk would block the client's I/O threads too.
+    // Give out no paths on a hung disk, because reading them would block the client's I/O threads
+    // too.
     if (blockFile.directory.hangs) return { address: undefined };
     if (blockFile.isUnverified) {
       // Short-circuit reads skip checksums, so the client must stream until this is verified.
@@ -127,7 +129,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   server.handle(workerApi.syncBlockFiles, async (request, { principal }) => {
     const { blockFiles, ends, toDisk = false, tokens = [] } = request;
     if (!hasRole(principal, "mount", "gateway", "admin")) {
-      // Expiry is ignored: a sync reveals and changes no data, and fsync must not fail over it.
+      // Accept expired tokens. A sync neither reveals nor changes data, and an application's fsync
+      // must not fail just because its token is old.
       const authentic = tokens.filter((token) => options.tokens?.isAuthentic(token) === true);
       const granted = new Set(authentic.flatMap(({ grants }) => grants.map(blockFileName)));
       if (!blockFiles.every((blockFile) => granted.has(blockFileName(blockFile)))) {
@@ -139,7 +142,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     for (const [index, blockFile] of blockFiles.entries()) {
       await options.writers.sync(blockFile, ends?.[index], { toDisk }).catch((err: unknown) => {
         failed.push(index);
-        // A missing block file was usually evicted after being persisted.
+        // Log expected failures at debug level. A missing block file was usually persisted and then
+        // evicted.
         const level = hasCode(err, "NotFound", "NoSpace") ? "debug" : "warn";
         options.logger[level]({ err, blockFile }, "failed to sync a block file to disk");
       });

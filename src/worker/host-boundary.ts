@@ -2,14 +2,18 @@ import type { Config } from "../lib/config/config.ts";
 import type { HostBoundary } from "../ufs/local/boundary.ts";
 import { parseUfsUri } from "../ufs/uri.ts";
 
-/** Returns the limits of this worker's `file://` mounts. An insecure worker has none. */
+/**
+ * Returns which host directories this worker's `file://` mounts may expose, or undefined in an
+ * insecure cluster, where they may expose any.
+ */
 export function hostBoundaryOf(config: Config): HostBoundary | undefined {
   const { master, worker, security } = config;
   if (security.insecure) return undefined;
   const root = parseUfsUri(master.rootUri);
   return {
     roots: [...worker.localRoots, ...(root.scheme === "file" ? [root.directory.toString()] : [])],
-    // File modes are not enough here: a Weir user may have the same uid as the worker.
+    // Hide the worker's private files explicitly. File modes would not protect them from a Weir
+    // user who has the same uid as the worker.
     hidden: privatePathsOf(config),
   };
 }

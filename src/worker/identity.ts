@@ -59,7 +59,7 @@ async function writeBackup(directory: TierDirectory, known: Copy | undefined, co
   const text = JSON.stringify(copy);
   if (JSON.stringify(known) !== text) await directory.writeText("uuid-copy", text);
   if (directory.path === copy.home) return;
-  // Remove the identity left in a former home directory (invariant 1).
+  // Only one tier directory may have the `uuid` file (invariant 1), so remove it from the others.
   await directory.call(() => rm(join(directory.path, "uuid"), { force: true }));
 }
 

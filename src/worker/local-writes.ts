@@ -63,7 +63,8 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const writer = randomInt(largestWriter);
     const release = leases.hold(connection.id, () => {
       open.delete(writer);
-      // Disk errors are already recorded, and the next startup cleans up.
+      // A failed abort can be ignored: the disk error is already recorded, and the next startup
+      // cleans up the file.
       lent.abort().catch(() => undefined);
     });
     open.set(writer, { connection: connection.id, blockFile: lent, release });

@@ -44,7 +44,8 @@ async function main(): Promise<void> {
   });
   const worker = await starting;
   process.on("exit", () => {
-    // A normal exit joins the I/O threads, which a hung disk can block forever.
+    // If a disk hangs, exit through SIGKILL. A normal exit waits for the I/O threads, which that
+    // disk can block forever.
     if (worker.hangs()) process.kill(process.pid, "SIGKILL");
   });
   void worker.failure.then((error) => {

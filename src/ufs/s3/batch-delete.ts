@@ -88,7 +88,7 @@ async function removeKnown(
   const known = objects
     .filter(({ fingerprint }) => fingerprint !== undefined)
     .sort((a, b) => compareKeys(a.key, b.key));
-  // A listing saves no request for a single object.
+  // Leave a single object to `removeObject`: a listing would cost as much as the HEAD it replaces.
   if (known.length < 2) return removed;
   const prefix = directoryOf(known[0]!.key, known.at(-1)!.key);
   for (let next = 0; next < known.length; ) {

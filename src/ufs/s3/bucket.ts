@@ -65,7 +65,8 @@ export class Bucket {
   readonly #nowMs: () => number;
   readonly #fence = new Fence();
   /**
-   * Copies have a separate fence, since a server may support conditional uploads but not copies.
+   * Sends conditional copies. Separate from `#fence`, which learns whether the server supports
+   * conditional uploads, because a server may support those but not conditional copies.
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
@@ -125,7 +126,8 @@ export class Bucket {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
-    // Without a usable ETag, the fingerprint needs headers that the fast path does not return.
+    // If the server's ETags are placeholders, the fingerprint also includes size and mtime.
+    // `QuickGet` does not return those, so such reads go through the SDK.
     const isQuick = fingerprint === undefined || etag !== undefined;
     try {
       const found = isQuick
@@ -182,7 +184,8 @@ export class Bucket {
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
-    // Ceph's gateway omits the ETag when it completes a multipart upload.
+    // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
+    // gateway omits the ETag when it completes a multipart upload.
     return objectFingerprint(await this.head(key, operation));
   }
 
@@ -207,7 +210,8 @@ export class Bucket {
     operation: string,
   ): Guard {
     if (options.expected === undefined) return (send) => send({});
-    // A failed precondition does not reveal whether the source or the target changed.
+    // Check both objects, because a failed precondition on a copy does not reveal whether the
+    // source or the target changed.
     const look = async () => {
       const [now, etag] = await Promise.all([
         this.head(source, operation),
@@ -323,7 +327,8 @@ export class Bucket {
     const response = await this.#run(operation, undefined, () =>
       this.#client.send(new this.#sdk.DeleteObjectsCommand(request)),
     ).catch(ignoreCodes("PermissionDenied", "NotSupported"));
-    // Ceph rejects batch deletes if the credentials are restricted to a prefix.
+    // The batch was refused, so delete the objects one by one. Ceph rejects batch deletes if the
+    // credentials are restricted to a prefix.
     if (response === undefined) {
       const failures = await pMap(
         objects,

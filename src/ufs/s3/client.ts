@@ -54,7 +54,7 @@ export async function clientOf(
   const ca = await loadCaCertificates(caFile, refuse);
   const agent = { keepAlive: true, maxSockets: 64 };
   const config: S3ClientConfig = {
-    // Servers without regions accept this default.
+    // The SDK requires a region. S3-compatible servers that have none accept "us-east-1".
     region: region ?? "us-east-1",
     ...(endpoint === undefined ? {} : { endpoint }),
     forcePathStyle: pathStyle === undefined ? endpoint !== undefined : pathStyle === "true",
@@ -69,7 +69,8 @@ export async function clientOf(
         }),
     ...credentialSourceOf(options["profile"], bucketOptions),
     retryStrategy: new Retries(),
-    // Many S3-compatible servers do not support optional checksums.
+    // Use checksums only where the API requires them, because many S3-compatible servers do not
+    // support the optional ones.
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     requestHandler: {
@@ -95,7 +96,8 @@ function credentialSourceOf(
   profile: string | undefined,
   { anonymous }: BucketOptions,
 ): S3ClientConfig & { readonly ignoreCache?: boolean } {
-  // Without `ignoreCache` the SDK reads ~/.aws only once in the life of the process.
+  // `ignoreCache` lets a reload pick up rotated credentials. Without it, the SDK reads ~/.aws only
+  // once in the life of the process.
   if (!anonymous) return { ignoreCache: true, ...(profile === undefined ? {} : { profile }) };
   return {
     credentials: { accessKeyId: "", secretAccessKey: "" },

@@ -24,7 +24,10 @@ const maxAttempts = 5;
 const forms = [(etag: string) => etag, (etag: string) => `"${etag}"`];
 
 export class Fence {
-  /** Index into `forms`. Past the end, requests are sent without conditions. */
+  /**
+   * The ETag format in use, as an index into `forms`. Once the server has rejected every format,
+   * the index is past the end and requests are sent without conditions.
+   */
   #form = 0;
 
   /**
@@ -52,7 +55,8 @@ export class Fence {
         if (!isUnsupported && !isPreconditionFailure(thrown)) throw thrown;
         const now = await options.look();
         if (isUnsupported) this.#form = forms.length;
-        // The server rejected the current ETag, so it needs a different format.
+        // The precondition failed although the object has not changed. The server must expect
+        // another ETag format, so try the next one.
         else if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
         seen = now;
       }

@@ -57,7 +57,10 @@ async function partsBelow(
 ): Promise<(Parts & { readonly last: boolean }) | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
-  /** The empty component cannot serve as a cursor, so it does not count towards the limit. */
+  /**
+   * Counts the names found so far. The empty name (from a key such as `a//b`) is excluded, because
+   * it cannot be the cursor for the next page.
+   */
   const seen = () => new Set([...objects.keys(), ...directories, ""]).size - 1;
   const startAfter = after === "" ? undefined : prefix + textOf(after);
   let lastKey = "";
@@ -71,13 +74,15 @@ async function partsBelow(
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
-      // An empty object at the prefix itself is only the directory marker.
+      // Skip names from earlier pages. Also skip an empty object at the prefix itself, which is the
+      // directory's marker and not a file.
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
       if (!part.startsWith(temporaryPrefix)) objects.set(part, object);
     }
     for (const each of page.prefixes) {
       const part = latin1Of(each.slice(prefix.length, -1));
-      // The empty component sorts first, so it belongs only in the first page.
+      // A key such as `a//b` has a directory with an empty name. That name sorts first, so include
+      // it only in the first page.
       if (part === "" ? after === "" : part > after && !part.startsWith(temporaryPrefix))
         directories.add(part);
     }

@@ -73,7 +73,8 @@ export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
         const { Contents } = await client.send(
           new sdk.ListObjectsV2Command({ Bucket, Prefix: Key, MaxKeys: 1, EncodingType: "url" }),
         );
-        // The object may have been created between the two requests.
+        // The key exists, but may have been created after the first request, so try that request
+        // again.
         if (decodeListed(Contents?.[0]?.Key ?? "") === Key) return next(args);
         const $metadata = { httpStatusCode: 404 };
         throw new sdk.NoSuchKey({ message: "there is no such object", $metadata });
@@ -88,7 +89,8 @@ export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOpt
   client.middlewareStack.add(
     (next, context) => (args) => {
       const input = args.input as PutObjectCommandInput;
-      // An object's KMS key controls who can read it, so only another KMS key may replace it.
+      // Keep an object's existing KMS key unless the mount names another one. The key controls who
+      // can read the object, so the mount's default encryption must not replace it.
       const keepsKey = input.SSEKMSKeyId !== undefined && sseKmsKeyId === undefined;
       if (!createsObject(context.commandName) || keepsKey) return next(args);
       const encrypted = { ...input, ServerSideEncryption: sse, SSEKMSKeyId: sseKmsKeyId };
@@ -116,7 +118,8 @@ export function sendMetadataAsUtf8(client: S3Client): void {
       for (const [name, value] of Object.entries(headers)) {
         if (!name.startsWith("x-amz-meta-") || !/[^ -~]/.test(value)) continue;
         headers[name] = Buffer.from(value).toString("latin1");
-        // With an Expect header, Node would encode the other headers a second time.
+        // Remove the Expect header. With it, Node would encode these UTF-8 bytes as UTF-8 a second
+        // time.
         delete headers["Expect"];
       }
       return next(args);

@@ -19,7 +19,9 @@ export interface Part {
 }
 
 const hourMs = 3_600_000;
-/** Interval at which a running upload renews its record. */
+/**
+ * Interval at which a running upload rewrites its record object, to show that it is not abandoned.
+ */
 const renewalMs = hourMs;
 const abandonedMs = 24 * hourMs;
 /** Interval between sweeps for abandoned uploads. */
@@ -33,7 +35,7 @@ export interface MultipartUploadsOptions {
   readonly bucket: string;
   /** The key of the mount's root. */
   readonly root: string;
-  /** Wall time. */
+  /** Returns the wall clock time, in milliseconds since the epoch. */
   readonly nowMs: () => number;
 }
 
@@ -63,7 +65,8 @@ export class MultipartUploads {
     );
     const upload = { ...target, UploadId: UploadId! };
     let recordedMs = nowMs();
-    // Write the record concurrently with the first part.
+    // Write the record object that lets workers abort this upload after a crash. Do not wait for
+    // it, so that the first part can be sent concurrently.
     let recording = this.#record(upload);
     const onPart = () => {
       if (nowMs() - recordedMs < renewalMs) return;

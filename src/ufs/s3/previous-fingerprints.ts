@@ -1,7 +1,7 @@
 /**
  * Tracks the fingerprints that an object had before it was copied. Encryption or different part
- * sizes give a copy a new ETag, but callers must still find it by the old one. A hidden object, the
- * *note*, records these aliases.
+ * sizes give a copy a new ETag, but callers must still find it by the old one. A hidden object,
+ * called a note, records these aliases.
  *
  * Invariants
  * 1. A note names the copy's fingerprint and applies to no other version. It cannot be object
@@ -48,7 +48,10 @@ export async function previousFingerprints(
     : [];
 }
 
-/** Writes the preliminary note for an in-place copy. Returns metadata that the copy must have. */
+/**
+ * Records an object's fingerprints before it is copied onto itself, which may change its ETag.
+ * Returns metadata that the copy must carry: a token that links it to this record.
+ */
 export async function announceCopy(
   bucket: Bucket,
   { key, head }: ObjectHead,

@@ -41,7 +41,10 @@ const grantFieldOf = {
 const grantFields = Object.values(grantFieldOf);
 const storageFields = ["ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"] as const;
 
-/** Named as in PutObject, CopyObject and CreateMultipartUpload. */
+/**
+ * An object's properties, under the field names that PutObject, CopyObject and
+ * CreateMultipartUpload use.
+ */
 export type ObjectProperties = Pick<
   PutObjectCommandInput,
   | (typeof headerFields | typeof grantFields | typeof storageFields)[number]
@@ -264,7 +267,7 @@ function omissionsOf(input: ObjectProperties, errorName: string): [string, objec
   const noGrants = Object.fromEntries(grantFields.map((field) => [field, undefined]));
   const noTags = { Tagging: undefined, TaggingDirective: "REPLACE" };
   const hasGrants = grantFields.some((field) => input[field] !== undefined);
-  // By default, a copy inherits the tags of its source.
+  // A copy inherits the tags of its source, so it may have tags even if the request sets none.
   const hasTags = input.Tagging !== undefined || "CopySource" in input;
   const omissions: [string, object][] = [];
   if (hasGrants) omissions.push(["ACL", noGrants]);
@@ -285,7 +288,8 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
   const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };
   for (const field of headerFields) {
     if (head[field] === undefined) continue;
-    // Node cannot send non-ASCII bytes in Content-Disposition. Browsers decode percent escapes.
+    // Percent-encode non-ASCII bytes, which Node cannot send in Content-Disposition. Browsers
+    // decode the escapes.
     properties[field] = percentEncoded(head[field], /[\x80-\xff]/g);
   }
   // Do not carry over an archive storage class, because the new object would be unreadable.
@@ -298,7 +302,10 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
   return properties;
 }
 
-/** An invalid date means "already expired" (RFC 9111, 5.3). */
+/**
+ * Parses an Expires header. An invalid date means "already expired" (RFC 9111, 5.3), so it becomes
+ * the epoch.
+ */
 function expiryOf(text: string | undefined): Date | undefined {
   return text === undefined ? undefined : new Date(Date.parse(text) || 0);
 }

@@ -111,7 +111,8 @@ export class QuickGet {
       this.#signer ??= await this.#config.signer();
       const signed = await this.#signer.sign(request, {
         signingDate: new Date(Date.now() + this.#config.systemClockOffset),
-        // The client may have switched regions.
+        // Look up the region for every request, because the client switches to the bucket's real
+        // region once it learns it.
         signingRegion: await this.#region(),
       });
       const handling = this.#config.requestHandler.handle(signed, { abortSignal: signal });

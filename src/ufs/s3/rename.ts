@@ -28,7 +28,10 @@ interface RenameKeys {
   readonly target: string;
 }
 
-/** Renames an object, retaining the replaced one at `aside`. `wasThere`: the source existed. */
+/**
+ * Renames an object. If `aside` is given, the object that the rename replaces is kept at that
+ * hidden key. In the result, `wasThere` says whether the source existed.
+ */
 export async function renameObject(
   bucket: Bucket,
   { source, target, aside }: RenameKeys & { readonly aside: string | undefined },
@@ -112,7 +115,10 @@ class DirectoryRename {
   readonly #operation: string;
   /** Source fingerprints, by key, of copied objects whose copy has a different fingerprint. */
   readonly #changed = new Map<string, string>();
-  /** Fingerprints of the copies made by this attempt, by source key: these may be replaced. */
+  /**
+   * Fingerprints of the copies that this attempt made, by source key. If a source changes, its copy
+   * may be overwritten without causing a conflict.
+   */
   readonly #copies = new Map<string, string | undefined>();
 
   constructor(
@@ -140,7 +146,8 @@ class DirectoryRename {
       const isCopied = (object: ListedObject) => {
         const { key, size, etag } = object;
         if (this.#changed.get(key) === listedFingerprint(object)) return true;
-        // Empty objects, such as directory markers, may differ only in their metadata.
+        // Equal ETags do not prove that an empty object was copied: all empty objects, such as
+        // directory markers, have the same ETag even if their metadata differs.
         if (!deletes || size === 0 || !isUsableEtag(etag)) return false;
         return present.get(this.#targetOf(key)) === fingerprintOf(etag);
       };

@@ -42,7 +42,7 @@ export function toPage(response: ListObjectsV2CommandOutput): ListedPage {
   }));
   const prefixes = (response.CommonPrefixes ?? []).map((each) => decodeListed(each.Prefix ?? ""));
   const ends = [keys.at(-1)?.key, prefixes.at(-1)].filter((each) => each !== undefined);
-  // S3 sorts by UTF-8 bytes.
+  // Compare UTF-8 bytes as S3 does, because JavaScript's string order can differ.
   const greatest = ends.sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b))).at(-1);
   const token = response.IsTruncated === true ? response.NextContinuationToken : undefined;
   return { keys, prefixes, lastKey: greatest ?? "", token };
@@ -128,7 +128,10 @@ export function hiddenCopyMetadata(
     : { ...head.Metadata, [originKey]: objectFingerprint(head) };
 }
 
-/** Returns metadata that preserves an object's mtime in a copy. LastModified is the default. */
+/**
+ * Returns metadata that preserves an object's mtime in a copy. If the object's metadata has no
+ * mtime, its LastModified time is stored there.
+ */
 export function withMtime(
   head: HeadObjectCommandOutput,
   metadata = head.Metadata,

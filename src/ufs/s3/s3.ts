@@ -194,7 +194,8 @@ class S3FileSystem implements UnderFileSystem {
         ? ((await this.#propertiesAt(key, operation, options.signal)) ?? {})
         : fromPortable(options.properties);
     const { attributes, storageClass } = this.#bucket.options;
-    // A mount that ignores attributes preserves the stored mode and owner for other mounts.
+    // With the mount option attributes=false, keep the mode and owner stored on the old object,
+    // because other mounts of the bucket may use them.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
     // Short-lived staging objects use the default storage class: others bill a minimum duration.
     const isStaging = isStagingPath(key.slice(below(this.#bucket.root).length));
@@ -257,7 +258,10 @@ class S3FileSystem implements UnderFileSystem {
     }
   }
 
-  /** Finds a version that got a new ETag in a rename, or that an overwrite retained. */
+  /**
+   * Locates the requested version of an object after a read failed to find it. A rename may have
+   * given it a new ETag, or an overwrite may have kept it under a hidden key.
+   */
   async #copyOf(
     version: { key: string; replaced: string | undefined; fingerprint: string | undefined },
     operation: string,
@@ -431,7 +435,8 @@ class S3FileSystem implements UnderFileSystem {
     }
     const head = await this.#bucket.head(key, operation);
     requireExpected(control.expected, head && objectFingerprint(head), operation);
-    // No error: a directory without a marker disappears with its last object.
+    // A missing path is not an error here. It may be a directory without a marker object, which
+    // disappears from S3 when its last object is deleted.
     if (head === undefined) return;
     return setObjectAttributes(this.#bucket, { key, head }, attributes, control, operation);
   }

@@ -5,7 +5,7 @@
  * Invariant: a waiting upload holds none of the shared budget, so uploads cannot deadlock.
  */
 
-/** Six parts of the default size. */
+/** The default memory budget, enough for six upload parts of 16 MiB. */
 const defaultLimitBytes = 96 * 1024 ** 2;
 
 export class UploadMemory {

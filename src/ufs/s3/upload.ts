@@ -65,7 +65,8 @@ class PartBuffers {
     if (bytes === 0) return Buffer.alloc(0);
     const { memory, signal, aside = (waiting) => waiting } = this.#options;
     if (!memory.tryTake(bytes)) {
-      // Release the part in flight before waiting for memory, to avoid deadlock.
+      // Wait until the previous part is sent and its memory released. Uploads that held memory
+      // while waiting for more could deadlock each other.
       await this.#sending;
       await aside(memory.take(bytes, signal));
     }
@@ -145,7 +146,8 @@ function uploadParts(
         sending.catch(() => undefined);
       }
     } finally {
-      // The part in flight must not outlive the upload.
+      // Wait for the part in flight even after an error, so that it cannot arrive after the upload
+      // has been aborted.
       if (sending !== undefined) completed.push(await sending);
     }
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>

@@ -46,7 +46,8 @@ export async function copyUpTree(
     control,
     found.stat,
   );
-  // An unneeded whiteout would move with the tree and never be cleaned up.
+  // Remove the path's whiteout if it no longer hides anything. Otherwise it would be renamed with
+  // the tree and never be cleaned up.
   if (layers.all[0] !== write) await layers.dropUnusedWhiteout(path, control);
 }
 

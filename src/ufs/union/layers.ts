@@ -173,7 +173,8 @@ export class UnionLayers {
         (await areSameBytes(read(layer, hidden), read(visible.layer, visible.stat))));
     if (isDuplicate) return source;
     const excess = splitPath(path).name.length - maxStemBytes;
-    // Do not end within a UTF-8 sequence.
+    // When shortening the name, also drop a trailing multi-byte UTF-8 character, which may have
+    // been cut in half.
     const stem = excess > 0 ? path.slice(0, -excess).replace(/[\xc0-\xff][\x80-\xbf]*$/, "") : path;
     for (let number = 1; ; number++) {
       const to = `${stem}.hidden-${number}`;
@@ -253,7 +254,8 @@ export class UnionLayers {
   ): Promise<void> {
     const writable = this.others.filter(({ ufs }) => !ufs.readOnly);
     for (const { ufs } of await this.having(writable, path, (stat) => !isNewer(stat, shownStat))) {
-      // Delete the provenance first: a retry would not look for it once the file is gone.
+      // First delete the marker that records where the file was copied from. Once the file is gone,
+      // a retry would no longer look for that marker.
       if (of === "file") await dropProvenance(ufs, path, control);
       await ufs.delete(path, { of, ...control });
     }
@@ -290,8 +292,9 @@ export class UnionLayers {
     control: OperationControl,
   ): Promise<void> {
     await this.makeParents(path, control, target);
-    // Look for a hidden file in the target layer. A higher-priority layer has none unless a
-    // whiteout hides it, so there the copy requires that the path does not exist.
+    // Check whether the copy would overwrite a hidden file in the target layer. Skip the check if
+    // that layer has higher priority and no whiteout applies, since a file there would be the
+    // visible one.
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
     const isMasked = isUpward && source === this.write && (await this.hasWhiteout(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
@@ -415,20 +418,23 @@ export class UnionLayers {
     const layer = this.all.find((each) => each.name === name);
     const existing = layer && (await this.statIn(layer, path));
     if (layer !== undefined && existing !== undefined) {
-      // Only the layer itself can verify a retained unlinked file.
+      // For a deleted file that is kept for open handles, skip the fingerprint comparison and let
+      // the layer verify it during the read.
       const isSame = isSameContent(existing.fingerprint, own) || isUnlinkedPath(path);
       if (isSame) return { layer, fingerprint: own };
     }
     for (const other of this.all) {
       const stat = await this.statIn(other, path).catch(() => undefined);
       if (stat === undefined) continue;
-      // An unlinked path belongs to a single file, which may have moved between layers.
+      // The hidden path of a deleted file is unique to that file, so whichever layer has the path
+      // has the right content.
       if (isUnlinkedPath(path)) return { layer: other, fingerprint: undefined };
       if (await isCopyOf(other.ufs, path, { former: version, now: stat.fingerprint })) {
         return { layer: other, fingerprint: stat.fingerprint };
       }
     }
-    // The layer may have retained the version when it was overwritten.
+    // The file was overwritten, but its layer may have kept the old version, so try to read it
+    // there.
     if (layer !== undefined && existing !== undefined) return { layer, fingerprint: own };
     const copy = isUnlinkedPath(path)
       ? undefined
@@ -453,8 +459,8 @@ async function propertiesIn(
 }
 
 /**
- * Returns whether a shadowed file is newer than the visible one. Weir's own leftovers never are, so
- * such a file is an outside write and gets a whiteout instead of being deleted.
+ * Returns whether a hidden file is newer than the visible one. Old copies that Weir leaves behind
+ * are never newer, so such a file was written outside Weir and must not be deleted.
  */
 export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
   if (hidden.kind !== "file" || visible?.kind !== "file") return false;

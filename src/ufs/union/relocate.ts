@@ -47,7 +47,7 @@ export async function relocate(
     found?.layer === target &&
     (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
   if (isPresent) {
-    // An earlier attempt already made the copy.
+    // An earlier attempt already made the copy, so only the source remains to be deleted.
     if (!keep && stat !== undefined) await remove(source, path, stat, control);
     return unionFingerprint(target, found.stat.fingerprint);
   }
@@ -72,7 +72,8 @@ export async function relocate(
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
   await requireNotShadowed(layers, path, { source, target, keep }, operation);
   await layers.copy(path, { source, stat, target }, control);
-  // Both layers now have the same content, so either may be visible.
+  // Remove any whiteout that hides the new copy. Both layers now have the same content, so it does
+  // not matter which one readers see.
   if (target !== layers.write && !layers.write.ufs.readOnly) {
     await dropWhiteout(layers.write.ufs, path, control);
   }

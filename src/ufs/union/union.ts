@@ -195,7 +195,8 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
     if (options.of === "file") return await this.#deleteFile(path, found, options);
-    // An earlier attempt may have stopped after creating the whiteout.
+    // The directory is not visible, but an earlier attempt may have hidden it with a whiteout and
+    // then stopped. Finish deleting it from the other layers.
     if (found === undefined)
       await this.#layers.dropHidden(path, "emptyDirectory", controlOf(options));
     if (found?.stat.kind !== "directory") return { aside: false };
@@ -355,12 +356,14 @@ export class UnionFileSystem implements UnderFileSystem {
       if (!isKnown) return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
-      // Open handles need a hidden copy, which a read-only layer cannot store. Copy it up first.
+      // Clients that have the file open need a hidden copy of it, which a read-only layer cannot
+      // store. Copy the file to the write layer first.
       await layers.copyUp(path, found, control);
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
     const visible = fingerprint === undefined ? undefined : found.stat;
-    // A whiteout cannot hide a file in the write layer, so a newer one must be renamed.
+    // The write layer may have a newer, hidden file that was written outside Weir. A whiteout
+    // cannot hide it and deleting it would lose data, so rename it.
     const hidden =
       found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
     if (hidden !== undefined && isNewer(hidden, visible)) {
@@ -372,7 +375,8 @@ export class UnionFileSystem implements UnderFileSystem {
       (stat, { ufs }) => ufs.readOnly || stat.kind === "directory" || isNewer(stat, visible),
     );
     if (stays.length > 0) {
-      // The whiteout would expose a shadowed file in the write layer.
+      // First delete any hidden file in the write layer, which would become visible once the
+      // whiteout hides the other layers.
       if (found.layer !== layers.write)
         await layers.write.ufs.delete(path, { of: "file", ...control });
       await layers.addWhiteout(path, control);
@@ -490,7 +494,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return true;
   }
 
-  /** Copies a tree up, then renames it. The rename is last because readers use the old path. */
+  /**
+   * Copies a directory tree into the write layer, then renames it there. The rename comes last,
+   * because readers use the old path until the operation completes.
+   */
   async #moveTree(
     found: VisibleEntry,
     from: string,

@@ -147,7 +147,10 @@ export async function previousFingerprints(
   return stat?.fingerprint === now && hasSameSizeAndMtime(stat, found.next) ? found.former : [];
 }
 
-/** Sets attributes and keeps the file's provenance valid, even if the call is interrupted. */
+/**
+ * Sets attributes. A new mtime can change the file's fingerprint, so this also updates the marker
+ * that records where the file was copied from. The marker stays valid if the call is interrupted.
+ */
 export async function changeAttributes(
   ufs: UnderFileSystem,
   path: string,

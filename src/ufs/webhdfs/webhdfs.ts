@@ -131,7 +131,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
     for (let from = after; ; onProgress?.()) {
       const { statuses, left } = await this.#hdfs.list(place, textOf(from), operation, signal);
       for (const [index, status] of statuses.entries()) {
-        // Listing a file returns the file itself, with an empty name.
+        // An empty name means that the path is a file, not a directory: WebHDFS then lists the file
+        // itself.
         if (status.pathSuffix === "") throw missing();
         from = latin1Of(status.pathSuffix);
         if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, operation);
@@ -355,7 +356,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
         : this.#users.groupOf(gid);
     if (owner !== undefined || group !== undefined) {
       const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
-      // Only the HDFS superuser can change owners, and the data matters more than its owner.
+      // Ignore a refusal. Only the HDFS superuser can change owners, and that must not fail a
+      // write.
       await change.catch(ignoreCodes("PermissionDenied"));
     }
     if (mode !== undefined) {
@@ -427,7 +429,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       await this.#hdfs.remove(`${place}/${pathSuffix}`, operation);
     }
     requirePermit(control, operation);
-    // Another client may have just created an entry.
+    // Leave the directory in place if another client has just created an entry in it.
     await this.#hdfs.remove(place, operation).catch(ignoreCodes("NotEmpty"));
   }
 

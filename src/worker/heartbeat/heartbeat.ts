@@ -141,10 +141,11 @@ export class WorkerHeartbeat {
         return;
       } catch (err) {
         signal.throwIfAborted();
-        // A worker that has registered before keeps retrying until the secrets match again.
+        // A rejected cluster secret is fatal only at the first registration. A worker that has
+        // registered before keeps retrying until its secret matches the masters' again.
         const isBarred = this.#registration === undefined && hasCode(err, "PermissionDenied");
         if (isBarred || hasCode(err, "ConfigInvalid")) {
-          // These errors are permanent.
+          // A retry cannot fix these errors, so stop the worker.
           onFatal(toWeirError(err, "Cannot register the worker"));
           throw err;
         }
@@ -191,7 +192,8 @@ export class WorkerHeartbeat {
     for (const [address, reporting] of this.#reporting) {
       if (isListed(address)) continue;
       const isGone = leader && !addresses.includes(address);
-      // The same master under two host names would receive conflicting report sequences.
+      // Keep only one report loop for a master that is known under two host names. Two loops would
+      // send it conflicting sequence numbers.
       const isDuplicate = reporting !== by && reporting.knownAs === by.knownAs;
       if (!isGone && !isDuplicate) continue;
       this.#reporting.delete(address);
@@ -274,7 +276,8 @@ export class WorkerHeartbeat {
     }
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const blockFile of reply.released ?? []) {
-      // The release applies immediately. Waiting for a hung disk would block heartbeats.
+      // Mark the replica as clean without awaiting the disk update. The change takes effect in
+      // memory at once, and waiting for a hung disk would block heartbeats.
       void this.#options.blockStore.release(blockFile).catch((err: unknown) => {
         this.#options.logger.warn({ err, blockFile }, "failed to mark a block file as clean");
       });

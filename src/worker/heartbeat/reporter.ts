@@ -6,7 +6,10 @@ import type { BlockFileId } from "../../blocks/types.ts";
 
 /** Block files per report; small enough to process in one event loop iteration. */
 const pageSize = 1000;
-/** Dirty replicas re-reported per heartbeat, round-robin, so that the leader can release them. */
+/**
+ * Number of dirty replicas that each heartbeat reports again, round-robin. The leader responds with
+ * those that this worker no longer has to retain.
+ */
 const dirtyPerHeartbeat = 500;
 
 type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "dirtyReports">;
@@ -86,7 +89,7 @@ export class Reporter {
     };
   }
 
-  /** Records whether the master granted the requested slot. */
+  /** Records whether the master allowed this worker to send a multi-page full report. */
   slotAnswered(isGiven: boolean | undefined): void {
     this.#hasSlot = isGiven === true;
   }
@@ -96,7 +99,9 @@ export class Reporter {
     this.#sequence += 1;
   }
 
-  /** Restarts with a full report, which needs a new slot if it has several pages. */
+  /**
+   * Starts over with a full report. If that takes several pages, the master must allow it again.
+   */
   reset(): void {
     this.#begin();
     this.#hasSlot = false;

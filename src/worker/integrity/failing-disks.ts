@@ -72,7 +72,7 @@ async function empty(
         { err, blockFile: blockFile.key },
         "failed to move a dirty replica off a failing disk",
       );
-      // The check reports unreadable blocks to the masters, which schedule a repair.
+      // Verify the replica, so that any unreadable blocks are reported to the masters for repair.
       if (!isHang(err)) await blockStore.checks.check(blockFile).catch(() => undefined);
     }
     if (!blockFile.isStranded) blockStore.strand(blockFile);

@@ -111,7 +111,8 @@ export class ReplicaChecks {
         failure ??= error;
         continue;
       }
-      // A new object makes `note` ignore reports from reads that began before the repair.
+      // Replace the block's info with an equal new object. `note` compares it by identity, and so
+      // ignores corruption found by reads that began before the repair.
       const { length, crcs } = blocks.get(blockIndex)!;
       blocks.set(blockIndex, { length, crcs });
       blockFile.forgetDamaged(blockIndex);
@@ -181,7 +182,8 @@ async function repairBlock(
       for (const unitIndex of damaged) {
         const offset = unitIndex * crcUnitBytes;
         const unit = Buffer.alloc(Math.min(crcUnitBytes, block.length - offset));
-        // Start from the local bytes: other replicas may have a shorter last unit.
+        // Prefill the buffer with the local bytes. Another replica may be shorter than this one,
+        // and then supplies only the start of the checksummed range.
         await fill(file, unit, position + offset);
         let filled = 0;
         for await (const bytes of read({ offset: position + offset, length: unit.length })) {

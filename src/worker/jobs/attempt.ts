@@ -69,7 +69,8 @@ export async function runJob(
         : await runInTree(attempt, { ...options, owner, hasChecksums });
     const stored: Output[] = [];
     if (ran.exitCode === 0) {
-      // No output can be evicted before all are committed, so they must fit together.
+      // No output can be evicted until all are committed, so they must fit in a tier together.
+      // Track the remaining space, and upload outputs that exceed it to the UFS instead.
       let spaceBytes = Math.max(...options.blockStore.tiers.map(({ limitBytes }) => limitBytes));
       for (const [place, { inode }] of task.outputs.entries()) {
         const id = { inode, writeId: task.epoch };
@@ -110,7 +111,8 @@ async function stageAll(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // With a mount point, an input that is listed twice has a single path.
+  // Deduplicate by path. In a job with a mount point, an input that is listed twice has the same
+  // path both times and must be written only once.
   const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout]));
   const lanes = Array.from({ length: stagingConcurrency }, async () => {
     for (const [path, layout] of left) {
@@ -133,7 +135,8 @@ async function stage(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<void> {
-  // Always executable: the input may be the job's program, even if its mode has changed.
+  // Make every input executable, because it may be the job's program and may have lost its execute
+  // bit since the job was recorded.
   const file = await open(path, "wx", 0o700);
   try {
     let size = 0;

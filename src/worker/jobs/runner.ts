@@ -53,7 +53,8 @@ export async function openRunner(
   if (engine !== undefined) {
     if (jobUser !== undefined) await makeScratch(scratchDir);
     const opened = await openEngine(engine, { scratchDir, user: jobUser, programs, logger });
-    // Slurm and Dask give a job the node's files and network, including access to the scheduler.
+    // Only Kubernetes isolates jobs. Under Slurm and Dask, a job can access the node's files and
+    // network, including the scheduler.
     const problem = engine.kind === "kubernetes" ? undefined : `${engine.kind} has no sandbox`;
     return { ...opened, jobUser, isolationProblem: isRoot ? problem : notRoot };
   }

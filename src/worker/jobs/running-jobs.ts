@@ -13,7 +13,10 @@ import type { WriteId } from "../../lib/ids.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { RunJobTask } from "./attempt.ts";
 
-/** Long enough for an election and for the new leader to find running attempts. */
+/**
+ * How long to keep an attempt that no leader is waiting for. This leaves time for an election and
+ * for the new leader to find the attempt.
+ */
 const retentionMs = 60_000;
 
 export interface JobRun {

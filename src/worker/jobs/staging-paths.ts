@@ -50,7 +50,8 @@ async function inSeparateDirectories(
   for (const [place, { path }] of files.entries()) {
     const below = join(side, String(place));
     await mkdir(below, { mode: 0o700 });
-    // The client chooses the path. A name such as ".." would give the job the parent directories.
+    // Normalize the name, because the client chooses it. A name such as ".." would give the job
+    // ownership of the parent directories.
     const name = validTextOf(basename(join("/", path))) || "file";
     places.push({ path: join(below, name) });
   }

@@ -47,7 +47,8 @@ export async function runInTree(
   const outcome = await runner.run(isRerun ? { ...attempt, traceLog: log } : attempt);
 
   const made = new Set([...pathsOf(attempt.outputs), ...(mount.trace?.made ?? [])]);
-  // Verify even after a failure: this may explain the cause better than the program does.
+  // Check the trace even if the job failed. It may reveal a missing input, which explains the
+  // failure better than the program's own error does.
   if (isRerun) {
     const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
     const exists = (path: string) => options.existsInNamespace(path, options.owner);
@@ -67,7 +68,10 @@ export async function runInTree(
   return outcome;
 }
 
-/** Asks the leader whether a path exists, as the job's owner, who will learn the answer. */
+/**
+ * Asks the leader whether a path exists. Uses the permissions of the job's owner, because the
+ * result may appear in an error that the owner sees.
+ */
 export async function existsInNamespace(
   masters: MasterConnection,
   text: string,

@@ -62,7 +62,7 @@ export class Load {
   /** Starts buffering a small block, even if it will not be cached. Returns input for `fill`. */
   gather(chunks: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const gathered = wholeOf(chunks);
-    // Readers get the error when they await the promise.
+    // Avoid an unhandled rejection. Readers get the error when they await the promise.
     gathered.catch(() => undefined);
     this.#gathered = gathered;
     return (async function* () {
@@ -87,7 +87,8 @@ export class Load {
         this.#writing ??= this.#write();
       }
       await this.#writing;
-      // After a failed write, further chunks would land at the wrong offset.
+      // Write the remaining chunks, unless an earlier write failed: they would land at the wrong
+      // offset.
       if (this.refusal === undefined) await this.#write();
     } finally {
       await this.#writing;

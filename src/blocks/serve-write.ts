@@ -130,7 +130,10 @@ class ServedWrite {
       );
       this.closed = true;
     } else {
-      throw new WeirError("ProtocolError", `${this.operation}: got a "${header.kind}" message`);
+      throw new WeirError(
+        "ProtocolError",
+        `${this.operation}: unexpected "${header.kind}" message`,
+      );
     }
     this.#stream.send({ kind: "done", id: header.id, ...this.#chainStatus() });
   }

@@ -97,7 +97,7 @@ class StreamWriter implements BlockFileWriter {
   async open(): Promise<void> {
     const { blockFile, resumeAt, token, chain, deadlineMs } = this.#options;
     await this.#call((id) => {
-      if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is open`);
+      if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is already open`);
       const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
       this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, ...next });
     });
@@ -207,7 +207,10 @@ class StreamWriter implements BlockFileWriter {
     } else if (header.kind === "grant") {
       this.#window.grant(header.bytes);
     } else {
-      throw new WeirError("ProtocolError", `${this.#operation}: got a "${header.kind}" message`);
+      throw new WeirError(
+        "ProtocolError",
+        `${this.#operation}: unexpected "${header.kind}" message`,
+      );
     }
   }
 

@@ -81,7 +81,7 @@ export function requirePermittedProgram(
   if (view !== undefined && !isInput && !isInView(realPath, view)) {
     throw new WeirError(
       "NotPermitted",
-      `Cannot run "${path}": jobs of this worker do not see "${realPath}", expected its directory in worker.jobPaths`,
+      `Cannot run "${path}": jobs of this worker do not see "${realPath}"; add its directory to worker.jobPaths`,
     );
   }
 }

@@ -100,7 +100,8 @@ export async function startWorker(
   const { clusterName, worker: own } = config;
   const secret = loadSecret(config);
   const credentials = loadCredentials(config, "worker");
-  // One slow disk or UFS must not occupy the whole thread pool.
+  // Limit each disk and local UFS to a share of the thread pool, so that a slow one cannot block
+  // I/O to the others.
   const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
   const tiers = await openTiers(own.tiers, await currentBootId(), {
     callMs: own.diskTimeoutMs,
@@ -124,7 +125,8 @@ export async function startWorker(
       "no disk tier, and worker.scratchDir is not writable: nothing survives a reboot",
     );
   });
-  // Workers on one host may share `scratchDir`. Delete this one's interrupted attempts.
+  // Workers on one host may share `worker.scratchDir`, so each uses its own subdirectory. Delete
+  // what interrupted jobs left there.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
   await removeTrees(scratchDir);
 
@@ -358,7 +360,8 @@ export async function startWorker(
       if (id !== undefined && !signal.aborted) {
         await persistDirtyData(parts, { worker: id, timeoutMs: own.shutdownTimeoutMs, signal });
       }
-      // Nothing else may move or release block files from here on.
+      // Stop background work and heartbeats first, so that nothing else moves or releases block
+      // files while the dirty ones are saved to disk.
       stopping.abort(new WeirError("Unavailable", "The worker is stopping"));
       await heartbeat.stop();
       await writers.stop();
@@ -382,7 +385,7 @@ export async function startWorker(
       await mounts.close();
       await blockStore.close();
       await runner.close?.();
-      // The log is on a tier's disk, which may hang.
+      // The audit log may be on a tier's disk, so do not wait to close it while a disk is hung.
       if (!hangs()) await audit.close();
       await removeTrees(scratchDir);
     },

@@ -249,7 +249,10 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
     if (found !== undefined && found.stat.kind !== "directory") {
-      throw new WeirError("AlreadyExists", `${operation}: there is a ${found.stat.kind}`);
+      throw new WeirError(
+        "AlreadyExists",
+        `${operation}: a ${found.stat.kind} already exists at that path`,
+      );
     }
     const { write } = this.#layers;
     if (found === undefined || found.contributing.includes(write)) {

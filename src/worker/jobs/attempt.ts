@@ -99,7 +99,7 @@ function requireMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void 
   if (mount === undefined || mount.point === jobMountPoint) return;
   const reason =
     jobMountPoint === undefined
-      ? "the runner of this worker has no mount points"
+      ? "this worker's job runner does not support mount points"
       : `this worker supports only "${jobMountPoint}" (fuse.mountPoint)`;
   throw new WeirError("NotSupported", `Cannot mount job files at "${mount.point}": ${reason}`);
 }

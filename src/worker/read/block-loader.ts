@@ -32,7 +32,10 @@ const maxSmallLoads = 64;
 const smallBytes = 1024 * 1024;
 /** Fraction of the load capacity available to prefetches. */
 const aheadShare = 1 / 2;
-/** A reader more than this far ahead of a load reads the UFS directly. */
+/**
+ * If a reader's offset is more than this many bytes beyond the part of the block loaded so far, it
+ * reads from the UFS directly instead of waiting.
+ */
 const followBytes = 4 * 1024 * 1024;
 /** Maximum time that a short-circuit reader waits for a load. */
 const leadMs = 1000;
@@ -91,7 +94,8 @@ export class BlockLoader {
     } finally {
       load.release();
     }
-    // A full, failed or hung local disk must not fail the read.
+    // The local disk is full, failing or hung. That must not fail the read, so get the remaining
+    // bytes directly from the UFS.
     const offset = source.blockOffset + request.offset + got;
     const rest = { offset, length: request.length - got };
     yield* this.#fromUfs(request.blockFile.inode, source, rest, signal);
@@ -152,7 +156,8 @@ export class BlockLoader {
     }
     if (load === undefined) {
       const length = lengthHere();
-      // A locally written block may be partial, and no load will extend it.
+      // Check the length, because a block that a client wrote here may be incomplete, and is never
+      // completed from the UFS.
       return length !== undefined && length >= end ? length : undefined;
     }
     try {
@@ -236,7 +241,8 @@ export class BlockLoader {
       const known = toWeirError(error, `Cannot load "${blockFileName(request.blockFile)}"`);
       logger.debug({ err: known }, "load failed");
       if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
-      // If only the sidecar write failed, the block stays usable until the next restart.
+      // Release the reserved space, unless the block is readable. If only saving its metadata
+      // failed, the block stays usable until the next restart.
       const isPresent = blockFile?.blocks.has(request.blockIndex) === true;
       if (blockFile !== undefined && !isPresent) blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
@@ -295,7 +301,8 @@ export class BlockLoader {
     if (found !== undefined && (!found.loaded || found.blocks.has(request.blockIndex))) {
       return undefined;
     }
-    // Skip caching rather than make readers wait for a move.
+    // The block file is being moved or repaired. Skip caching this block rather than make readers
+    // wait.
     if (found?.exclusiveLock !== undefined) return undefined;
     // Register as a writer now, so that freeing space cannot evict this block file.
     if (found !== undefined) found.writers += 1;
@@ -309,7 +316,8 @@ export class BlockLoader {
         });
         blockFile.writers += 1;
       } else if (!blockStore.grow(blockFile, bytes)) {
-        // The file cannot move while other loads write to it.
+        // There is no space to grow in place. Move the file, unless other loads are still writing
+        // to it.
         if (blockFile.writers > 1) throw new WeirError("NoSpace", "The tier is full");
         await blockStore.move(blockFile, bytes);
       }

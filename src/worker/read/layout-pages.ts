@@ -41,7 +41,8 @@ export async function* layoutPages(
       const reason = `its version changed from ${version} to ${page.status.version}`;
       throw new WeirError("Stale", `Cannot finish reading inode ${inode}: ${reason}`);
     }
-    // Keep the first page's UFS object, because the file may have been unlinked since.
+    // Use the first page's UFS location for every page. If the file has been deleted in the
+    // meantime, later pages may no longer have that location.
     return { ...page, ufs: first.ufs };
   };
   let last: Promise<FileLayout | undefined> = Promise.resolve(first);

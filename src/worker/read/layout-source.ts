@@ -19,7 +19,10 @@ export interface LayoutSourceOptions {
 
 /** Maximum chunk size for local reads. */
 const pieceBytes = 4 * 1024 * 1024;
-/** Number of 64 KiB checksum units to cache. Even a tiny read must verify a whole unit. */
+/**
+ * Number of 64 KiB ranges to cache for small reads. Each checksum covers 64 KiB, so without a cache
+ * every tiny read would fetch and verify that much again.
+ */
 const unitsHeld = 64;
 /** Small chunks are coalesced up to this size. */
 const gatheredBytes = 256 * 1024;
@@ -155,7 +158,7 @@ export async function* readRangeOf(
   } catch (error) {
     if (!hasCode(error, "Unavailable") || !(failure instanceof Error)) throw error;
     // Include the local error, or a UFS failure would look like missing replicas.
-    const text = `${error.message}; this worker tried first: ${failure.message}`;
+    const text = `${error.message}; reading on this worker also failed: ${failure.message}`;
     throw new WeirError("Unavailable", text, { cause: failure });
   }
 }

@@ -29,7 +29,10 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 
-/** V8 stores typed arrays of up to 64 bytes on the heap. */
+/**
+ * Largest number of checksums whose Uint32Array V8 keeps on its heap (64 bytes), which saves the
+ * memory of a separate ArrayBuffer.
+ */
 const fewChecksums = 16;
 const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 
@@ -75,15 +78,21 @@ export class BlockFile {
   isStranded = false;
   /** Time of the last read that counted as a separate access. */
   usedMs: number | undefined = undefined;
-  /** Once set, operations in flight must not publish anything. */
+  /**
+   * The block file has been deleted. Writes and loads that are still in flight must not make their
+   * blocks readable.
+   */
   dropped = false;
   /** Exclusive lock held during a move or repair. Writers must wait for it to settle. */
   exclusiveLock: Promise<void> | undefined = undefined;
-  /** Old files that are retained for outstanding leases. */
+  /**
+   * Data files left at earlier locations by moves. They are deleted once no client has a lease to
+   * read them directly.
+   */
   formerFiles: readonly FormerFile[] = noFiles;
   /** Serializes sidecar writes. */
   sidecarWrites: Promise<void> = done;
-  /** Revision of the latest sidecar. */
+  /** Counter that increases with each write of the sidecar (the block file's metadata file). */
   revision = 0;
   /** Revision of the latest sidecar synced in the current directory, or 0. */
   syncedRevision = 0;
@@ -177,7 +186,10 @@ const sidecar = struct({
   blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
   /** Increases with each write. If there are two sidecars, the higher revision wins. */
   revision: unsigned(),
-  /** Boot id, set if unsynced. After a reboot the data can no longer be trusted. */
+  /**
+   * The machine's boot id, present only if the data was not synced. If it differs at startup, the
+   * machine has rebooted and the data must be verified.
+   */
   run: appended(unsigned()),
 });
 

@@ -15,7 +15,10 @@ const spares = new Map<number, Buffer[]>();
 /** Maximum number of pooled buffers per length. */
 const maxSpares = 8;
 
-/** An open data file. Memory tiers are read synchronously, which beats the thread pool. */
+/**
+ * An open data file. If it is in a memory tier, it is read synchronously, which is faster than
+ * going through the thread pool.
+ */
 export interface DataFile {
   readonly file: ReadableFile;
   readonly inMemory: boolean;
@@ -47,13 +50,14 @@ export async function* readBlockFile(
       const isFilled = inMemory && fillNow(file, piece, position);
       const filling = isFilled ? undefined : fill(file, piece, position);
       const cause = await filling?.catch((error: unknown) => {
-        // Never reuse the buffer: a hung read may still write to it.
+        // Do not return this buffer to the pool: the read that timed out may still write to it.
         pooled = undefined;
         throw error;
       });
       const [damaged = Infinity] = damagedUnits(block, from, piece);
       const stop = Math.min(end, to, damaged * crcUnitBytes);
-      // Spare the sender from recomputing the checksums.
+      // Attach the verified checksums to the chunk, so that they are not recomputed when it is
+      // sent.
       if (damaged === Infinity) rememberChunkChecksums(piece, checksumsIn(block, from, to));
       if (stop > at) yield partOf(piece, at - from, stop - from);
       at = stop;
@@ -137,7 +141,7 @@ export async function* checkBlock(
 export async function fill(file: ReadableFile, buffer: Buffer, position: number): Promise<unknown> {
   let cause = await errorOf(readFully(file, buffer, position));
   if (cause === undefined) return undefined;
-  // Retry unit by unit, since most of the chunk may be readable.
+  // Read again in 64 KiB units, so that one bad sector does not make the whole buffer unreadable.
   for (let at = 0; at < buffer.length; at += crcUnitBytes) {
     const unit = buffer.subarray(at, at + crcUnitBytes);
     const error = await errorOf(readFully(file, unit, position + at));

@@ -280,7 +280,7 @@ export class BlockStore {
     try {
       return { file: await open(blockFile.directory, path), path };
     } catch (cause) {
-      // It has moved to another tier meanwhile.
+      // The block file was moved during the open, so try its new path.
       if (blockFile.path !== path) return this.#open(blockFile, open);
       const error = toWeirError(cause, `Cannot read block file "${blockFile.key}"`);
       if (error.code === "NotFound" && !blockFile.dropped) {
@@ -377,7 +377,10 @@ export class BlockStore {
     });
   }
 
-  /** Frees files and space that only leases were holding. Call when a lease ends. */
+  /**
+   * Call when a client's lease on the block file ends. If it was the last one, deletes old data
+   * files left by moves and lets eviction consider the block file again.
+   */
   settleLeases(blockFile: BlockFile): void {
     this.#moves.settleLeases(blockFile);
     if (isEvictable(blockFile)) this.space.resetBackoff(blockFile.tier);
@@ -431,7 +434,8 @@ export class BlockStore {
     blockFile.loaded = true;
     this.#charge(blockFile, -length);
     this.#changed(blockFile);
-    // If this fails, the corruption is detected again after a restart.
+    // A failure to save this change can be ignored: after a restart, the corrupt block would be
+    // detected and dropped again.
     void writeSidecar(blockFile, { sync: false }).catch(() => undefined);
   }
 

@@ -55,7 +55,7 @@ function compact(block: BlockInfo): BlockInfo {
 /** A block of at most 64 KiB, which has a single checksum. */
 class ShortBlock implements BlockInfo {
   readonly length: number;
-  /** Signed, so that V8 stores it inline. */
+  /** The CRC as a signed 32-bit integer, which V8 stores without a separate heap allocation. */
   readonly #checksum: number;
 
   constructor(length: number, checksum: number) {

@@ -113,7 +113,8 @@ export async function removeCopy(directory: TierDirectory, key: string): Promise
 export async function quarantine(directory: TierDirectory, key: string): Promise<void> {
   const path = directory.dataPath(key);
   const nowMs = Date.now();
-  // Move the data first: startup would delete it if it had no sidecar.
+  // Move the data file before its sidecars (metadata files). After a crash midway, startup would
+  // delete a data file that was left without a sidecar.
   for (const file of [path, ...sidecarsOf(path)]) {
     const target = join(directory.quarantinePath, `${nowMs}.${basename(file)}`);
     await directory.call(() => ignoring(rename(file, target), "ENOENT"));
@@ -136,7 +137,8 @@ export async function copyData(
   const read = salvage ? fill : readFully;
   const target = await directory.openFile(directory.dataPath(blockFile.key), "w");
   try {
-    // Read up to the published end, so that a truncated file is detected as corrupt.
+    // Read at least the length that the block file should have, so that a truncated data file is
+    // detected as corrupt.
     const size = Math.max((await source.stat()).size, blockFile.end);
     for (let from = 0, index = 0; from < size; from += blockSizeBytes, index++) {
       const block = blocks.get(index);

@@ -60,12 +60,14 @@ export class BlockFileMoves {
       }
     } catch (error) {
       directory.usedBytes -= reserved;
-      // The disk is full, so the released reservation must not count as free space.
+      // Mark the disk as full again. Otherwise the reservation that was just released would count
+      // as free space.
       if (isFullDisk(error)) directory.noteError(error, "write");
       await this.#removeFrom(directory, blockFile.key);
       throw error;
     }
-    // Record corruption before a short-circuit reader can get the new file.
+    // Record corrupt blocks before switching to the new file. Local clients read it without
+    // verifying checksums, so they must not be given those blocks.
     this.#options.noteDamage(blockFile, damaged);
     const { path, key, syncedRevision } = blockFile;
     const former = { directory: blockFile.directory, tier: blockFile.tier, bytes: blockFile.bytes };
@@ -75,12 +77,13 @@ export class BlockFileMoves {
       bytes: former.bytes + bytes,
       syncedRevision: 0,
     });
-    // Corrupt blocks may have been dropped meanwhile.
+    // Correct the reservation: the block file is smaller now if corrupt blocks were dropped from
+    // it.
     directory.usedBytes += blockFile.bytes - reserved;
     try {
       await writeSidecar(blockFile, { sync });
     } catch (error) {
-      // A dropped block file needs no rollback.
+      // Switch back to the old location, unless the block file was deleted in the meantime.
       if (!blockFile.dropped) {
         directory.usedBytes -= blockFile.bytes;
         this.#setLocation(blockFile, { ...former, syncedRevision });
@@ -98,7 +101,8 @@ export class BlockFileMoves {
       this.settleLeases(blockFile);
       return;
     }
-    // Quarantine the old file: more of it may be recoverable later.
+    // Some blocks could not be copied intact. Quarantine the old file instead of deleting it,
+    // because an operator may be able to recover more of it.
     former.directory.usedBytes -= former.bytes;
     await quarantine(former.directory, blockFile.key).catch(() => undefined);
   }
@@ -126,7 +130,8 @@ export class BlockFileMoves {
     directory: TierDirectory,
     options: { readonly sync: boolean; readonly salvage: boolean },
   ): Promise<readonly number[]> {
-    // Older files with the same name may still be awaiting deletion.
+    // Wait for pending deletions of older files with this name, which could otherwise delete the
+    // new copy.
     await this.#options.removals.of(blockFile.key);
     const { file: source } = await this.#options.open(blockFile);
     try {
@@ -150,7 +155,8 @@ export class BlockFileMoves {
     blockFiles.delete(blockFile);
     this.#options.grown(blockFile, place.bytes - blockFile.bytes);
     Object.assign(blockFile, place);
-    // A dropped block file has no score and joins no tier.
+    // Add the block file to the new tier's eviction order, unless it was deleted and so has no
+    // score.
     if (evictionScore !== undefined) place.tier.blockFiles.set(blockFile, evictionScore);
   }
 }

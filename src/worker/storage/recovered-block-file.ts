@@ -45,7 +45,7 @@ export function asDescribed(home: Home, key: string, files: ReadFiles): Found | 
   try {
     known = describedBy(sidecars, home, key);
   } catch {
-    // The slow path reports the error.
+    // The caller falls back to `load`, which handles the invalid metadata.
     return undefined;
   }
   const { blockFile, isTrusted } = latestOf(known, home.directory) ?? {};
@@ -92,7 +92,8 @@ function latestOf(
   const isTrusted = run === undefined || run === bootId;
   const synced = known.find((each) => each.run === undefined);
   blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
-  // Clean replicas are verified lazily, since reading them all could take hours.
+  // A clean replica that was not synced before a reboot may be corrupt. Only flag it for a later
+  // check, because verifying all such replicas at startup could take hours.
   blockFile.isUnverified = !blockFile.kept && !isTrusted;
   return { blockFile, isTrusted };
 }
@@ -117,7 +118,8 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
   for (const file of isSynced ? files.slice(0, 1) : files) {
     try {
       const encoded = await directory.call(() => readFile(file));
-      // A power failure can leave an unsynced file empty.
+      // Treat an empty metadata file as missing. A power failure can leave one if it was not
+      // synced.
       if (encoded.length === 0) continue;
       known.push(...describedBy([encoded], { directory, tier }, key));
     } catch (error) {

@@ -94,7 +94,7 @@ function readTo(buffer: Buffer, path: string): number {
     const length = readSync(file, buffer, 0, buffer.length, 0);
     return length < buffer.length ? length : notRead;
   } catch {
-    // The slow path retries this block file and reports the error.
+    // The startup scan later reads this block file on its own, and handles the error then.
     return notRead;
   } finally {
     if (file !== undefined) closeSync(file);

@@ -172,7 +172,8 @@ export class BlockFileWriters {
     blockFile.writers += 1;
     try {
       if (this.#isStopping) throw new WeirError("Unavailable", "The worker is stopping");
-      // A client with a lease may read to the end of the file and would see unflushed bytes.
+      // Append in place only if no client can have the file open; otherwise continue in a copy. A
+      // client that reads the file directly would see the new bytes before they are flushed.
       const isFree = blockFile.isOwn && blockFile.leases === 0;
       if (!isNew && !isFree) await copyToOwnFile(this.#blockStore, blockFile);
       const file = await blockFile.directory.openForPieces(blockFile.path, isNew ? "w+" : "r+");
@@ -244,7 +245,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     return this.#serialized(async () => {
       this.#check();
       if (!this.#blockStore.grow(this.#blockFile, chunk.length)) await this.#move(chunk.length);
-      // The disk may be fuller than last measured; try another.
+      // The disk can be full despite the reservation, because free space is measured only
+      // periodically. In that case, move the block file to another disk and retry.
       while (!(await this.#tryWrite(chunk))) await this.#move(chunk.length);
       this.#growing.add(this.#length, chunk, this.#blockFile.blocks);
       this.#length += chunk.length;
@@ -315,7 +317,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
         } else {
           await this.#rollBack(this.#opened);
         }
-        // After a clean close, the client will not write again.
+        // The client closed the file properly and will not write again, so the next writer need not
+        // copy it to protect it from that client.
         this.#blockFile.isOwn = true;
       } finally {
         await this.#end();
@@ -470,7 +473,8 @@ async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Prom
     try {
       const target = await directory.openFile(copy, "w");
       try {
-        // Copy in chunks: one long call would look like a hung disk.
+        // Copy in chunks, because a single long call could exceed the disk timeout and mark the
+        // disk as hung.
         await copyRange({ source, target, from: 0, to: prefixLength, read: readFully }, 0);
         await target.truncate(prefixLength);
         if (directory.persistent) await target.datasync();

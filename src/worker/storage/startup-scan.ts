@@ -96,7 +96,8 @@ export class BlockFileScan {
     await Promise.all(this.#homes.map((home) => this.#takeMany(home)));
     const hanging = this.#homes.filter(({ directory, left }) => directory.hangs && left.size > 0);
     for (const { directory } of hanging) this.#await(directory);
-    // Block files on hung disks remain in `left`.
+    // Skip hung disks. Their block files stay in `left` and are scanned when the disk responds
+    // again.
     const open = this.#homes.filter(({ directory }) => !directory.hangs);
     const keys = open.flatMap(({ left }) => [...left.keys()]).values();
     const look = async (key: string) => {
@@ -211,7 +212,8 @@ export class BlockFileScan {
     const nowMs = Date.now();
     for (const [i, read] of files.entries()) {
       const key = keys[i]!;
-      // It may have been looked up and modified since the thread read it.
+      // Skip a block file that is no longer in `left`. A request has already recovered it, and may
+      // have modified it since the thread read its metadata.
       const known = read && home.left.has(key) ? asDescribed(home, key, read) : undefined;
       if (known === undefined || isOfOtherSize(known.blockFile, blockSizeBytes)) continue;
       home.left.delete(key);

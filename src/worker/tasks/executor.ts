@@ -163,6 +163,6 @@ async function freeBytesOf(uri: string): Promise<number> {
   const address = parseUfsUri(uri);
   if (address.scheme !== "file") return Number.MAX_SAFE_INTEGER;
   const { blocks, bavail, bsize } = await statfs(address.directory);
-  // Some FUSE file systems report no size at all.
+  // Some FUSE file systems report a total size of 0. Treat those as unlimited rather than full.
   return Math.min(blocks === 0 ? Infinity : bavail * bsize, Number.MAX_SAFE_INTEGER);
 }

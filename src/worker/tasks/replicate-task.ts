@@ -40,7 +40,8 @@ async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSign
   const { blockStore, writers } = options;
   const { inode, writeId, size } = task;
   const found = await blockStore.lookUp({ inode, writeId });
-  // A replica loaded from the UFS may have gaps and cannot be appended to.
+  // A replica that was cached from the UFS may have gaps and cannot be appended to, so delete it
+  // and copy from the start.
   if (found?.loaded === true) blockStore.drop(found);
   else if (found !== undefined) await verifyAndRepair(found, task, options, signal);
   const resumeAt = blockStore.peek({ inode, writeId })?.prefixLength ?? 0;
@@ -69,7 +70,8 @@ async function verifyAndRepair(
   signal: AbortSignal,
 ): Promise<void> {
   const { blockStore } = options;
-  // Mark it dirty first, so that the check does not drop corrupt blocks.
+  // Mark the replica as dirty before verifying it, so that corrupt blocks are kept for repair. In a
+  // clean replica, the check would drop them.
   blockStore.keep(blockFile);
   await blockStore.checks.check(blockFile).catch((error: unknown) => {
     // If the file is missing, the replica is dropped and copied again.
@@ -96,7 +98,8 @@ async function cache(
   if (mustDrop) blockStore.drop(found);
   const beganMs = performance.now();
   const { from = 0, to = Infinity } = task.blocks ?? {};
-  // Reload the dropped prefix too, because the leader assumes that it is still here.
+  // If the partial replica was just dropped, start at block 0. The leader requested only the
+  // missing blocks, and assumes that the earlier ones are still here.
   const begin = mustDrop ? 0 : from * blockSizeBytes;
   const end = Math.min(size, to * blockSizeBytes);
   for (let offset = begin; offset < end; offset += blockSizeBytes) {

@@ -25,7 +25,10 @@ import { WritebackLease } from "../writeback/lease.ts";
 import type { RunJobTask } from "../jobs/attempt.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
 
-/** Cancellation and fencing for a task attempt. `onStillRunning` gets calls that outlast it. */
+/**
+ * Controls one attempt of a task: `signal` cancels it, and `permit` guards its changes to the UFS.
+ * `onStillRunning` receives a promise for each UFS call that continues after being aborted.
+ */
 export interface Attempt {
   readonly signal: AbortSignal;
   /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
@@ -168,7 +171,7 @@ export class WorkerTasks {
     this.#answered.clear();
     for (const [taskId, running] of this.#running) {
       if (isJob(running)) this.#jobs.leave(running);
-      else running.abort.abort(new WeirError("Cancelled", `Term ${running.term} is over`));
+      else running.abort.abort(new WeirError("Cancelled", `Leader term ${running.term} is over`));
       this.#running.delete(taskId);
     }
   }
@@ -247,7 +250,7 @@ export class WorkerTasks {
 
   #permit({ term, abort }: Running): void {
     abort.signal.throwIfAborted();
-    if (term !== this.#term) throw new WeirError("Cancelled", `Term ${term} is over`);
+    if (term !== this.#term) throw new WeirError("Cancelled", `Leader term ${term} is over`);
     this.#lease.check();
   }
 }

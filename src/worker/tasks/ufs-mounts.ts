@@ -35,7 +35,9 @@ interface Mounted {
   /** The serialized settings, to detect mount updates. */
   readonly key: string;
   readonly ufs: UnderFileSystem;
-  /** One guard for a plain mount, or one per layer for a union mount. */
+  /**
+   * The timeout and circuit breaker wrappers: one for a plain mount, or one per layer of a union.
+   */
   readonly guards: readonly { readonly layer: string | undefined; readonly guard: GuardedUfs }[];
 }
 
@@ -106,7 +108,8 @@ export class UfsMounts {
         return [{ mount, ...state, ...(layer === undefined ? {} : { layer }) }];
       }),
     );
-    // An unreachable UFS may have been unmounted since.
+    // Refresh the mount table, so that an unreachable UFS stops being reported once it is
+    // unmounted.
     if (found.length > 0) this.#refreshIfOld();
     return found;
   }

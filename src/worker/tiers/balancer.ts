@@ -47,7 +47,8 @@ export class Balancer {
     for (const tier of blockStore.tiers) {
       const beganMs = clock.monotonicMs();
       const leavers = this.#leaversOf(tier);
-      // Throttle, because the search may have visited many immovable block files.
+      // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
+      // tier with many block files that cannot be moved.
       await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
       for (const blockFile of leavers) {
         if (signal.aborted) return;

@@ -39,7 +39,10 @@ export class TierDirectory {
   readonly path: string;
   readonly medium: Medium;
   readonly nonce: string;
-  /** Unsynced data from another boot may be lost. */
+  /**
+   * Identifies the machine's current boot. Unsynced data that was written under another boot id may
+   * have been lost, and must be verified.
+   */
   readonly bootId: number;
   readonly #lock: Server | undefined;
   readonly #calls: DiskCalls;
@@ -168,7 +171,10 @@ export class TierDirectory {
     }
   }
 
-  /** Accounts for existing data found by the startup scan. */
+  /**
+   * Accounts for existing data found by the startup scan. It was already on the disk, so the free
+   * space stays the same.
+   */
   found(bytes: number): void {
     this.usedBytes += bytes;
     this.#spaceBytes += bytes;

@@ -27,7 +27,10 @@ export function evictionScoreOfUse(
   return now + Math.log2(1 + 2 ** (before - now));
 }
 
-/** Whether a score is high enough (twice the LRFU weight) to swap tiers without thrashing. */
+/**
+ * Returns whether a block file with `evictionScore` may displace one with the score `than` from a
+ * faster tier. It needs a margin (twice the LRFU weight), so that the two do not keep swapping.
+ */
 export function isClearlyWarmer(evictionScore: number, than: number): boolean {
   return evictionScore >= than + 1;
 }

@@ -55,7 +55,8 @@ export class Placement {
     const { space, moves } = this.#options;
     const { kept } = blockFile;
     const all = blockFile.bytes + bytes;
-    // Data that was never synced may move to memory, as it need not survive a reboot.
+    // Dirty data that was synced to disk must not move to memory. Data that was never synced may,
+    // because nobody relies on it surviving a reboot.
     const isAllowed = (tier: Tier) =>
       tier.directoryFor(blockFile) !== undefined &&
       (blockFile.syncedRevision === 0 || isAllowedMedium(blockFile, tier.medium));
@@ -71,7 +72,8 @@ export class Placement {
           );
           return true;
         } catch (error) {
-          // A full disk is now marked as such, so the loop tries another.
+          // If the target disk was full, the failed move has recorded that, so the next iteration
+          // picks another disk.
           if (!isFullDisk(error)) throw error;
         }
       }
@@ -84,7 +86,7 @@ export class Placement {
     const medium = this.#options.space.pinned.get(blockFile.id.inode);
     const isFine =
       medium === undefined ||
-      // A corrupt replica must be repaired first.
+      // Do not move a corrupt replica until it is repaired, because the copy would fail.
       blockFile.damaged.size > 0 ||
       medium === blockFile.directory.medium ||
       !isAllowedMedium(blockFile, medium);
@@ -97,7 +99,7 @@ export class Placement {
    * @throws WeirError `Corrupt`, leaving the replica in place
    */
   async place(blockFile: BlockFile, medium: Medium): Promise<boolean> {
-    // It may have been moved there meanwhile.
+    // The block file may have been deleted, or moved to this medium, since the caller checked.
     const isDone = blockFile.dropped || blockFile.tier.medium === medium;
     if (blockFile.writers > 0 || isDone) return true;
     const { tiers, space } = this.#options;
@@ -153,7 +155,7 @@ export class Placement {
         tier.place < blockFile.tier.place &&
         blockFile.writers === 0 &&
         !blockFile.dropped &&
-        // `Pins` places replicas that are pinned to a medium.
+        // Do not promote a replica that is pinned to a medium. The `Pins` class decides its tier.
         space.pinned.get(blockFile.id.inode) === undefined &&
         this.#canTake(tier, blockFile);
       if (!isWorthIt()) continue;
@@ -177,7 +179,8 @@ export class Placement {
       // Update both together, because waiters on the lock check `writers` next.
       blockFile.writers -= 1;
       blockFile.exclusiveLock = undefined;
-      // Every block may have been dropped as corrupt meanwhile.
+      // The action may have dropped every block as corrupt. Delete the block file if it is now
+      // empty.
       if (blockFile.blocks.size === 0 && blockFile.writers === 0) this.#options.drop(blockFile);
     }
   }

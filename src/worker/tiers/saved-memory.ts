@@ -54,7 +54,8 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
   }
   const source = join(stateDir, "block-files");
   if (!existsSync(source)) return false;
-  // The sidecar is copied last in both directions, so it marks a complete copy.
+  // A block file's `.meta` file is copied after its data, both when saving and when restoring, so
+  // its presence proves that the copy is complete.
   for (const name of await readdir(source)) {
     if (!name.endsWith(".meta") || existsSync(target.dataPath(name))) continue;
     for (const file of [basename(name, ".meta"), name]) {
@@ -66,7 +67,8 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
 }
 
 export async function discardSavedBlockFiles(stateDir: string): Promise<void> {
-  // Renamed first: a removal that is cut short must not leave sidecars without their data.
+  // Rename the directory before deleting it. An interrupted deletion could otherwise leave `.meta`
+  // files without their data, which the next startup would try to restore.
   const discarded = join(stateDir, "discarded");
   await rm(discarded, { recursive: true, force: true });
   await rename(join(stateDir, "block-files"), discarded);

@@ -38,7 +38,10 @@ export async function openTiers(
   }
 }
 
-/** Enforces the invariant. Until usage is known, uses the file system's total size instead. */
+/**
+ * Caps each memory tier's quota at half of the space available to it (its usage plus the free
+ * space). Until the usage is known, uses the file system's total size instead.
+ */
 export async function limitMemory(
   tiers: readonly Tier[],
   { isUsageKnown, logger }: { readonly isUsageKnown: boolean; readonly logger: Logger },

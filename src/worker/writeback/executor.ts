@@ -39,7 +39,10 @@ export interface FileSources {
   readonly holeBytesOf: (layout: FileLayout, signal: AbortSignal) => Promise<number>;
 }
 
-/** Attempts per action after `Conflict`, which a retry of our own request can also cause. */
+/**
+ * Maximum attempts of an action that fails with `Conflict`. A conflict need not be an outside
+ * change: a resent request can conflict with its own first attempt.
+ */
 const maxRounds = 3;
 const skipped: Outcome = { skipped: true };
 
@@ -241,7 +244,8 @@ export class WritebackExecutor {
   async #delete({ path, of, base, aside }: ActionOf<"delete">): Promise<Outcome> {
     if (of !== "file") {
       await this.#ufs.delete(path, { of, ...this.#attempt });
-      // A directory that contains files written outside Weir is not deleted.
+      // If the directory still exists, it contains files written outside Weir. Report the delete as
+      // skipped.
       return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
     }
     const fingerprint = await this.#deletable(path, base);
@@ -342,7 +346,8 @@ export class WritebackExecutor {
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, options);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
     const stored = versionOf({ ...seen, ...now });
-    // Record the mode only if the UFS returned a fingerprint. Read-only layers ignore the change.
+    // Report the new mode as stored only if the UFS confirmed the change with a fingerprint. A
+    // read-only layer of a union mount ignores the change and returns none.
     return {
       fingerprint,
       stored: stored && fingerprint !== undefined ? { ...stored, mode } : stored,

@@ -67,7 +67,7 @@ describe("Reading a file with a paginated layout", () => {
     const reading = readWholeFile(first, { ...worker(ask), read }, going)[Symbol.asyncIterator]();
     await assert.rejects(
       reading.next(),
-      /no worker has them; this worker tried first: the store refuses/,
+      /no worker has them; reading on this worker also failed: the store refuses/,
     );
   });
 

@@ -13,6 +13,11 @@ import { WeirError } from "../lib/errors.ts";
 /** A sender may wait for this much credit, so receivers must top up any stream that has less. */
 export const smallestChunkBytes = 32 * 1024;
 
+/** Returns the credit that a written chunk uses. The minimum limits the number of queued chunks. */
+export function chunkCost(length: number): number {
+  return Math.max(length, 1024);
+}
+
 export interface CreditOptions {
   readonly totalBytes: number;
   readonly floorBytes: number;

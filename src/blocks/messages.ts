@@ -36,7 +36,7 @@ import { blockToken } from "../security/block-tokens.ts";
 const worker = unsigned<WorkerId>();
 const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 
-const header = union({
+export const header = union({
   read: {
     blockFile,
     blockIndex: unsigned(),

@@ -6,11 +6,15 @@ import type { Message, ReadHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
 import { type BlockService, blockFileName } from "./types.ts";
 
-/** Serves one read until it is sent, failed or cancelled. Never rejects. */
+/**
+ * Serves one read until it is sent, failed or cancelled. Never rejects. `fairBytes` limits the size
+ * of one piece, because the reader can claim any credit.
+ */
 export async function serveRead(
   service: BlockService,
   request: ReadHeader,
   stream: ServerStream,
+  fairBytes: () => number,
 ): Promise<void> {
   const operation = `Cannot send block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const window = new SendWindow(request.credit);
@@ -33,7 +37,7 @@ export async function serveRead(
       stream.stopIoTimeout();
       await window.has(Math.min(endOffset - offset, smallestChunkBytes));
       stream.startIoTimeout();
-      return window.available;
+      return Math.min(window.available, Math.max(smallestChunkBytes, fairBytes()));
     };
     stream.startIoTimeout();
     for await (const piece of service.read(request, stream.signal, demand)) {

@@ -11,7 +11,7 @@ import {
   bufferChecksumOf,
   chunkChecksumsOf,
 } from "../lib/codec/chunk-checksums.ts";
-import type { CreditShare } from "./credit.ts";
+import { chunkCost, type CreditShare, smallestChunkBytes } from "./credit.ts";
 import type { Message, OpenHeader } from "./messages.ts";
 import type { ServerStream } from "./server-stream.ts";
 import {
@@ -31,6 +31,10 @@ export interface WriteServer {
 
 /** Maximum credit per writer. More does not increase throughput. */
 const windowBytes = 4 * 1024 * 1024;
+/** Maximum number of queued flushes, which use no credit. */
+const maxQueuedCalls = 1024;
+/** Limit on the idle timeout that a writer may request for the next worker. */
+const longestSilenceMs = 300_000;
 
 /** Serves one block file stream until it is closed, failed or cancelled. Never rejects. */
 export async function serveWrite(
@@ -42,8 +46,25 @@ export async function serveWrite(
   const write = new ServedWrite(server, request, stream, share);
   const queue: Message[] = [];
   let wake: (() => void) | undefined;
+  const queued = { cost: 0, calls: 0 };
+  const count = ({ header, payload }: Message, sign: 1 | -1): void => {
+    if (header.kind === "chunk") queued.cost += sign * chunkCost(payload.length);
+    else queued.calls += sign;
+  };
+  const refuse = (reason: string) =>
+    stream.fail(new WeirError("ProtocolError", `${write.operation}: ${reason}`));
   stream.onMessage = (message) => {
-    queue.push(message);
+    const { header, payload } = message;
+    const isCall = (header.kind === "flush" || header.kind === "close") && payload.length === 0;
+    if (header.kind !== "chunk" && !isCall) return refuse(`got a "${header.kind}" message`);
+    count(message, 1);
+    if (queued.cost > share.held || queued.calls > maxQueuedCalls) {
+      return refuse("the writer sent more than its credit allows");
+    }
+    // A small view would keep a whole receive buffer alive.
+    queue.push(
+      payload.length < smallestChunkBytes ? { header, payload: new Uint8Array(payload) } : message,
+    );
     wake?.();
   };
   const onAbort = (): void => {
@@ -62,7 +83,10 @@ export async function serveWrite(
           wake = resolve;
         });
         wake = undefined;
-      } else await write.handle(message);
+      } else {
+        count(message, -1);
+        await write.handle(message);
+      }
     }
   } catch (error) {
     stream.fail(toWeirError(error, write.operation));
@@ -101,7 +125,12 @@ class ServedWrite {
     if (chain.length > 0) {
       const { signal } = this.#stream;
       await this.#withNext(async () => {
-        const options = { resumeAt, signal, degrade: true, silenceMs };
+        const options = {
+          resumeAt,
+          signal,
+          degrade: true,
+          silenceMs: silenceMs && Math.min(silenceMs, longestSilenceMs),
+        };
         this.#next = await this.#server.client.openBlockFile(chain, blockFile, {
           ...options,
           token: this.#sink!.downstreamToken?.(),
@@ -169,7 +198,7 @@ class ServedWrite {
       () => sink.append(chunk),
       (next) => next.write(chunk),
     );
-    this.#share.give(chunk.length);
+    this.#share.give(chunkCost(chunk.length));
     this.#stream.send({ kind: "grant", bytes: this.#share.take(windowBytes - this.#share.held) });
   }
 

@@ -1,14 +1,19 @@
 /** The block protocol server: one subscription per worker, with streams identified by inbox. */
 import type { Msg } from "nats";
-import { toWeirError } from "../lib/errors.ts";
+import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
+import { rateLimited } from "../lib/rate-limited-logger.ts";
+import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
 import type { BlockConnection } from "./connection.ts";
+import type { CreditPool } from "./credit.ts";
 import {
   decodeMessage,
   encodeMessage,
   inboxRoot,
+  type OpenHeader,
+  type ReadHeader,
   streamOfInbox,
   workerSubject,
 } from "./messages.ts";
@@ -16,17 +21,25 @@ import { serveRead } from "./serve-read.ts";
 import { serveWrite } from "./serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
 import type { BlockService } from "./types.ts";
+import { UserStreams } from "./user-streams.ts";
 
 export interface ServeBlocksOptions {
   readonly clusterName: string;
   readonly worker: WorkerId;
   readonly service: BlockService;
   readonly logger: Logger;
+  /** Returns the user whose limits apply to a stream, or undefined if it is exempt. */
+  readonly userOf?: (token: BlockToken | undefined) => string | undefined;
   /** Idle timeout for the next worker of a chain. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
   /** Timeout for one disk or UFS operation. Default: 5 min. */
   readonly attemptTimeoutMs?: number | undefined;
 }
+
+/** A file has at most eight replicas. */
+const maxDownstream = 7;
+/** Memory for the current pieces of all reads. */
+const readBufferBytes = 128 * 1024 * 1024;
 
 /** Lengths are bounded because NATS disconnects a worker that replies to an overlong subject. */
 const streamSubject = /^\.(read|open|flow)\.([\w-]{1,32}\.\d{1,16})$/;
@@ -36,19 +49,44 @@ export function serveBlocks(
   connection: BlockConnection,
   options: ServeBlocksOptions,
 ): { close(): Promise<void> } {
-  const { worker, service, logger, deadlineMs, attemptTimeoutMs } = options;
+  const { worker, service, deadlineMs, attemptTimeoutMs } = options;
+  const logger = rateLimited(options.logger);
+  const users = new UserStreams();
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(connection, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
 
-  const start = (inbox: string, run: (stream: ServerStream) => Promise<void>): void => {
+  const fairBytes = () => 2 ** Math.floor(Math.log2(readBufferBytes / streams.size));
+
+  const write = async (header: OpenHeader, stream: ServerStream, slots?: CreditPool) => {
+    const behind = header.chain.length;
+    if (behind > maxDownstream) {
+      const reason = `expected at most ${maxDownstream + 1}`;
+      throw new WeirError("InvalidArgument", `Cannot write ${behind + 1} replicas: ${reason}`);
+    }
+    const wait = { waitMs: deadlineMs ?? 10_000, behind, signal: stream.signal };
+    const slot = await slots?.open(wait);
+    try {
+      const share = await connection.credit.open(wait);
+      await serveWrite({ worker, service, client }, header, stream, share);
+    } finally {
+      slot?.close();
+    }
+  };
+
+  const start = (inbox: string, header: ReadHeader | OpenHeader): void => {
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
+    const user = options.userOf?.(header.token);
     const stream = new ServerStream(connection, inbox, () => streams.delete(key), attemptTimeoutMs);
     // Register the stream first, so that follow-up messages find it.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
-    entry.done = run(stream).catch((error: unknown) => {
+    const run = (slots?: CreditPool) =>
+      header.kind === "read"
+        ? serveRead(service, header, stream, fairBytes)
+        : write(header, stream, slots);
+    entry.done = (user === undefined ? run() : users.run(user, run)).catch((error: unknown) => {
       stream.fail(toWeirError(error, "Cannot serve a block stream"));
     });
   };
@@ -71,18 +109,8 @@ export function serveBlocks(
           encodeMessage({ kind: "error", code: "Unavailable", message: text }),
         );
       }
-    } else if (reply !== undefined && header.kind === "read") {
-      start(reply, (stream) => serveRead(service, header, stream));
-    } else if (reply !== undefined && header.kind === "open") {
-      start(reply, async (stream) => {
-        const { signal } = stream;
-        const share = await connection.credit.open({
-          waitMs: deadlineMs ?? 10_000,
-          behind: header.chain.length,
-          signal,
-        });
-        await serveWrite({ worker, service, client }, header, stream, share);
-      });
+    } else if (reply !== undefined && (header.kind === "read" || header.kind === "open")) {
+      start(reply, header);
     }
   };
 

@@ -7,7 +7,7 @@ import type { WorkerId } from "../lib/ids.ts";
 import { partOf, bufferChecksumOf } from "../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "./client-stream.ts";
 import type { BlockConnection } from "./connection.ts";
-import { SendWindow, smallestChunkBytes } from "./credit.ts";
+import { chunkCost, SendWindow, smallestChunkBytes } from "./credit.ts";
 import type { Message } from "./messages.ts";
 import {
   type BlockFileId,
@@ -108,9 +108,9 @@ class StreamWriter implements BlockFileWriter {
     while (at < chunk.length) {
       const max = Math.min(chunk.length - at, this.#options.connection.maxChunkBytes);
       this.#check();
-      const min = Math.min(max, smallestChunkBytes);
+      const min = chunkCost(Math.min(max, smallestChunkBytes));
       if (this.#window.available < min) this.#stream.expecting = true;
-      const taken = await this.#window.take(min, max);
+      const taken = Math.min(max, await this.#window.take(min, chunkCost(max)));
       this.#expectIfDue();
       const piece = partOf(chunk, at, at + taken);
       const header = {

@@ -55,6 +55,12 @@ export class BlockGuard implements BlockService {
     this.#options = options;
   }
 
+  /** Returns the owner of a user's token, or undefined for a service. Forgeries share one name. */
+  userOf(token: BlockToken | undefined): string | undefined {
+    if (token === undefined || !this.#options.tokens.isAuthentic(token)) return "unknown";
+    return /\/\d+$/.test(token.owner) ? token.owner : undefined;
+  }
+
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
     const { service, tokens, blockSizeBytes } = this.#options;
     try {

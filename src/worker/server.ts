@@ -314,7 +314,13 @@ export async function startWorker(
     await bindToCluster(blockStore, clusterId, logger);
     if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
-    served = serveBlocks(connection, { clusterName, worker, service: guard ?? service, logger });
+    served = serveBlocks(connection, {
+      clusterName,
+      worker,
+      service: guard ?? service,
+      userOf: (token) => guard?.userOf(token),
+      logger,
+    });
     heartbeat.start();
     void pins.watch(stopping.signal);
     const disks = { blockStore, clock: systemClock, logger };

@@ -6,7 +6,6 @@ import { connect, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { frameHeader } from "../../../src/lib/codec/framing.ts";
 import { bytes, list, struct, unsigned } from "../../../src/lib/codec/schema.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -19,7 +18,6 @@ import { maxConnectionsPerUser, UserBudgets } from "../../../src/rpc/transport/u
 import {
   encodeBody,
   encodeFrame,
-  type Frame,
   maxMessageBytes,
   notLeader,
 } from "../../../src/rpc/transport/wire.ts";
@@ -29,6 +27,7 @@ import { maxPending } from "../../../src/security/listener.ts";
 import { type CertificateRole, refusedToken } from "../../../src/security/principal.ts";
 import { connectTo } from "../../../src/security/tls.ts";
 import { eventually } from "../../support/eventually.ts";
+import { framed } from "../../support/hostile-values.ts";
 
 const host = "127.0.0.1";
 const zeros = method("zeros", struct({ size: unsigned() }), struct({ body: bytes }));
@@ -36,14 +35,9 @@ const hang = method("hang", struct({ body: bytes, numbers: list(unsigned()) }), 
 const limits = { deadlineMs: 60_000, idempotent: false };
 const ask = (client: MasterConnection) => client.call(zeros, { size: 1 }, limits);
 
-function framed(frame: Frame): Buffer {
-  const payload = encodeFrame(frame);
-  return Buffer.concat([frameHeader(payload), payload]);
-}
-
 function request<Q>(id: number, called: Method<Q, object>, value: Q): Buffer {
   const body = encodeBody(called.request, value);
-  return framed({ kind: "request", id, method: called.name, deadlineMs: 0, body });
+  return framed(encodeFrame({ kind: "request", id, method: called.name, deadlineMs: 0, body }));
 }
 
 describe("Secure RPC", function () {
@@ -225,7 +219,10 @@ describe("Secure RPC", function () {
 
   it("ends unauthenticated connections in spite of pings [slow]", async () => {
     const [silent, pinging, known] = [raw(), raw(await user()), await authenticated()];
-    const timer = setInterval(() => pinging.write(framed({ kind: "ping", id: 0 })), 500);
+    const timer = setInterval(
+      () => pinging.write(framed(encodeFrame({ kind: "ping", id: 0 }))),
+      500,
+    );
     opened.push({ close: () => clearInterval(timer) });
     await Promise.allSettled([once(silent, "close"), once(pinging, "close")]);
     assert(!known.closed);

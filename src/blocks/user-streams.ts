@@ -1,0 +1,38 @@
+/** Limits the streams that users have open on one worker, so that no user can starve the others. */
+import { WeirError } from "../lib/errors.ts";
+import { CreditPool } from "./credit.ts";
+
+export const maxStreamsPerUser = 4096;
+const maxStreamsOfAllUsers = 16_384;
+/** Three quarters of a worker's slots. Further writes of the user wait for one of these. */
+export const maxWritesPerUser = 384;
+
+export class UserStreams {
+  readonly #byUser = new Map<string, { count: number; readonly writes: CreditPool }>();
+  #count = 0;
+
+  /**
+   * Counts a stream while `serve` runs. A write must hold a slot of `writes`. That pool grants no
+   * credit; it is used because its slots cannot deadlock replication chains.
+   * @throws WeirError `Busy` if there are too many streams
+   */
+  async run(user: string, serve: (writes: CreditPool) => Promise<void>): Promise<void> {
+    const own = this.#byUser.get(user) ?? {
+      count: 0,
+      writes: new CreditPool({ streams: maxWritesPerUser }),
+    };
+    if (own.count >= maxStreamsPerUser || this.#count >= maxStreamsOfAllUsers) {
+      const reason = `this user has ${own.count} open, and all users have ${this.#count}`;
+      throw new WeirError("Busy", `Cannot open a block stream: ${reason}`);
+    }
+    this.#byUser.set(user, own);
+    own.count++;
+    this.#count++;
+    try {
+      await serve(own.writes);
+    } finally {
+      this.#count--;
+      if (--own.count === 0) this.#byUser.delete(user);
+    }
+  }
+}

@@ -295,7 +295,7 @@ export async function unpersistedOn(
     if (usage === undefined || usage.references === 0 || isInodeUnused(inodeOf(reader, inode)))
       continue;
     unpersisted.blockFiles++;
-    unpersisted.bytes += usage.size;
+    unpersisted.bytes = Math.min(unpersisted.bytes + usage.size, Number.MAX_SAFE_INTEGER);
     if (liveHoldersOf(reader, usage).every((each) => each === worker)) unpersisted.soleReplicas++;
   }
   return unpersisted;

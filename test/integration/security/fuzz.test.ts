@@ -122,6 +122,26 @@ describe(`Fuzzing with seed ${seed}`, () => {
       assert(Number(peakKiB) < maxResidentMiB * 1024, `${server.name} used ${peakKiB!} KiB`);
     }
     assert.deepEqual(findings.splice(0, Infinity).slice(0, 10), []);
+    // Stored extremes must not break the reports that include them.
+    const all = {
+      inode: root,
+      inodes: [root],
+      directory: root,
+      limit: 1000,
+      consistency: "linearizable",
+    };
+    for (const name of [
+      "list",
+      "usageOf",
+      "statFs",
+      "treeOps",
+      "lineages",
+      "policies",
+      "problems",
+      "dirtyFiles",
+    ] as const) {
+      await admin.masters.leader.call(masterApi[name] as Method<object, unknown>, all, limits);
+    }
     const path = `/healthy-${files++}`;
     await other.writeFile(path, content);
     assert(content.equals(await buffer(admin.readFile(path))));
@@ -267,6 +287,32 @@ describe(`Fuzzing with seed ${seed}`, () => {
     await assertHealthy();
   });
 
+  it("survives huge files, and refuses block files that no worker could hold", async () => {
+    for (const size of [2 ** 40, 2 ** 48, 2 ** 52, 2 ** 52, 2 ** 53 - 1, 2 ** 53 - 1]) {
+      await send({ kind: "truncate", inode: (await leased()).blockFile.inode, size });
+      const { inode, writeId } = (await leased()).blockFile;
+      const read = { inode, consistency: "linearizable", offset: 0, length: size } as const;
+      const { status } = await user.masters.leader.call(masterApi.getStatus, read, limits);
+      const blockIndex = Math.floor(size / cluster.config.worker.blockSizeBytes) - 1;
+      const extents = [{ fileOffset: 0, length: 1, writeId, blockIndex, offset: 0 }];
+      const result = await send({
+        kind: "commit",
+        inode,
+        writeId,
+        baseVersion: status.version,
+        size,
+        extents,
+        holders: [worker.id],
+        mtime: undefined,
+        release: true,
+      });
+      assert.equal(result.ok, size === 2 ** 40, inspect(result));
+      await user.masters.leader.call(masterApi.layout, read, limits).catch(noteFailure(read));
+    }
+    await admin.masters.leader.call(masterApi.unpersistedOn, { worker: worker.id }, limits);
+    await assertHealthy();
+  });
+
   it("answers every command with extreme fields", async () => {
     const applied = new Set<string>();
     for (const kind of Object.keys(clientCommands)) {
@@ -283,26 +329,6 @@ describe(`Fuzzing with seed ${seed}`, () => {
       }
     }
     await assertHealthy();
-    // Stored extremes must not break the reports that include them.
-    const all = {
-      inode: root,
-      inodes: [root],
-      directory: root,
-      limit: 1000,
-      consistency: "linearizable",
-    };
-    for (const name of [
-      "list",
-      "usageOf",
-      "statFs",
-      "treeOps",
-      "lineages",
-      "policies",
-      "problems",
-      "dirtyFiles",
-    ] as const) {
-      await admin.masters.leader.call(masterApi[name] as Method<object, unknown>, all, limits);
-    }
     assert(applied.size >= 10, `the generator reached only ${[...applied].join()}`);
   });
 
@@ -339,7 +365,12 @@ describe(`Fuzzing with seed ${seed}`, () => {
   async function validRead() {
     const path = `/read-${files++}`;
     await user.writeFile(path, content);
-    return { ...(await firstReadOf(user, path)), kind: "read", credit: 2 ** 20 } as const;
+    return {
+      ...(await firstReadOf(user, path)),
+      kind: "read",
+      ufs: undefined,
+      credit: 2 ** 20,
+    } as const;
   }
 
   it("survives malformed and extreme block messages", async () => {

@@ -33,7 +33,7 @@ import { isUnfinished } from "../writeback/superseded.ts";
 import { statusResult } from "../namespace/commands.ts";
 import { objectToRestore, restoreFromUfs } from "../writeback/old-objects.ts";
 import { modeAfterWrite, requireWrite, requireWriteOrOwn } from "../access/permissions.ts";
-import { inodeOf, isUncomputed, readingsOf, ufsPathOf } from "../core/queries.ts";
+import { inodeOf, isUncomputed, readingsOf, ufsPathOf, workerOf } from "../core/queries.ts";
 import { earliestSeen, requireTime } from "../namespace/times.ts";
 import {
   persistByWriteType,
@@ -86,6 +86,7 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
     requireHolders(context, holders);
     if (!isContinuation) requireActiveHolders(context, holders);
     const length = reachOf(extents, blockSizeBytes);
+    requirePossibleLength(context, holders, length);
     const update = { holders, size: length, wanted: command.wanted };
     const grown = setHolders(context, { inode: inode.id, writeId }, update);
     unreferencedBytes = Math.max(0, grown - bytesOf(extents));
@@ -100,6 +101,21 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   noteCommit(context, inode.id, command.release);
   if (command.release) endLease(context, inode.id);
   return statusResult(context, inode.id);
+}
+
+/** Block files up to this length are accepted without a look at their holders' capacity. */
+const uncheckedBytes = 2 ** 40;
+
+/** The leader visits every block of a block file, so an invented length could stall it. */
+function requirePossibleLength(
+  context: Context,
+  holders: CommandOf<"commit">["holders"],
+  length: number,
+): void {
+  if (length <= uncheckedBytes) return;
+  const tiers = holders.flatMap((id) => workerOf(context.state, id)?.tiers ?? []);
+  if (length <= tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0)) return;
+  refuse("InvalidArgument", `its block file has ${length} bytes, more than its workers can hold`);
 }
 
 /** Preserves the modification time that a client already reported, if it is in the recent past. */

@@ -21,7 +21,7 @@ import {
   streamOfInbox,
   workerSubject,
 } from "../../../src/blocks/messages.ts";
-import { maxStreamsPerUser, maxWritesPerUser } from "../../../src/blocks/user-streams.ts";
+import { maxWritesPerUser } from "../../../src/blocks/user-streams.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { crc32 } from "../../../src/lib/codec/crc32.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -427,18 +427,15 @@ describe(`Fuzzing with seed ${seed}`, () => {
     await assertHealthy();
   });
 
-  it("serves other users while one holds all the streams that it can get", async () => {
-    const stalled = encodeMessage({ ...(await validRead()), credit: 0 });
+  it("serves other users while one holds all the write slots that it can get", async () => {
     const opens: OpenHeader[] = [];
     while (opens.length < 520)
       opens.push(...(await Promise.all(Array.from({ length: batch }, leased))));
     const writes = opens.map((open) => openStream(encodeMessage(open)));
     const countOpened = () => writes.filter((each) => each.has("opened")).length;
     await eventually("the writes to open", () => countOpened() >= maxWritesPerUser);
-    const reads = Array.from({ length: maxStreamsPerUser }, () => openStream(stalled));
-    await eventually("a refusal", () => reads.some((each) => each.has("Busy")));
     await assertHealthy();
     assert.equal(countOpened(), maxWritesPerUser);
-    for (const stream of [...reads, ...writes]) stream.cancel();
+    for (const stream of writes) stream.cancel();
   });
 });

@@ -70,7 +70,8 @@ describe("command validation", () => {
     };
     machine.refused("InvalidArgument", commit(largest), session);
     machine.refused("InvalidArgument", commit(Math.ceil(largest / blockSizeBytes)), session);
-    machine.done(commit(Math.floor(largest / blockSizeBytes) - 1), session);
+    machine.refused("InvalidArgument", commit(Math.ceil(2 ** 40 / blockSizeBytes)), session);
+    machine.done(commit(Math.floor(2 ** 40 / blockSizeBytes) - 1), session);
     machine.done({ kind: "truncate", inode, size: 0 }, session);
   });
 

@@ -3,11 +3,11 @@ import { chmod, chown, type FileHandle, lstat, mkdir, open, readdir } from "node
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
-import type { JobStart, JobUser } from "./confinement.ts";
+import type { JobStart } from "./confinement.ts";
 import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
-import type { JobAttempt, JobOutcome } from "./runner.ts";
+import type { JobUser, JobAttempt, JobOutcome } from "./runner.ts";
 
 /** PATH of jobs that do not set their own. */
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -10,13 +10,7 @@ import { WeirError } from "../lib/errors.ts";
 import { compileGlob } from "../lib/glob.ts";
 import type { ProcessStart } from "./job-process.ts";
 import { type MountTree, pathBelow } from "./mount-tree.ts";
-
-export interface JobUser {
-  readonly uid: number;
-  readonly gid: number;
-  /** Supplementary groups. Default: none. */
-  readonly groups?: readonly number[];
-}
+import type { JobUser } from "./runner.ts";
 
 /** Host resources that jobs can access in addition to their own files. */
 export interface JobView {

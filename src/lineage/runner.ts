@@ -3,7 +3,6 @@
  * attempt's directory and publishes the outputs.
  */
 import type { Job } from "../rpc/protocol/namespace.ts";
-import type { JobUser } from "./confinement.ts";
 
 /** A file of the machine that runs the job. */
 export interface JobFile {
@@ -56,4 +55,11 @@ export interface JobRunner {
   run(attempt: JobAttempt): Promise<JobOutcome>;
   /** Releases resources held between runs. */
   close?(): Promise<void>;
+}
+
+export interface JobUser {
+  readonly uid: number;
+  readonly gid: number;
+  /** Supplementary groups. Default: none. */
+  readonly groups?: readonly number[];
 }

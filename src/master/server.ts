@@ -19,7 +19,7 @@ import { RpcServer } from "../rpc/transport/server.ts";
 import { checkRestored } from "./backup/restore.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
 import { authorize } from "./auth/gate.ts";
-import { isRevoked, TokenKeys, verifyToken } from "./auth/tokens.ts";
+import { isRevoked, verifyToken } from "./auth/tokens.ts";
 import { serveUsers } from "./handlers/users.ts";
 import { Identities } from "./auth/identities.ts";
 import { LeaderServices } from "./runtime/leader-services.ts";
@@ -53,6 +53,8 @@ import { AuditLog } from "../security/audit-log.ts";
 import { auditCall } from "./auth/audit.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { serveBlockTokens } from "./handlers/block-tokens.ts";
+import { ifVisible } from "./auth/visible-reads.ts";
+import { TokenKeys } from "./auth/token-keys.ts";
 
 /** At shutdown, how long to wait for the next leader to decide the entries in flight. */
 const handOverMs = 1000;
@@ -252,6 +254,7 @@ async function start(
     logger,
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    intercept: (request, call, run) => ifVisible(parts, request, call, run),
     onOutcome: (call) => auditCall(audit, metastore, call),
     verifyToken: (token, signal) => verifyToken(parts, token, signal),
     isRevoked: (principal) => isRevoked(metastore, principal),

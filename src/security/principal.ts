@@ -54,3 +54,8 @@ export const insecurePrincipal: Principal = { kind: "insecure", role: "admin", n
 export function hasRole(principal: Principal, ...roles: Principal["role"][]): boolean {
   return principal.kind === "insecure" || roles.includes(principal.role);
 }
+
+/** Returns the principal if it is a user who is not an admin. Nothing that it claims is trusted. */
+export function ordinaryUserOf(principal: Principal): TokenPrincipal | undefined {
+  return principal.kind === "token" && principal.role !== "admin" ? principal : undefined;
+}

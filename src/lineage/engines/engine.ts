@@ -2,8 +2,8 @@
  * Interface to external schedulers: Slurm, Dask and Kubernetes. An engine runs plain commands and
  * knows nothing about lineage. Each instance manages the jobs of one worker only.
  */
-import type { JobUser } from "../confinement.ts";
 import type { JobLimits } from "../job-groups.ts";
+import type { JobUser } from "../runner.ts";
 
 export interface EngineJob {
   /** A unique DNS label that starts with the owner's name and `-`. */

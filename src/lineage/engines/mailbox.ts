@@ -14,8 +14,8 @@
 import { chmod, mkdir, open, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { createFor } from "../attempt-steps.ts";
-import type { JobUser } from "../confinement.ts";
 import { tailBytes } from "./node-script.ts";
+import type { JobUser } from "../runner.ts";
 
 export interface NodeReport {
   /** Number of times that the job was started. */

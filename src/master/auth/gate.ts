@@ -39,7 +39,7 @@ function withCaller<Q>(identities: Identities, principal: Principal, request: Q)
     return identities.identified(request);
   }
   const { uid, gid, groups } = principal;
-  return { ...request, caller: { uid, gid, groups } };
+  return { ...request, caller: { uid, gid, groups }, isUntrusted: true };
 }
 
 function requireRole(role: Principal["role"], allowed: Roles, operation: string): void {

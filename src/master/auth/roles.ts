@@ -135,11 +135,11 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   cancelTreeOp: users,
   setPathPolicy: users,
   clearPathPolicy: users,
-  setTtlClock: users,
   recordLineage: users,
   deleteLineage: users,
   invalidateLineage: users,
 
+  setTtlClock: admins,
   retryWriteback: admins,
   discardWriteback: admins,
   dismissConflicts: admins,

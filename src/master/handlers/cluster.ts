@@ -6,6 +6,8 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
+import { visibleChanges } from "../auth/visible-reads.ts";
+import { ordinaryUserOf } from "../../security/principal.ts";
 
 export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
@@ -115,7 +117,9 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
     }),
   );
 
-  server.handleStream(masterApi.subscribe, ({ after }, { signal }) =>
-    parts.feed.subscribe(after, signal),
-  );
+  server.handleStream(masterApi.subscribe, ({ after }, { signal, principal }) => {
+    const feed = parts.feed.subscribe(after, signal);
+    const user = ordinaryUserOf(principal);
+    return user === undefined ? feed : visibleChanges(parts.metastore, user, feed);
+  });
 }

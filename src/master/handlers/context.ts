@@ -21,7 +21,7 @@ import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
-import type { TokenKeys } from "../auth/tokens.ts";
+import type { TokenKeys } from "../auth/token-keys.ts";
 import type { BlockTokens } from "../../security/block-tokens.ts";
 
 type Consistency = "linearizable" | "stale";

@@ -69,6 +69,8 @@ import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, withReadTokens } from "./block-tokens.ts";
+import { ordinaryUserOf } from "../../security/principal.ts";
+import { mayTraverse } from "../state/access/visibility.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -109,7 +111,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     return withReadBarrier(parts, consistency, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
-        : freshenAlong(parts, path, { follow }, call.signal).then(read),
+        : freshenAlong(parts, path, { caller, follow }, call.signal).then(read),
     );
   });
 
@@ -232,6 +234,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const node = access === undefined ? undefined : inodeOf(metastore, inode);
     if (node !== undefined) requireOpenable(metastore, caller, node, access!);
     if (length > 0) requireReadable(metastore, caller, inode, opened ?? false);
+    // A missing inode passes the checks above, and could be created while this call waits.
+    if (caller !== undefined) existingInode(metastore, inode);
     const leader = await parts.leader(signal);
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
@@ -240,7 +244,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
-      if (length === 0 || !leader.layouts.isLost(layout)) {
+      // Read permission was not checked for an empty range, so it must not yield a token.
+      if (length === 0) return { appliedIndex: readAtIndex, layout };
+      if (!leader.layouts.isLost(layout)) {
         return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
       }
       const leftMs = untilMs - clock.monotonicMs();
@@ -268,8 +274,14 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     return { path };
   });
 
-  server.handle(masterApi.mounts, async (_request, { signal }) => {
+  server.handle(masterApi.mounts, async (_request, { signal, principal }) => {
     await readBarrier(parts, "linearizable", { signal });
+    const user = ordinaryUserOf(principal);
+    if (user !== undefined) {
+      // Health reports are left out, because their errors may name other users' files.
+      const open = mountsOf(metastore).filter(({ root }) => mayTraverse(metastore, user, root));
+      return { mounts: open.map((mount) => mountInfoOf(metastore, mount)) };
+    }
     const mounts = mountsOf(metastore).map((mount) => ({
       ...mountInfoOf(metastore, mount),
       unhealthy: parts.registry.unhealthyAt(mount.id, config.master.workerTimeoutMs),

@@ -7,7 +7,14 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { Mount } from "../state/core/model.ts";
-import { canBeRecomputed, inodeOf, mountsOf, pathOf, workersOf } from "../state/core/queries.ts";
+import {
+  canBeRecomputed,
+  inodeOf,
+  mountOf,
+  mountsOf,
+  pathOf,
+  workersOf,
+} from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import { lostFiles } from "../reads/listings.ts";
@@ -17,6 +24,8 @@ import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
+import { mayTraverse } from "../state/access/visibility.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -60,8 +69,22 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
     const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
     if (config.security.insecure) problems.push(insecure);
     if (caller === undefined) return { problems };
-    return { problems: problems.map((problem) => ({ ...problem, examples: [] })) };
+    return { problems: problems.flatMap((problem) => redacted(reader, caller, problem) ?? []) };
   });
+}
+
+/** Returns a problem as an ordinary user may see it, or undefined if its mount is private. */
+function redacted(reader: StateReader, user: Caller, problem: Problem): Problem | undefined {
+  if (problem.mountId === undefined) return { ...problem, examples: [] };
+  const mount = mountOf(reader, problem.mountId);
+  if (mount === undefined || !mayTraverse(reader, user, mount.root)) return undefined;
+  // The UFS's error follows the colon, and may name another user's file.
+  const quotesUfs = problem.kind === "unreachableUfs" || problem.kind === "failingSpill";
+  return {
+    ...problem,
+    examples: [],
+    message: quotesUfs ? problem.message.split(": ")[0]! : problem.message,
+  };
 }
 
 /** Returns every problem that the leader can see; none for a healthy cluster. */

@@ -5,7 +5,7 @@
  * 1. A subscriber receives every change after its start index in order, or a gap marker for changes
  *    that have left the ring.
  * 2. A slow subscriber uses no extra memory, because all subscribers read from the same ring.
- * 3. The feed carries inode ids but no file names, so it needs no access control.
+ * 3. The feed carries inode ids but no file names. `visibleChanges` filters it for users.
  * 4. Changes are batched for a lagging subscriber, so that it can catch up.
  * 5. Waking subscribers takes at most a few milliseconds per event loop iteration. Subscribers that
  *    are woken later receive larger batches.

@@ -90,6 +90,7 @@ import { removeXattr, setXattr } from "./access/xattr-commands.ts";
 export type { StateEvent, TransactionalState } from "./core/context.ts";
 export { rangesOf } from "./ranges.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
+import { addressedInodes, hiddenReason, isHidden } from "./access/visibility.ts";
 
 /** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
@@ -247,6 +248,7 @@ function contextOf(scope: RequestScope, request: Request, i: number): Context {
     position: positionOf(scope.index, scope.place + i),
     session: request.session,
     caller: request.caller,
+    isUntrusted: request.isUntrusted,
     absent: request.absent,
     clusterTimeMs: scope.clock.clusterTimeMs,
     wallTime: scope.clock.wallTime,
@@ -271,6 +273,7 @@ function execute(
     if (context.session !== 0 && command.kind in leaderHandlers) {
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
     }
+    if (context.isUntrusted === true) requireVisible(context, command);
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command.kind, command);
@@ -279,6 +282,21 @@ function execute(
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
     return { result: refused(thrown), undo: true, afterwards: thrown.afterwards };
+  }
+}
+
+/** These commands only end something that the session holds, so they must always be possible. */
+const releasingCommands = new Set<Command["kind"]>([
+  "release",
+  "releaseLease",
+  "unlock",
+  "endLockWait",
+]);
+
+function requireVisible({ state, caller }: Context, command: Command): void {
+  if (caller === undefined || releasingCommands.has(command.kind)) return;
+  if (addressedInodes(command).some((id) => isHidden(state, caller, id))) {
+    throw new Refusal("PermissionDenied", hiddenReason(caller));
   }
 }
 

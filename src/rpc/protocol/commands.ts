@@ -31,6 +31,8 @@ export const request = struct({
   caller: appended(caller),
   /** Names in unloaded directories that the leader looked up in the UFS and did not find. */
   absent: appended(list(struct({ directory: unsigned<InodeId>(), name }))),
+  /** Set by the leader for an ordinary user, who may address only inodes that it can reach. */
+  isUntrusted: appended(boolean),
 });
 export type Request = Infer<typeof request>;
 

@@ -656,7 +656,7 @@ export const masterApi = {
     struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: optionalCaller }),
     fsckItem,
   ),
-  /** Streams the change feed. Anyone may subscribe, so it carries ids but no file names. */
+  /** Streams the change feed. An ordinary user gets only the inodes that it can reach. */
   subscribe: streamMethod(
     "subscribe",
     struct({ after: unsigned() }),

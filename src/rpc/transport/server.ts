@@ -79,6 +79,8 @@ export interface RpcServerOptions {
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
   /** Checks a verified token again, before each call and once a second. */
   readonly isRevoked?: (principal: TokenPrincipal) => boolean;
+  /** Wraps the handler of each authorized call that is not a stream. */
+  readonly intercept?: (request: object, call: CallContext, run: () => unknown) => unknown;
   /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
   readonly authorize?: <Q>(method: string, request: Q, call: CallContext) => Q;
   /** Runs when a handler ends, even if its client is gone, and for unauthenticated calls. */
@@ -108,6 +110,7 @@ export class RpcServer {
   #port = 0;
   readonly #server: Listener;
   readonly #logger: Logger;
+  readonly #intercept: NonNullable<RpcServerOptions["intercept"]>;
   readonly #authorize: NonNullable<RpcServerOptions["authorize"]>;
   readonly #handlers = new Map<string, Handler>();
   readonly #connections = new Set<ServedConnection>();
@@ -146,9 +149,11 @@ export class RpcServer {
     verifyToken,
     isRevoked,
     authorize,
+    intercept,
     onOutcome,
   }: RpcServerOptions) {
     this.#logger = rateLimited(logger);
+    this.#intercept = intercept ?? ((_request, _call, run) => run());
     this.#authorize = authorize ?? ((_method, request) => request);
     this.#handlers.set(authenticate.name, {
       kind: "call",
@@ -240,8 +245,10 @@ export class RpcServer {
   ): void {
     this.#handlers.set(method.name, {
       kind: "call",
-      run: (body, context) =>
-        handler(this.#authorize(method.name, context.decode(method, body), context), context),
+      run: (body, context) => {
+        const request = this.#authorize(method.name, context.decode(method, body), context);
+        return this.#intercept(request as object, context, () => handler(request, context));
+      },
       encode: (response) => encodeBody(method.response, response as S),
     });
   }

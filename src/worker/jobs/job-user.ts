@@ -1,7 +1,7 @@
 /** Chooses the user that a job runs as. */
 import { WeirError } from "../../lib/errors.ts";
-import type { JobUser } from "../../lineage/confinement.ts";
 import type { JobOwner } from "../../rpc/protocol/namespace.ts";
+import type { JobUser } from "../../lineage/runner.ts";
 
 export interface JobUsers {
   /** The user that admins' jobs run as. Default: the worker's user, without a sandbox. */

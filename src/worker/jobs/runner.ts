@@ -5,11 +5,11 @@ import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { readUserFiles, usersOf } from "../../lib/os/user-files.ts";
-import type { Confinement, JobUser } from "../../lineage/confinement.ts";
+import type { Confinement } from "../../lineage/confinement.ts";
 import { JobGroups } from "../../lineage/job-groups.ts";
 import { LocalRunner } from "../../lineage/local-runner.ts";
 import { removeTrees } from "../../lineage/remove-trees.ts";
-import type { JobRunner } from "../../lineage/runner.ts";
+import type { JobUser, JobRunner } from "../../lineage/runner.ts";
 import { openEngine } from "./engine.ts";
 import type { JobUsers } from "./job-user.ts";
 

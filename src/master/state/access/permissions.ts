@@ -5,8 +5,8 @@
  * Invariants
  * 1. Checks run while the command is applied, so they see every earlier commit.
  * 2. A context without a caller belongs to the superuser or the leader and skips the checks.
- * 3. Commands address inodes by id, like NFS file handles. Search permission on the ancestors was
- *    checked when the caller resolved the path.
+ * 3. Commands address inodes by id, like NFS file handles. A trusted mount has checked search
+ *    permission on the ancestors. For ordinary users, see visibility.ts.
  */
 import {
   chmodMode,
@@ -22,6 +22,7 @@ import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireMutable, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
+import { isVisible } from "./visibility.ts";
 
 const groupExecute = 0o010;
 
@@ -197,4 +198,13 @@ export function modeAfter(context: Context, inode: Inode, requested: AttributeCh
 export function modeAfterWrite(context: Context, inode: Inode): number {
   const hasSetId = (inode.mode & (setUserId | setGroupId)) !== 0;
   return hasSetId && context.caller !== undefined ? withoutSetId(inode) : inode.mode;
+}
+
+/** Returns whether to believe a client's claim that it has read the inode or has it open. */
+export function mayHaveOpened({ state, caller, isUntrusted }: Context, inode: Inode): boolean {
+  if (caller === undefined || isUntrusted !== true) return true;
+  const hasAccess = [permission.read, permission.write].some((bit) =>
+    may(state, caller, inode, bit),
+  );
+  return (hasAccess || isOwner(caller, inode)) && isVisible(state, caller, inode);
 }

@@ -32,7 +32,12 @@ import { type Inode, readings } from "../core/model.ts";
 import { isUnfinished } from "../writeback/superseded.ts";
 import { statusResult } from "../namespace/commands.ts";
 import { objectToRestore, restoreFromUfs } from "../writeback/old-objects.ts";
-import { modeAfterWrite, requireWrite, requireWriteOrOwn } from "../access/permissions.ts";
+import {
+  mayHaveOpened,
+  modeAfterWrite,
+  requireWrite,
+  requireWriteOrOwn,
+} from "../access/permissions.ts";
 import { inodeOf, isUncomputed, readingsOf, ufsPathOf, workerOf } from "../core/queries.ts";
 import { earliestSeen, requireTime } from "../namespace/times.ts";
 import {
@@ -221,6 +226,7 @@ export function retain(context: Context, command: CommandOf<"retain">): CommandR
   const inode = requireInode(context, command.inode);
   requireFile(inode);
   if (session === 0) refuse("InvalidArgument", "a hold needs a session");
+  if (!mayHaveOpened(context, inode)) refuse("PermissionDenied", "the caller may not open it");
   const { version } = command;
   if (version === 0 || version > inode.version) {
     refuse(

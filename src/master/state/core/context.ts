@@ -218,6 +218,8 @@ export interface Context {
   readonly session: SessionId;
   /** The requesting user. Undefined for the superuser and the leader. */
   readonly caller: Caller | undefined;
+  /** Whether the caller must be able to reach the inodes that it addresses (visibility.ts). */
+  readonly isUntrusted?: boolean | undefined;
   /** Names in unloaded directories that are known not to exist in the UFS. */
   readonly absent: Request["absent"];
   readonly clusterTimeMs: number;
@@ -284,6 +286,7 @@ export function patchInternal(
       | "holes"
       | "height"
       | "readers"
+      | "lastParent"
     >
   >,
 ): void {

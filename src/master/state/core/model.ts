@@ -282,6 +282,8 @@ export const inode = struct({
   createdAtMs: appended(unsigned()),
   /** Set while the file waits for upload `persistOp` to end before reverting to the UFS version. */
   pendingRestore: appended(struct({ keepsBytes: boolean })),
+  /** The directory that held the last link of an unlinked file. It decides who may still see it. */
+  lastParent: appended(unsigned<InodeId>()),
 });
 export type Inode = Infer<typeof inode>;
 

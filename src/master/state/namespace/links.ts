@@ -260,6 +260,7 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
   const unwritten = failedLinkWrite(context, child, link);
   if (unwritten !== undefined) dequeueOp(context, unwritten);
   removeLink(context, child, link, child.nlink - 1);
+  if (child.nlink === 1) patchInternal(context, child.id, { lastParent: link.parent });
   retireInode(context, child.id);
 }
 

@@ -9,6 +9,7 @@ import { isLater, needsAtimeUpdate, minus } from "../../../rpc/posix/relatime.ts
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
+import { mayHaveOpened } from "../access/permissions.ts";
 
 /** Upper bound on the delay between a write and its commit. */
 const maxCommitDelayMs = 60_000;
@@ -38,16 +39,14 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
   return time;
 }
 
-/**
- * Updates access times and returns their number in `id`. Needs no permission check: the read was
- * already checked, and a false report can only advance an access time to the present.
- */
+/** Updates access times and returns their number in `id`. */
 export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes">): CommandResult {
   requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;
   for (const { inode, agoMs } of reads) {
     const node = inodeOf(context.state, inode);
     if (node === undefined || mountOf(context.state, node.mountId)?.readOnly !== false) continue;
+    if (!mayHaveOpened(context, node)) continue;
     const atime = minus(context.wallTime, agoMs);
     if (!isLater(atime, node.atime) || !needsAtimeUpdate(node, atime)) continue;
     patchInode(context, inode, { atime });

@@ -14,7 +14,7 @@ const within = { deadlineMs: 20_000, idempotent: true };
 const root: Caller = { uid: 0, gid: 0, groups: [] };
 
 /** Returns whether the master accepted the intruder's calls. */
-async function accepts(
+export async function accepts(
   { cluster, intruder }: Scene,
   calls: (master: RpcClient) => Promise<unknown>,
 ): Promise<boolean> {
@@ -41,7 +41,7 @@ async function open(master: RpcClient): Promise<SessionId> {
 }
 
 /** Sends a command as the first request of a session. */
-async function execute(
+export async function execute(
   master: RpcClient,
   command: ClientCommand,
   { session, caller }: { session?: SessionId; caller?: Caller | undefined } = {},

@@ -1,0 +1,59 @@
+/**
+ * Signs and verifies users' tokens: JWTs (RFC 7519) signed with Ed25519 (RFC 8037). The public key
+ * suffices to check a token's claims. Only the replicated state shows whether it was revoked.
+ */
+import {
+  createHash,
+  createPrivateKey,
+  createPublicKey,
+  hkdfSync,
+  type KeyObject,
+  randomBytes,
+} from "node:crypto";
+import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
+import type { User } from "../../rpc/protocol/users.ts";
+import { refusedToken } from "../../security/principal.ts";
+
+/** The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7). */
+const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
+
+export class TokenKeys {
+  readonly publicKey: KeyObject;
+  readonly #privateKey: KeyObject;
+  readonly #issuer: string;
+
+  constructor(secret: ClusterSecret, clusterName: string) {
+    const seed = hkdfSync("sha256", secret, "", "weir user tokens", 32);
+    const key = Buffer.concat([pkcs8Prefix, Buffer.from(seed)]);
+    this.#privateKey = createPrivateKey({ key, format: "der", type: "pkcs8" });
+    this.publicKey = createPublicKey(this.#privateKey);
+    this.#issuer = `weir://${clusterName}`;
+  }
+
+  /** Returns a new token and the record to store. The expiry is rounded up to a second. */
+  async sign({ name, ...claims }: User, untilMs: number) {
+    const { SignJWT } = await import("jose/jwt/sign");
+    const id = `${name}-${randomBytes(6).toString("hex")}`;
+    const exp = Math.ceil(untilMs / 1000);
+    const token = await new SignJWT({ ...claims, iss: this.#issuer, sub: name, jti: id, exp })
+      .setProtectedHeader({ alg: "EdDSA" })
+      .sign(this.#privateKey);
+    return { token, stored: { id, expiresAtMs: exp * 1000, hash: hashOf(token) } };
+  }
+
+  /** Checks signature and expiry. Returns the user's name. @throws WeirError `Unauthenticated` */
+  async verify(token: string): Promise<string> {
+    const { jwtVerify } = await import("jose/jwt/verify");
+    try {
+      const options = { algorithms: ["EdDSA"], issuer: this.#issuer };
+      return (await jwtVerify(token, this.publicKey, options)).payload.sub!;
+    } catch (error) {
+      const isExpired = (error as { code?: string }).code === "ERR_JWT_EXPIRED";
+      throw refusedToken(isExpired ? "has expired" : "was not issued by this cluster");
+    }
+  }
+}
+
+export function hashOf(token: string): string {
+  return createHash("sha256").update(token).digest("base64url");
+}

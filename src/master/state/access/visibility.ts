@@ -1,0 +1,65 @@
+/**
+ * Decides which inodes an ordinary user may address by id. Ids are easy to guess, so without this
+ * check a private directory would not protect its contents. Trusted mounts are exempt, because
+ * their kernel has checked the path.
+ */
+import { type InodeId, rootInodeId, type SessionId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import type { Inode } from "../core/model.ts";
+import { inodeOf, linksOf, may, primaryLinkOf, readingsOf, sessionOf } from "../core/queries.ts";
+
+/** The fields in which requests and commands name an inode. */
+const inodeFields = ["inode", "parent", "directory", "sourceParent", "targetParent"] as const;
+
+/** Returns the inodes that a request or command addresses. */
+export function addressedInodes(message: object): InodeId[] {
+  const fields: Partial<Record<(typeof inodeFields)[number], InodeId>> & { inodes?: InodeId[] } =
+    message;
+  const ids = fields.inodes?.slice() ?? [];
+  for (const field of inodeFields) {
+    const id = fields[field];
+    if (id !== undefined) ids.push(id);
+  }
+  return ids;
+}
+
+/** Returns whether the user may search the directory and all its ancestors up to the root. */
+export function mayTraverse(reader: PointReader, user: Caller, directory: InodeId): boolean {
+  for (let id: InodeId | undefined = directory; id !== undefined; ) {
+    const inode = inodeOf(reader, id);
+    if (inode === undefined || !may(reader, user, inode, permission.execute)) return false;
+    if (id === rootInodeId) return true;
+    id = (inode.link ?? primaryLinkOf(reader, id))?.parent;
+  }
+  return false;
+}
+
+/**
+ * Returns whether the user can reach the inode by a path, or has it open. The masters do not track
+ * plain opens, so an unlinked file stays visible to its owner and to those who could reach it.
+ */
+export function isVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
+  const { id, lastParent, lease, draft } = inode;
+  if (id === rootInodeId) return true;
+  if (linksOf(reader, id).some(({ parent }) => mayTraverse(reader, user, parent))) return true;
+  if (inode.nlink === 0) {
+    if (inode.uid === user.uid) return true;
+    if (lastParent !== undefined && mayTraverse(reader, user, lastParent)) return true;
+  }
+  // The owner of a user's session ends with the uid; see `sessionOwnerOf`.
+  const isOwn = (use: { readonly session: SessionId } | undefined) =>
+    use !== undefined && sessionOf(reader, use.session)?.owner?.endsWith(`:${user.uid}`) === true;
+  return isOwn(lease) || isOwn(draft) || (inode.holds > 0 && readingsOf(reader, id).some(isOwn));
+}
+
+/** Returns whether the inode exists but is not visible to the user. */
+export function isHidden(reader: PointReader, user: Caller, id: InodeId): boolean {
+  const inode = inodeOf(reader, id);
+  return inode !== undefined && !isVisible(reader, user, inode);
+}
+
+export function hiddenReason({ uid }: Caller): string {
+  return `user ${uid} may not search a directory on its path`;
+}

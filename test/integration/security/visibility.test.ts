@@ -1,0 +1,85 @@
+import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { configOfUser } from "../../support/users.ts";
+
+const within = { deadlineMs: 20_000, idempotent: true };
+
+describe("An ordinary user", () => {
+  const directory = mkdtempSync(join(tmpdir(), "weir-visibility-"));
+  let cluster: LocalCluster;
+  let admin: WeirClient;
+  let user: WeirClient;
+
+  before(async () => {
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
+    const config = await configOfUser(cluster, { uid: 15_001 });
+    user = await WeirClient.connect({ config, logger, name: "user" });
+  });
+
+  after(async () => {
+    await Promise.all([user.close(), admin.close()]);
+    await cluster.close();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it("can still use another's file after it is unlinked", async () => {
+    const { inode } = await admin.writeFile("/shared", Buffer.from("text"));
+    await admin.remove("/shared");
+    const request = { inode, offset: 0, length: 4, consistency: "linearizable" } as const;
+    const { layout } = await user.masters.call(masterApi.layout, request, within);
+    assert.equal(layout.tokens?.length, 1);
+  });
+
+  it("gets no block token for an empty range of an unreadable file", async () => {
+    const options = { mode: 0o600, writeType: "CACHE_THROUGH" } as const;
+    const { inode } = await admin.writeFile("/unreadable", Buffer.from("text"), options);
+    const request = { inode, offset: 1, length: 0, consistency: "linearizable" } as const;
+    const { layout } = await user.masters.call(masterApi.layout, request, within);
+    assert.deepEqual(layout.tokens ?? [], []);
+  });
+
+  it("finishes a write after the directory has become private", async () => {
+    await admin.mkdir("/drop", { mode: 0o777 });
+    async function* chunks() {
+      yield Buffer.from("before ");
+      await admin.setAttributes("/drop", { mode: 0o700 });
+      yield Buffer.from("after");
+    }
+    await user.writeFile("/drop/file", chunks());
+    assert.equal((await admin.stat("/drop/file")).size, 12);
+  });
+
+  it("is told to drop its caches when it regains access after a hidden change", async () => {
+    await admin.mkdir("/reopened", { mode: 0o700 });
+    const master = user.masters.leader;
+    const { appliedIndex: after } = await master.call(masterApi.status, { exact: false }, within);
+    await admin.mkdir("/reopened/new");
+    const feed = master.stream(
+      masterApi.subscribe,
+      { after },
+      { signal: AbortSignal.timeout(20_000) },
+    );
+    await feed.next();
+    await admin.setAttributes("/reopened", { mode: 0o755 });
+    for await (const { kind } of feed) if (kind === "gap") return;
+    assert.fail("the feed ended without a gap");
+  });
+
+  it("does not see mounts in private directories", async () => {
+    mkdirSync(join(directory, "ufs"));
+    await admin.mkdir("/private", { mode: 0o700 });
+    await admin.mounts.add("/private/data", `file://${directory}/ufs`);
+    const { mounts } = await user.masters.call(masterApi.mounts, {}, within);
+    assert.deepEqual(
+      mounts.map(({ path }) => path),
+      ["/"],
+    );
+  });
+});

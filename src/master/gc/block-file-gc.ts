@@ -43,7 +43,11 @@ export interface BlockFileCollectorOptions extends BlockFileRewriter {
 interface Progress extends Retry {
   /** The running pass over the file's extents. Each step writes one block file. */
   pass?: AsyncGenerator<void, void> | undefined;
-  /** A sparse block file still being written, and the file's dead bytes when it was found. */
+  /**
+   * Set if the last pass skipped a sparse block file because a client was still writing to it.
+   * While that write lasts, the next pass waits for the file's overwritten bytes to grow well
+   * beyond `deadBytes`.
+   */
   written?: { readonly writeId: WriteId; readonly deadBytes: number };
   /** The version being written back, and the deadline for waiting on it. */
   persisting?: { readonly version: number; readonly untilMs: number } | undefined;
@@ -99,7 +103,8 @@ export class BlockFileCollector {
     const { reader, clock } = this.#options;
     const nowMs = clock.monotonicMs();
     if (inode.lease === undefined && inode.persistOp !== undefined) {
-      // Write-back drops the file's extents anyway, unless the file is modified again.
+      // Wait for the pending write-back: once it completes, the file's block files are released and
+      // there is nothing to collect. Stop waiting if the file is modified again.
       progress.persisting ??= { version: inode.version, untilMs: nowMs + persistMs };
       const { version, untilMs } = progress.persisting;
       if (version === inode.version && nowMs < untilMs) return true;

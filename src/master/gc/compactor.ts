@@ -26,7 +26,7 @@ import { inodesToCompact } from "../reads/listings.ts";
 
 /** Number of ranges to compact in one file before moving on to the next file. */
 const rangesPerTurn = 20;
-/** Lower bound for `Progress.limit`. */
+/** Write conflicts shrink the ranges that are compacted, but not below this many extents. */
 const minExtents = 50;
 /** How long to wait for a write to finish if the file will be persisted afterwards. */
 const writeEndMs = 30_000;

@@ -20,7 +20,10 @@ import { blockFilesOf } from "../reads/listings.ts";
 import { RangeWalk } from "../reads/tree-walk.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
-/** Time for a client to hear of a change and to retain the version that it has open. */
+/**
+ * The shortened grace period. It gives a client time to learn that a file has changed and to ask
+ * the master to retain the version that the client has open.
+ */
 export const earlyGraceMs = 3000;
 const everyMs = 250;
 const keysPerEntry = 64;
@@ -69,7 +72,8 @@ async function reclaimable(
 ): Promise<readonly BlockFile[]> {
   const file = inodeOf(reader, inode);
   if (file?.kind !== "file" || isRetained(inode)) return [];
-  // A write-back that began well after the content was superseded does not read it.
+  // Keep the content if a running write-back may be reading it. Only a write-back that began more
+  // than `earlyGraceMs` after the content was superseded is known not to.
   if (persistingMs(inode) > clusterTimeMs() - retiredAtMs - earlyGraceMs) return [];
   if (writeId === wholeInode) {
     const isGarbage = isInodeUnused(file) && file.removeOp === undefined;

@@ -24,7 +24,10 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 const intervalMs = 500;
 /** Directory entries or garbage keys read per page. */
 const pageSize = 500;
-/** Items reclaimed per log entry. Small, because reading their cold rows blocks the event loop. */
+/**
+ * Items reclaimed per log entry. The number is small because their metastore rows are rarely
+ * cached, and reading them from disk blocks the event loop.
+ */
 const reapedAtOnce = 64;
 /** Sleep time as a multiple of busy time, with and without concurrent client writes. */
 const sleepFactors = { busy: 3, idle: 1 } as const;

@@ -47,7 +47,10 @@ const policiesPerPage = 500;
 const walksPerTtl = 8;
 const minIntervalMs = 1000;
 const maxIntervalMs = 600_000;
-/** Interval for recording the clock, or for warning that it has jumped. */
+/**
+ * How often to record the wall time in the replicated state. The record is used to detect clock
+ * jumps, which could make files expire early.
+ */
 const clockEveryMs = 600_000;
 
 export interface TtlExpiryOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {

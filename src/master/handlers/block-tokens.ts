@@ -15,9 +15,15 @@ import { blockFileOf, clusterOf, inodeOf, may } from "../state/core/queries.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 
-/** A token is sent with every read, so a fragmented file gets several small ones. */
+/**
+ * Maximum number of block files that one token covers. Clients send a token with every read, so a
+ * fragmented file gets several small tokens instead of one large one.
+ */
 const grantsPerToken = 32;
-/** A listing's token must fit in the 64 KiB header of a block message. */
+/**
+ * Maximum number of block files that the token of a directory listing covers, so that the token
+ * fits in the 64 KiB header of a block message.
+ */
 const grantsPerListing = 768;
 const extentsPerListedFile = 16;
 
@@ -34,8 +40,8 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     ) {
       throw new WeirError("Unauthenticated", `${operation}: it was not issued to this client`);
     }
-    // Like a file descriptor, a read token survives chmod and unlink. It covers only immutable
-    // bytes that its owner was allowed to read.
+    // Renew a read token without checking permissions again: like a file descriptor, it survives
+    // chmod and unlink. It covers only immutable bytes that its owner was allowed to read.
     if (token.mode === "read") return { token: blockTokens.issue(token) };
     const renewed = writeToken(parts, token.grants[0]!, call.principal);
     if (renewed === undefined)
@@ -55,7 +61,7 @@ export function withReadTokens(
   layout: FileLayout,
   principal: Principal,
 ): FileLayout {
-  // Workers sign their own tokens.
+  // A worker needs no tokens in the layout, because it can sign its own.
   if (parts.blockTokens === undefined || principal.role === "worker") return layout;
   const owner = ownerOf(parts, principal);
   const tokens: BlockToken[] = [];

@@ -36,12 +36,14 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     await untilSessionsClosed(metastore, signal);
     const batch: { kind: "persist"; inode: InodeId }[] = [];
     for await (const file of dirtyFilesOf(metastore, worker, signal)) {
-      // If the last write has ended, it has already queued the file's write-back.
+      // A pending file with no active writer needs no `persist` command, because its write-back was
+      // queued when the last write ended.
       const isQueued = file.persistence === "pending" && file.lease === undefined;
       if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
       if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
     }
-    // A file whose command is refused stays dirty, and is reported as such.
+    // The results are ignored: if `persist` is rejected for a file, the file stays dirty and the
+    // `dirtyFiles` RPC reports it.
     if (batch.length > 0) await proposer.propose(batch, signal);
     // Ends the back-off of operations that failed earlier.
     for (const { id } of mountsOf(metastore)) leader.writeback.retryNow(id);
@@ -56,7 +58,8 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.dirtyFiles, async ({ worker }, { signal }) => {
     await confirmedLeader(parts, signal);
-    // Answer the heartbeats now, so that workers do not save already persisted data to disk.
+    // Respond to the waiting heartbeats now. The responses tell workers which replicas are already
+    // persisted, so that they do not save those to disk when they shut down.
     registry.releasePolls();
     return await summarize(metastore, dirtyFilesOf(metastore, worker, signal));
   });
@@ -82,7 +85,10 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** A session with many open files closes in steps, and each step may queue write-back. */
+/**
+ * Waits for sessions that are closing to finish. A session with many open files closes in several
+ * steps, and each step may queue more write-back operations.
+ */
 async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Promise<void> {
   for (let after: SessionId | undefined; ; ) {
     const page = await sessionsPage(reader, { after, limit: sessionsPerPage });

@@ -31,7 +31,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     if (node === undefined) {
       throw new WeirError("NotFound", `Cannot recover inode ${inode}: it does not exist`);
     }
-    // Write permission is enough, because a partial write needs the rest of the file.
+    // Write permission also allows recovery, because a client that modifies part of a lost file
+    // needs the rest of it to be recomputed.
     if (!may(metastore, caller, node, permission.write))
       requireReadable(metastore, caller, inode, false);
   };
@@ -89,7 +90,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     const viewer = viewerOf(principal, caller);
     const { recovery } = await confirmedLeader(parts, signal);
     const { outputs } = infoOf(lineage, viewer);
-    // An overwritten output no longer leads to the job.
+    // Error redaction finds the job through one of its outputs. Prefer an output that has not been
+    // overwritten, because only those still refer to the job.
     const { inode } =
       outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
     await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal));

@@ -191,7 +191,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (found.kind !== "directory") {
       throw new WeirError("NotDirectory", `Cannot list inode ${directory}: it is a ${found.kind}`);
     }
-    // Entries include their attributes, which requires search permission.
+    // Require search (execute) permission as well as read permission, because the listing returns
+    // each entry's attributes and not only its name.
     const needed = permission.read | permission.execute;
     requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
     // Only the first page of a listing can trigger a UFS sync.
@@ -217,7 +218,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         );
         continue;
       }
-      // The known entries were deleted. Wait for more: clients treat an empty page as the end.
+      // The directory is still loading, and the entries loaded so far have been deleted. Wait for
+      // more, because clients treat an empty page as the end of the listing.
       if (entries.length === 0 && upTo !== undefined) continue;
       const page = { appliedIndex: readAtIndex, entries, more: more || upTo !== undefined };
       if (request.withLayouts !== true) return page;
@@ -260,7 +262,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
           : "it is lost again each time it is recomputed";
       if (waitsFor === undefined) continue;
       if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };
-      // A caller without a timeout assumes that any returned layout is readable.
+      // Throw instead of returning the incomplete layout, because a caller that did not set
+      // `attemptTimeoutMs` assumes that any returned layout is readable.
       const file = quoted(pathOf(metastore, inode) ?? "");
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }
@@ -534,7 +537,8 @@ async function spaceAt(
     for (const { quotaBytes } of worker.tiers) tiers.capacityBytes += quotaBytes;
     tiers.usedBytes += registry.dirtyBytes(worker.id);
   }
-  // Workers also keep superseded versions, which are reclaimed on demand.
+  // Report no usage if all files are persisted. Any dirty bytes that workers still report belong to
+  // superseded versions, which are reclaimed when the space is needed.
   const dirtyBytes = inodeOf(metastore, rootInodeId)?.usage?.unpersistedBytes ?? 0;
   if (dirtyBytes === 0) tiers.usedBytes = 0;
   const at = inode === undefined ? undefined : inodeOf(metastore, inode);

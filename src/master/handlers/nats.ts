@@ -5,7 +5,10 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import { NatsAccount } from "../../security/nats-account.ts";
 import type { MasterParts } from "./context.ts";
 
-/** NATS does not learn of revoked tokens, so their logins must run out. */
+/**
+ * Maximum lifetime of a NATS login issued for a user token. The NATS server is not notified when a
+ * token is revoked, so access ends only when the login expires.
+ */
 const tokenLoginMs = 86_400_000;
 
 export function serveNatsLogins(server: RpcServer, { secret, config }: MasterParts): void {

@@ -27,7 +27,7 @@ import { writeTokensOf } from "./block-tokens.ts";
 
 /** Maximum rounds of loading a request's directories from the UFS before it is proposed anyway. */
 const loadRounds = 8;
-/** Leaves space for the path of a mount point. */
+/** The limit exceeds PATH_MAX because a client's name may include the path of its mount point. */
 const maxClientNameLength = 4200;
 const uploadPollMs = 20;
 /** Upper bound that keeps every sequence number and its window within the safe integers. */
@@ -96,7 +96,8 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       : mutateWhenReady(parts, request, call);
     return outcome.then(({ position, results }) => {
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
-      // Omit statuses that are due for a sync: clients would cache them and skip the sync.
+      // Omit the post-op attributes if any of the inodes is due for a UFS sync. The client would
+      // cache them and skip the lookup that triggers the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
         const link = primaryLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent);
@@ -172,7 +173,8 @@ async function mutateWhenReady(
   const refusal = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)
     : undefined;
-  // If leadership changed, the directories that were checked in the UFS may have been renamed.
+  // The `absent` names are valid only in the leader term in which they were checked, because
+  // another leader may have renamed their directories. Make the client retry.
   if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
   return await proposer.submit(refused(request, refusal), signal);

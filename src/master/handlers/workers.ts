@@ -26,8 +26,9 @@ import { hasRole } from "../../security/principal.ts";
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
 /**
- * The long poll of a heartbeat that releases replicas. It cannot be skipped: a worker reports a
- * replica again while an abandoned write stream has it open, and would get no tasks meanwhile.
+ * How long a heartbeat waits for tasks when its response will release replicas. The wait must not
+ * be zero: a worker keeps reporting a released replica while an abandoned write stream has it open,
+ * and would receive no tasks for all that time.
  */
 const releaseWaitMs = 10;
 
@@ -72,8 +73,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
     const waitMs = Math.min(beat.waitMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
-    // Respond at once if the terms differ. The worker cancels an old leader's tasks on seeing
-    // this term, and write-back waits for that. A worker in a newer term rejects our tasks.
+    // Skip the long poll if the worker is in a different Raft term. A worker in an older term must
+    // learn the new one promptly, because write-back waits for it to cancel the old leader's tasks.
+    // A worker in a newer term would reject our tasks anyway.
     const followsOther =
       leaderTerm !== undefined && beat.term !== undefined && beat.term !== leaderTerm.term;
     const hasSlot = registry.takeSlot(beat) === true;
@@ -137,7 +139,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         state,
         tiers: tiers.map((tier, place) => ({ ...tier, usedBytes: used[place] ?? 0 })),
         silentMs: registry.silentMs(id),
-        // Disk problems name tier directories.
+        // Only admins see disk problems, because the messages reveal paths on the worker's host.
         disks: hasRole(principal, "admin") ? registry.disks(id) : undefined,
         misplaced: registry.misplaced(id),
         dirtyBytes: registry.dirtyBytes(id),
@@ -200,7 +202,8 @@ function isReleased(
   if (usage === undefined || usage.holders.includes(worker)) return false;
   if (usage.staged !== undefined) return true;
   if (parts.leading()?.replicas.copier.isBeingCopied(worker, inode, writeId) === true) return false;
-  // Require a complete replica, because a listed holder may have lost its data unnoticed.
+  // Release this replica only if a recorded holder has reported a complete one. Being recorded is
+  // not enough, because the holder may have lost the data unnoticed.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
   return usage.references === 0 || others.some((other) => usage.holders.includes(other));
 }

@@ -198,7 +198,8 @@ export class Checkpoints {
   /** Returns the write replica count for a job's outputs: 2 if recovery may exceed the bound. */
   writeReplicasFor(id: LineageId, durationMs: number): number {
     this.#known.catchUp();
-    // There is no time left to estimate the recovery time, so choose the safe value.
+    // This event loop iteration's time budget is spent, so skip the estimate and choose the safer
+    // replica count.
     if (this.#time.isSpent) return 2;
     const upstreamMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
     return upstreamMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
@@ -307,7 +308,8 @@ export class Checkpoints {
   #hasSpace(mount: MountId): boolean {
     const inTransit = this.#known.inTransitTo(mount);
     if (inTransit < maxInTransit) return true;
-    // Lost outputs wait for recomputation rather than for the UFS, so they do not count.
+    // Jobs with lost outputs do not count towards the mount's limit, because they are waiting for
+    // recomputation and put no load on the UFS.
     const lost = this.#lostTo.get(mount) ?? this.#options.lostJobs(mount);
     this.#lostTo.set(mount, lost);
     return inTransit - lost < maxInTransit;

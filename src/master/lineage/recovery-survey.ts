@@ -120,7 +120,7 @@ export class RecoverySurvey {
         continue;
       }
       if (nodes.has(id)) continue;
-      // A running attempt already has its inputs.
+      // If an attempt is already running, it has its inputs, so they need not be recovered.
       const inputs = record.running === undefined ? record.inputs : [];
       nodes.set(id, {
         id,
@@ -132,7 +132,8 @@ export class RecoverySurvey {
       for (const input of inputs) {
         const found = inodeOf(reader, input.inode);
         if (found !== undefined && !isAsRecorded(found, input)) {
-          // Use the same extent limit as the job will, or planning could repeat forever.
+          // Check the input with the same extent limit that is used to start the job. Otherwise the
+          // plan could accept an input that the start rejects, and planning would repeat forever.
           const max = extentsPerInput(record);
           if (this.#options.formerLayoutOf(input.inode, input, max) !== undefined) continue;
           missing.add(input.inode);

@@ -191,7 +191,8 @@ export class RecoveryService {
     const hasFailed = record.state === "failed";
     if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
     if (outputs.length === 0) {
-      // The lineage will run when another job needs its outputs.
+      // There is no output to compute now, but the reset allows the job to run again when another
+      // job needs its deleted outputs.
       if (hasFailed) return { jobs: 0 };
       throw new WeirError(
         "NotFound",
@@ -352,7 +353,8 @@ export class RecoveryService {
         own().interruption = end;
         const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
         if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
-        // Continue if a reader is waiting, because it would only start another run.
+        // Do not stop for repeated errors while a reader is waiting, because the reader would just
+        // start a new run.
         const shouldStop = persistentErrors >= this.#options.jobAttempts && !own().isRead;
         if (++blameless >= maxBlameless || shouldStop) return "interrupted";
       }

@@ -9,7 +9,10 @@ import { hasRole, type Principal } from "../../security/principal.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { inodeOf, lineageOf, mayReach, primaryLinkOf } from "../state/core/queries.ts";
 
-/** `nobody` sees no job. It stands for file superusers that are not admins. */
+/**
+ * The identity that decides which jobs are visible. `nobody` sees no jobs, and is used for callers
+ * that bypass file permissions but lack the admin role.
+ */
 export type Viewer = "admin" | "nobody" | Caller;
 
 /** Bounds the walk in `maySeeRecovery`. */

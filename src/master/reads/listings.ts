@@ -92,7 +92,10 @@ import type { KeyValue, ReachingRange, StateReader } from "../metastore/types.ts
 
 /** Listings up to this size take under a millisecond and need not yield to the event loop. */
 const shortList = 100;
-/** Inodes listed from a larger directory are not cached, because they would thrash the cache. */
+/**
+ * When a directory with more entries than this is listed, its inodes are not kept in the metastore
+ * cache, because they would evict everything else.
+ */
 const hugeList = 100_000;
 /** Keys per metastore read. */
 const pageSize = 1000;
@@ -276,8 +279,8 @@ export async function heldBlockFilesPage(
 const maxDuties = 100_000;
 
 /**
- * Returns the number and size of a worker's dirty block files that are still in use. `alone` counts
- * those that no other live worker holds.
+ * Returns the number and size of a worker's dirty block files that are still in use. `soleReplicas`
+ * counts those that no other live worker holds.
  */
 export async function unpersistedOn(
   reader: StateReader,

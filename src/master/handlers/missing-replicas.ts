@@ -47,7 +47,8 @@ export class MissingReplicas {
     if (this.#suspects.length >= this.#limit) return true;
     const decidedBy = reports.map(({ worker, report }) => ({
       worker,
-      // The next report may already be in flight, so wait for the one after it.
+      // The worker's next report may have been created before the replica was written, so only the
+      // report after that can confirm the loss.
       sequence: report!.nextSequence + 1,
     }));
     this.#suspects.push({ inode, writeId, decidedBy });

@@ -317,7 +317,8 @@ export class BlockFileCopier {
     if (isStored && ufs?.writeId !== writeId) {
       throw new WeirError("Stale", `${operation}: the UFS content has changed`);
     }
-    // A repair leaves the replica in its tier.
+    // If the target is already a holder, this copy repairs its replica in place, so the task must
+    // not ask for the replica to be moved to disk.
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
     const task = {
       ...{ kind: "copyBlockFile" as const, inode, writeId, size, from, ufs, medium },

@@ -83,7 +83,8 @@ export async function copyFile(
       return;
     } catch (thrown) {
       signal.throwIfAborted();
-      // Lack of space is permanent. Other errors, such as a lost worker, may be transient.
+      // Do not retry `NoSpace`, because the tier will still be too small. Retry other errors, such
+      // as a lost worker, which may be transient.
       if (attempt === attempts || hasCode(thrown, "NoSpace")) throw thrown;
       await sleep(retryMs * attempt, signal);
     }

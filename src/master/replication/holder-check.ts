@@ -37,11 +37,17 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 /** Block files checked per event loop iteration, and pages per worker and step. */
 const pageSize = 1000;
 const pagesPerStep = 5;
-/** Time budget per event loop iteration. A rebooted worker may be missing very many replicas. */
+/**
+ * Time budget per event loop iteration for confirming losses. A rebooted worker may be missing so
+ * many replicas that checking them all at once would stall the leader.
+ */
 const decidingMs = 5;
 /** A worker's scan pauses while this many of its replicas are suspected to be lost. */
 const maxSuspects = 10_000;
-/** A worker without a heartbeat for this long may be down. */
+/**
+ * A worker without a heartbeat for this long may be down, so its replicas are not relied on when
+ * deciding whether a damaged replica can be discarded.
+ */
 const silentMs = 3000;
 /** Delay between scans of a worker's block files. */
 const walkEveryMs = 60_000;
@@ -208,7 +214,8 @@ export class HolderCheck {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
     if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;
-    // The next report may already be in flight, so wait for the one after it.
+    // The worker's next report may have been created before the replica was written, so only the
+    // report after that can confirm the loss.
     check.suspects.set(name, { inode, writeId, decidedBy: progress.nextSequence + 1 });
   }
 

@@ -119,7 +119,8 @@ export async function partsOf(
       const isSafe = (holder: WorkerId) => !locations.isEndangered(holder, { inode, writeId });
       const holders = live.filter((holder) => acceptsNewReplicas(reader, holder) && isSafe(holder));
       const leaving = live.filter((holder) => !holders.includes(holder));
-      // Keep the replica count from before the drain, not counting replicas on failing disks.
+      // When replicas move off a draining worker, the target must not fall below the current
+      // replica count. Replicas on failing disks are left out of that count.
       const before = leaving.length === 0 ? 0 : live.filter(isSafe).length;
       const wanted = Math.max(each.wanted ?? 1, before);
       return { writeId, size, isStored: false, holders, leaving, wanted };

@@ -96,7 +96,8 @@ export class Housekeeping {
       return now - since > workerTimeoutMs;
     });
     if (silent.length === 0) return;
-    // Restart the timeout if the worker registers again.
+    // Forget when these workers became live, so that each gets a full timeout if it registers
+    // again.
     for (const { id } of silent) liveSinceMs.delete(id);
     logger.warn({ workers: silent.map(({ id }) => id) }, "workers are lost");
     await this.#propose(silent.map(({ id }) => ({ kind: "workerLost", worker: id })));

@@ -187,7 +187,8 @@ export class LeaderServices {
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
-      // Anyone who waits for the write-back sees this error.
+      // Redact job details from a recovery error, because it is shown to every user who waits for
+      // the write-back.
       recompute: (inode) =>
         withRedactedError(reader, "nobody", inode, () =>
           this.recovery.recover(inode, leaderTerm.signal),
@@ -205,7 +206,8 @@ export class LeaderServices {
     const reachable = () =>
       workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
     const staying = () => reachable().filter(({ draining }) => draining !== true);
-    // A worker with a hung disk may never complete its block report.
+    // Do not wait for the block report of a worker with a hung disk, because that report may never
+    // complete.
     const hangs = (id: WorkerId) => registry.disks(id)?.failing.some((each) => each.hangs) === true;
     const isInformed = () =>
       reachable().every(({ id }) => registry.hasFullReport(id, leaderTerm.term) || hangs(id));

@@ -23,7 +23,10 @@ const bootstrapPauseMs = 100;
  */
 const electionHoldMs = 500;
 
-/** One term of leadership, from the applied no-op to its end. */
+/**
+ * One term of leadership. It begins when this master applies the no-op entry that it appended on
+ * being elected, and ends when it stops being the leader.
+ */
 export interface LeaderTerm {
   readonly term: number;
   /** Aborted when leadership ends. The reason is the error to return to waiting callers. */
@@ -213,7 +216,8 @@ export class Leadership {
       return;
     }
     const controller = new AbortController();
-    // Every in-flight leader operation listens to this signal.
+    // Every in-flight leader operation listens to this signal, so disable Node's warning about too
+    // many listeners.
     setMaxListeners(0, controller.signal);
     const leaderTerm: LeaderTerm = {
       term: status.term,

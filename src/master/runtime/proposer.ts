@@ -22,7 +22,10 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Maximum entry size. Larger entries would delay heartbeats and other entries. */
 const maxEntryBytes = 1024 * 1024;
-/** Commands per batch, which bounds how long applying it blocks. One request may exceed this. */
+/**
+ * Maximum commands per log entry, which limits how long applying an entry blocks the event loop. A
+ * single request is never split, so it may exceed this limit.
+ */
 const commandsPerGroup = 128;
 /** How long to wait, after losing leadership, for the next leader to decide pending entries. */
 const undecidedMs = 3000;
@@ -246,7 +249,8 @@ export class Proposer {
 
   #proposeGroup(group: readonly Waiting[]): void {
     try {
-      // If the leader term has ended since the requests arrived, Raft rejects the proposal.
+      // There is no need to check leadership again here: if it was lost after the requests arrived,
+      // Raft rejects the proposal below.
       const clusterTimeMs = Math.max(this.#lastClusterTimeMs, this.#leadership.clusterTimeMs());
       const wallMs = this.#clock.wallMs();
       const payload = encode(entryPayload, {

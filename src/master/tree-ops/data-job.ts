@@ -154,7 +154,8 @@ class Run {
     const { isInformed, logger } = this.#options;
     while (!this.#signal.aborted) {
       try {
-        // Replica locations are incomplete until all workers have reported.
+        // Wait for all workers' block reports. Until then, existing replicas would seem to be
+        // missing.
         while (!isInformed()) await sleep(reportPollMs, this.#signal);
         if (!(await this.#read())) return;
         await this.#waitForProgress();
@@ -366,7 +367,8 @@ class Run {
     const add = (from: number, to: number, ending: Pick<Step, "last" | "error">) => {
       const part = entries.slice(from, to);
       const sum = sumOf(part);
-      // A previous leader may have committed more bytes than this one has processed.
+      // Never reduce the byte count already committed for unfinished files. A previous leader may
+      // have got further with them than this one has.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
       const matchedBytes = sum.matchedBytes + is - was;
       const ahead = { was, is };

@@ -176,9 +176,10 @@ export class FileActions {
       if (now === undefined || now.nlink === 0) return 0;
       if (now.persistedVersion >= version) return size;
       if (now.persistence === "none") {
-        // The content was replaced by a version that is not persisted automatically.
+        // The file was overwritten meanwhile, so the version that the job was persisting no longer
+        // exists. This is not an error.
         if (now.version !== version) return 0;
-        // The file is still open and empty.
+        // A writer has not finished the file's content, so there is nothing to persist yet.
         if (isUnfinished(now)) return 0;
         throw new WeirError(
           "Unavailable",

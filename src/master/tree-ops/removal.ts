@@ -82,7 +82,8 @@ class TreeRemoval {
 
   /** Recursively deletes subdirectories of `parent`, as far as permissions allow. */
   async removeDirectories(parent: InodeId, directories: readonly Directory[]): Promise<void> {
-    // Try them all at once first, because most directories are leaves.
+    // First try to delete all the directories in one batch. That succeeds for those without
+    // subdirectories, which is most of them.
     await this.#stepAll(parent, directories, false);
     for (const each of directories) {
       if (!this.#exists(parent, each)) continue;

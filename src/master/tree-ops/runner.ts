@@ -92,7 +92,8 @@ export class TreeOps {
           : removeTree(id, signal, this.#options);
       void job.then(() => {
         this.#jobs.delete(id);
-        // A cancelled job may still have open directories to clean up.
+        // Queue the operation again, because a cancelled job may have left progress records of
+        // unfinished directories that must be deleted.
         this.#add(id);
       });
       return;

@@ -30,7 +30,10 @@ const inodesPerTask = 64;
 const tasksPerMount = 4;
 const taskTimeoutMs = 60_000;
 const maxReadAhead = 128;
-/** A fetch is repeated when a rename moved the object meanwhile. */
+/**
+ * Maximum attempts to fetch an inode's attributes. A fetch must be repeated if a rename moves the
+ * UFS object while it is in flight.
+ */
 const maxAttempts = 5;
 const rememberedScans = 1000;
 const operation = "Cannot read attributes from the UFS";

@@ -186,7 +186,7 @@ export class DirectoryLoader {
     const since = clusterTimeMs() - request.maxAgeMs;
     const inode = inodeOf(this.#options.reader, directory);
     if (inode?.kind !== "directory" || !inode.loaded || (inode.syncedAtMs ?? -1) >= since) return;
-    // The directory does not exist in the UFS yet.
+    // The directory has not been written back to the UFS yet, so there is nothing to sync with.
     if (!inode.mountPoint && inode.persistence !== "persisted") return;
     if ((this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;

@@ -171,7 +171,8 @@ export class DirectorySync {
       const difference = await this.#compare(run, inRange, listed, signal);
       const isEnd = page.length < pageLength || inRange.length < page.length;
       if (isEnd) {
-        // Escaped names are listed in key order, so they may lie outside this name range.
+        // A name that is escaped in its S3 key sorts differently in the bucket and in the
+        // metastore. Look up each unmatched name before treating it as new.
         const known = [...listed.keys()].flatMap((name) => this.#known(run.directory, name));
         const further = await this.#compare(run, known, listed, signal);
         const whole = {
@@ -196,14 +197,16 @@ export class DirectorySync {
     const difference: Difference = { entries: [], missing: [] };
     for (const { name, child } of known) {
       let entry = listed.get(name);
-      // Escaping may have sorted the name into another page.
+      // A name that is escaped in its S3 key may appear on another page of the listing, so look it
+      // up in the UFS before treating it as deleted.
       if (mayListOutOfOrder(name)) entry ??= await this.#lookUp(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
       if (entry !== undefined && isSameKind(inode, entry)) {
         if (isRefreshable(inode) && hasDiverged(reader, inode, run.directory, entry)) {
-          // The state machine needs the file's mtime, which a bucket listing does not include.
+          // Look the file up individually, because the state machine needs its mtime and a bucket
+          // listing does not include that.
           const exact = await this.#lookUp(run.directory, name, signal);
           if (exact !== undefined) difference.entries.push(exact);
           continue;

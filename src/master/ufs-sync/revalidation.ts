@@ -77,7 +77,8 @@ export class Revalidation {
         if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
           this.#addFile(names, inode);
       } else if (command.kind === "lease" && command.append === true) {
-        // Only appends pick up a newer UFS version. For other writes, it becomes a conflict.
+        // Check the UFS before an append, so that it continues from the latest content. Other
+        // writes are not checked here; write-back reports a newer UFS version as a conflict.
         const { clock } = this.#options;
         const ageMs = clock.monotonicMs() - (this.#openedMs.get(command.inode) ?? -Infinity);
         if (ageMs >= openIsRecentMs) this.#addFile(names, command.inode);

@@ -31,7 +31,7 @@ interface Chunk {
   readonly writeIds: Float64Array;
   /** Contiguous bytes from the start of the block file, or -1 if not reported. */
   readonly lengths: Float64Array;
-  /** The worker's generation id. Zero marks a free slot. */
+  /** Id of the worker generation (`Life`) that each replica belongs to. Zero marks a free slot. */
   readonly lives: Uint32Array;
   /** A value n means that blocks [0, n) are present, which is the common case. */
   readonly blocks: Int32Array;
@@ -202,7 +202,8 @@ export class Locations {
       if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
       if (slot % slotsPerYield === slotsPerYield - 1) yield undefined;
     }
-    // Visit these last, because inodes may have moved here from the index during the scan.
+    // Visit the inodes in `#crowded` last, so that one that moved there from `#index` during the
+    // scan above is not missed.
     for (const inode of this.#crowded.keys()) {
       yield this.#allReplicasOf(inode).next().done ? undefined : inode;
     }

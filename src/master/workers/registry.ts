@@ -99,7 +99,8 @@ export class WorkerRegistry {
       else state.stillRunning.set(op, reports - 1);
     }
     if (beat.slot === "wanted") {
-      // Keep the previous locations until the worker gets a slot for its full report.
+      // The worker is waiting for permission to send a full block report. Keep its known replica
+      // locations until that report begins.
       state.incarnation = beat.incarnation;
       state.nextSequence = undefined;
       return true;
@@ -109,7 +110,8 @@ export class WorkerRegistry {
     const repeats = beat.sequence + 1 === state.nextSequence;
     const follows = beat.sequence === state.nextSequence;
     const begins = beat.full && (beat.sequence === 0 || state.nextSequence === undefined || isNew);
-    // Reset even if the first page is a retry: a full report does not list removed replicas.
+    // A full report lists only existing replicas, so forget the worker's known ones first. Do this
+    // even for a retried first page, as replicas may have been removed since.
     if (begins) {
       this.#locations.removeWorker(beat.worker);
       state.generation = ++this.#lastGeneration;

@@ -162,7 +162,8 @@ export class TaskDispatcher {
   #cancel(taskId: number): void {
     const queued = this.#queue.find((each) => each.task.taskId === taskId);
     if (queued !== undefined) {
-      // The task may be running, so it must be resent and cancelled on the worker.
+      // The task was sent before and may be running. Leave it queued, so that it is resent to its
+      // worker and cancelled there.
       if (queued.mayBeRunning === true) return;
       this.#queue = this.#queue.filter((each) => each !== queued);
       queued.reject(abortError(queued.placement.cancel!, "Cannot wait for a task"));
@@ -278,7 +279,8 @@ export class TaskDispatcher {
     ];
     for (const queued of inOrder) {
       const { urgent, only, prefer = [] } = queued.placement;
-      // The worker may have been lost before the task was queued.
+      // Fail a task that is restricted to a worker that is not live. `workerLost` does not cover
+      // this case if the worker was lost before the task was queued.
       if (only !== undefined && !this.#isLive(only)) {
         queued.reject(gone(only, "was lost"));
         continue;

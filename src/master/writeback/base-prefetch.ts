@@ -10,7 +10,7 @@ import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-/** Larger objects would displace too much of the cache. */
+/** Objects above this size are not prefetched, because they would evict too much cached data. */
 const maxBytes = 16 * 1024 ** 2;
 
 /** @throws WeirError if the file is gone or the leader's term ends; the caller may ignore that */

@@ -213,7 +213,8 @@ export class MountQueue {
       if (barred.has(id)) continue;
       ready.delete(id);
       const pending = this.#pending.get(id)!;
-      // An earlier operation may have been moved onto this path since it became ready.
+      // Check for blockers again: since this operation became ready, the paths of an earlier one
+      // may have changed to overlap with it.
       if (!this.#order.isFree(id)) {
         pending.phase = "waiting";
         continue;
@@ -362,7 +363,10 @@ function blocksOthers({ action }: WritebackOp): boolean {
   return action.kind === "delete" || action.kind === "rename";
 }
 
-/** Returns a synthetic path per inode, which orders its persists across renames and hard links. */
+/**
+ * Returns a synthetic path derived from the inode id. Operations on the same path run in order, so
+ * this serializes the uploads of one file even if they use different names.
+ */
 function contentPathOf({ action }: WritebackOp): readonly string[] {
   return action.kind === "persist" ? [`\0${action.inode}`] : [];
 }

@@ -37,8 +37,8 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 /** Maximum operations in flight per mount. */
 const inFlightPerMount = 64;
 /**
- * Files per delete task, and concurrent delete tasks per mount. A file can have four S3 keys, so a
- * task fits in two requests of 1,000 keys.
+ * Files per delete task, and concurrent delete tasks per mount. Deleting a file can remove up to
+ * four S3 keys, so a task needs at most two DeleteObjects requests of 1,000 keys each.
  */
 const filesPerDeleteTask = 320;
 const removalsPerMount = 4;
@@ -53,7 +53,10 @@ const fencePauseMs = 50;
 /** Interval and batch size for checking whether stuck operations have been superseded. */
 const stuckCheckIntervalMs = 1000;
 const stuckPerCheck = 500;
-/** Delay before deleting an object from a non-local UFS, so that clients can report open files. */
+/**
+ * Delay before deleting an object from a non-local UFS. It gives clients time to report that they
+ * have the file open, in which case the object is kept at a hidden path for them.
+ */
 const deleteDelayMs = 2000;
 const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
@@ -164,10 +167,10 @@ export class WritebackQueue {
         this.#queues.get(event.mount)?.writeback.wake(event.op);
         this.#planRound();
       } else if (event.kind === "mountUpdated") {
-        // Operations that failed with the old options may succeed now.
+        // The mount's options changed, so retry the operations that were failing with the old ones.
         this.retryNow(event.mount);
       } else if (event.kind === "workerRegistered") {
-        // The worker may have the only replica of data that seemed lost.
+        // Retry the failing uploads, because the returning worker may have data that seemed lost.
         for (const mount of this.#queues.keys()) this.retryNow(mount);
       } else if (event.kind === "unmounted") {
         this.#queues.delete(event.mount);
@@ -313,7 +316,8 @@ export class WritebackQueue {
       (action.kind === "delete" && action.inode !== undefined) ||
       (action.kind === "rename" && action.replaces !== undefined);
     if (!takesObject || queuedMs === undefined) return 0;
-    // No delay is needed: a local UFS always moves the file to a hidden path, which is cheap.
+    // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
+    // that have it open can still read it.
     if (mountOf(reader, mountId)?.uri.startsWith("file:") === true) return 0;
     return clock.monotonicMs() + Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
   }
@@ -469,7 +473,8 @@ export class WritebackQueue {
   }
 
   /**
-   * Logs an upload's size and mtime first, so a retry recognizes the object if the result is lost.
+   * Records an upload's size and mtime in the Raft log before it starts. If the result is lost, the
+   * retry can then tell the uploaded object from a change made outside Weir.
    */
   async #recordUpload({ id: op }: WritebackOp, { action }: WritebackWork): Promise<void> {
     if (action.kind !== "persist") return;
@@ -549,8 +554,8 @@ export class WritebackQueue {
       this.#pause(pending);
       return;
     }
-    // The file changed before the worker had its whole layout. Dropping the operation lets
-    // compaction run, and open-file-writeback.ts queues the file again later.
+    // A fragmented file that is being written can change faster than a worker fetches its layout.
+    // Drop the upload so that compaction can run; open-file-writeback.ts queues the file again.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
@@ -587,7 +592,10 @@ export class WritebackQueue {
     this.#pause(pending);
   }
 
-  /** Recomputes a file that was lost before write-back, since no reader may ever trigger that. */
+  /**
+   * Recomputes a file that was lost before write-back. Recomputation is normally triggered by a
+   * read, so a file that nobody reads would otherwise never reach the UFS.
+   */
   async #recompute(pending: PendingWriteback): Promise<void> {
     const { op } = pending;
     const { reader, recompute, clock, leaderTerm } = this.#options;
@@ -682,8 +690,8 @@ function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
 }
 
 /**
- * Returns true for a deletion in S3, where an overlong key cannot exist. A local UFS can contain an
- * overlong path after an ancestor was renamed.
+ * Returns true for a deletion in S3. There, `NameTooLong` means that the object cannot exist, so
+ * the deletion counts as done. In a local UFS, renaming an ancestor can create such a path.
  */
 function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
   if (action.kind !== "delete") return false;

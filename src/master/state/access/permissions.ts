@@ -98,7 +98,8 @@ export function requireMovable(
   requireRemovable(context, sourceParent, source);
   if (target === undefined) requireWriteIn(context, targetParent);
   else requireRemovable(context, targetParent, target);
-  // Moving a directory changes its ".." entry.
+  // Moving a directory to another parent changes its ".." entry, so the caller also needs write
+  // permission on the directory itself.
   if (source.kind === "directory" && sourceParent.id !== targetParent.id) {
     requireChangeable(context, source, permission.write);
   }

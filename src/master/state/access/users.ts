@@ -9,7 +9,10 @@ import { type Account, account } from "../core/model.ts";
 import { requireSuperuser } from "./permissions.ts";
 
 const validName = /^\w[\w.-]{0,63}$/;
-/** Tokens carry the groups, and must fit in an HTTP header. */
+/**
+ * The number of groups is limited because a user's token lists them all and must fit in an HTTP
+ * header.
+ */
 const maxUserGroups = 256;
 export const maxTokensPerUser = 256;
 

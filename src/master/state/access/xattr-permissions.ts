@@ -58,7 +58,8 @@ function userRefusal(
   { name, isWrite }: XattrAccess,
 ): XattrRefusal | undefined {
   if (inode.kind !== "file" && inode.kind !== "directory") {
-    // The mode of a special file controls access to its target, not the right to store data.
+    // As on Linux, symbolic links and special files cannot have user attributes. Their mode often
+    // lets everyone write, which would let everyone store data on them.
     if (!isWrite) return absent(name);
     return { code: "NotPermitted", detail: `a ${inode.kind} cannot have user attributes` };
   }

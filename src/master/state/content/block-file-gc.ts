@@ -39,7 +39,8 @@ export function blockFileGcAfter(
   now: { readonly deadBytes: number; readonly extentCount: number },
 ): BlockFileGc {
   const known = inode.blockFileGc;
-  // A file without extents has no partly used block files.
+  // A file without extents needs no GC: none of its block files is partly in use, so each is
+  // reclaimed as a whole.
   if (now.deadBytes === 0 || now.extentCount === 0) return known;
   const deadBytes = Math.min((known?.deadBytes ?? 0) + now.deadBytes, Number.MAX_SAFE_INTEGER);
   const wasWanted = known?.isWanted === true;

@@ -122,7 +122,8 @@ export function addReferences(
     const before = blockFileOf(context.state, inode, writeId);
     if (before === undefined || delta === 0) continue;
     const references = before.references + delta;
-    // Readers of the current file version may still need the block file, but later ones do not.
+    // When the last reference is removed, record the first file version that does not use the block
+    // file. Only readers of earlier versions can then delay its deletion.
     const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
     context.state.write(blockFile, blockFileKey(inode, writeId), { ...before, references, until });
     retireBlockFile(context, inode, writeId);

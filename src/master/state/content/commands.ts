@@ -308,7 +308,8 @@ export function revert(context: Context, command: CommandOf<"revert">): CommandR
   if (objectToRestore(context, inode) === undefined) {
     refuse("InvalidArgument", "Weir knows of no earlier version in the UFS");
   }
-  // A new version supersedes the queued uploads, including those of hard links.
+  // Bump the version without changing the content. This makes the file's queued uploads obsolete,
+  // including those of its hard links, so that they do not overwrite the UFS.
   changeContent(context, inode, { added: [], size: inode.size });
   restoreFromUfs(context, inode.id, { keepsBytes: true });
   persistByWriteType(context, inode.id);

@@ -142,7 +142,8 @@ export function compactContent(
   if (rows.count >= inode.extentCount)
     refuse("InvalidArgument", "compaction would not reduce the number of extents");
   rows.settle();
-  // Compaction filled the small holes between the extents.
+  // The new block file stores the holes between the old extents as zeros, so subtract them from the
+  // file's count of hole bytes.
   const filled =
     running.to - running.from - dataIn([running], found, visibleSource(inode)?.end ?? 0);
   const holes = Math.max(0, (inode.holes ?? 0) - filled);

@@ -84,7 +84,7 @@ export class JobScheduler {
     this.#leaderTerm = options.leaderTerm;
     this.#leaderTerm.signal.addEventListener("abort", () => {
       this.#cancelTimer();
-      const error = abortError(this.#leaderTerm.signal, "Cannot wait for a worker");
+      const error = abortError(this.#leaderTerm.signal, "Stopped waiting for a worker");
       for (const each of this.#waiting.splice(0)) each.reject(error);
     });
   }

@@ -233,7 +233,7 @@ export class RecoveryService {
     { isRead }: { readonly isRead: boolean },
   ): Promise<{ jobs: number }> {
     const file = this.#survey.shownFile(inodes[0]!);
-    const operation = `Cannot wait for the recovery of ${file} any longer`;
+    const operation = `Stopped waiting for the recovery of ${file}`;
     const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
     const seenRuns = new Set<JobRun>();
     let wasDone = false;

@@ -171,7 +171,7 @@ export class Leadership {
       const onAbort = () => {
         cancel();
         this.#waiting.delete(wake);
-        reject(abortError(signal, "Cannot wait for the leader"));
+        reject(abortError(signal, "Stopped waiting for the leader"));
       };
       if (signal.aborted) {
         onAbort();

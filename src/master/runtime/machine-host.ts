@@ -103,7 +103,7 @@ export class MachineHost implements StateMachineHost {
       };
       const onAbort = () => {
         this.#waiting = this.#waiting.filter((each) => each !== waiter);
-        reject(abortError(signal, "Cannot wait for the state"));
+        reject(abortError(signal, "Stopped waiting for the log to be applied"));
       };
       if (signal.aborted) {
         onAbort();

@@ -128,7 +128,7 @@ export class Proposer {
     return await new Promise<Outcome>((resolve, reject) => {
       const onAbort = () => {
         reject(
-          new WeirError("DeadlineExceeded", "Cannot wait for a command to be committed", {
+          new WeirError("DeadlineExceeded", "Timed out waiting for a command to be committed", {
             cause: signal.reason,
             outcome: "unknown",
           }),

@@ -104,7 +104,8 @@ export function recordLineage(
     create(context, {
       ...{ kind: "create", parent, name, fileKind: "file", target: undefined },
       ...{ mode: 0o644, uid: owner.uid, gid: owner.gid, exclusive: true, lease: false },
-      // Recomputable files are persisted only on request.
+      // A lost job output can be recomputed, so it stays in the cache until a user or a checkpoint
+      // asks for it to be persisted.
       writeType: "MUST_CACHE",
     });
     const inode = edgeOf(context.state, parent, name)!.child;
@@ -230,7 +231,8 @@ export function commitAttempt(
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
-    // Skip outputs that are already in the UFS. An unlinked file's object may be gone.
+    // On a rerun, keep an output that is already in the UFS. This excludes unlinked files, whose
+    // UFS objects may have been deleted.
     const isInUfs = file.form === "source" && file.nlink > 0;
     if (lineage.committed && isInUfs) continue;
     if (output.extents.length > 0) {
@@ -251,7 +253,8 @@ export function commitAttempt(
     if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
     if (isNondeterministic && file.nlink > 0)
       persistFile(context, inodeOf(context.state, file.id)!);
-    // An unlinked output was recomputed only as input for other jobs.
+    // If the output is unlinked, it was recomputed only as input for other jobs. Mark it as garbage
+    // again, so that its data is reclaimed afterwards.
     retireInode(context, file.id);
   }
   putLineage(context, command.lineage, {
@@ -335,10 +338,11 @@ export function invalidateLineage(
   const rebound = inputs.map((input) => {
     requireAccess(context, input, permission.read);
     requireEarlier(context, id, lineage, input);
-    // The client cannot know the version of a deleted input.
+    // Take the version from the inode, because the client cannot look up a deleted input.
     return { ...input, version: requireInode(context, input.inode).version };
   });
-  // Resetting an output now would lose its pending write-back.
+  // Refuse while an output is queued for write-back, because clearing its content would discard
+  // data that has yet to reach the UFS.
   const isPending = (inode: InodeId) => inodeOf(context.state, inode)?.persistence === "pending";
   if (outputs.some(isPending))
     refuse("Busy", "an output is being written to the UFS; retry when that has finished");

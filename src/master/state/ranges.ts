@@ -105,7 +105,8 @@ class RangeCollector {
 
   add(command: Command): void {
     this.#add(command);
-    // Closing a session removes no rows of other sessions.
+    // Any other command may delete a session's rows, so a later `closeSession` must load them all.
+    // `closeSession` itself is exempt, because it deletes only its own session's rows.
     if (command.kind !== "closeSession") this.#areSessionsTouched = true;
   }
 

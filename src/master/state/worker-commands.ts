@@ -24,7 +24,7 @@ import {
   workersOf,
 } from "./core/queries.ts";
 
-/** Bounded because the UUID is part of a key. */
+/** A worker's UUID becomes part of a metastore key, so its length must be limited. */
 const maxUuidLength = 255;
 
 /** Registers a worker and returns its `id`. A known UUID keeps its id. */

@@ -38,8 +38,8 @@ const maxCreations = 100;
 /** Capacity of each cache of recent directories or names. */
 const cacheCapacity = 10_000;
 
-const waitingToSync = "Cannot wait for a directory to be synced";
-const waitingToLoad = "Cannot wait for a directory to be loaded";
+const waitingToSync = "Stopped waiting for a directory to be synced";
+const waitingToLoad = "Stopped waiting for a directory to be loaded";
 
 /** A directory sync in flight. */
 interface Flight {

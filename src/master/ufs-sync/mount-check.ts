@@ -54,7 +54,7 @@ export async function checkUfs(
   if (!workersOf(reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
       "Unavailable",
-      "no worker is registered to check the UFS: start one with: weir worker",
+      "no worker is registered to check the UFS; start one with: weir worker",
     );
   }
   const timeout = timeoutSignal(checkTimeoutMs);

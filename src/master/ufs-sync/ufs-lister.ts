@@ -133,7 +133,7 @@ export class UfsLister {
     if (workersOf(this.#options.reader).some((worker) => worker.state === "live")) return;
     throw new WeirError(
       "Unavailable",
-      "Cannot list a UFS directory: no worker is registered: start one with: weir worker",
+      "Cannot list a UFS directory: no worker is registered; start one with: weir worker",
     );
   }
 }

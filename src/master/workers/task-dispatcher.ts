@@ -100,7 +100,7 @@ export class TaskDispatcher {
     this.#leaderTerm.signal.addEventListener("abort", () => {
       stopListening();
       this.#cancelRetry?.();
-      const error = abortError(this.#leaderTerm.signal, "Cannot wait for a task");
+      const error = abortError(this.#leaderTerm.signal, "Stopped waiting for a worker task");
       const queued = this.#queue.splice(0);
       const assigned = [...this.#assigned.values()].map((each) => each.queued);
       this.#assigned.clear();
@@ -124,7 +124,7 @@ export class TaskDispatcher {
       const onAbort = () => {
         this.#queue = this.#queue.filter((each) => each !== queued);
         this.#assigned.delete(taskId);
-        queued.reject(abortError(signal, "Cannot wait for a task"));
+        queued.reject(abortError(signal, "Stopped waiting for a worker task"));
       };
       const queued: Queued = {
         task: { ...task, taskId },
@@ -166,7 +166,7 @@ export class TaskDispatcher {
       // worker and cancelled there.
       if (queued.mayBeRunning === true) return;
       this.#queue = this.#queue.filter((each) => each !== queued);
-      queued.reject(abortError(queued.placement.cancel!, "Cannot wait for a task"));
+      queued.reject(abortError(queued.placement.cancel!, "Stopped waiting for a worker task"));
       return;
     }
     const assigned = this.#assigned.get(taskId);

@@ -44,7 +44,7 @@ describe("Masters of a new cluster", function () {
   it("explain the failure when no worker is available", async () => {
     await assert.rejects(resolve(connection, "/anything"), (error) => {
       assert(hasCode(error, "Unavailable"));
-      assert.match(error.message, /no worker is registered: start one with: weir worker/);
+      assert.match(error.message, /no worker is registered; start one with: weir worker/);
       return true;
     });
   });

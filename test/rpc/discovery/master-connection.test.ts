@@ -150,7 +150,7 @@ describe("MasterConnection", () => {
 
   it("returns the leader's response without retrying", async () => {
     behave = async () => {
-      throw new WeirError("Unavailable", "no worker is registered: start one with: weir worker");
+      throw new WeirError("Unavailable", "no worker is registered; start one with: weir worker");
     };
     await assert.rejects(
       connection.call(who, {}, { deadlineMs: 60_000, idempotent: true }),

@@ -131,7 +131,8 @@ export function changeContent(
   const deadBytes = lost + (change.unreferencedBytes ?? 0);
   patchInode(context, inode.id, {
     form: "extents",
-    // A spread in first position would make V8 create a new hidden class each time.
+    // Keep this spread after the first property. An object literal that starts with a spread makes
+    // V8 create a new hidden class on each call, which is slow.
     ...keepForJobs(context, inode),
     extentCount,
     size,
@@ -311,7 +312,8 @@ export function moveSource(
  */
 function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
   if (inode.form === "source") return inode.source!.writeId;
-  // Too many extents to examine. The file gets a new id, so cached blocks are reloaded.
+  // The file has too many extents to check in one command. Its UFS object then gets a new write id,
+  // so workers must fetch the cached blocks again from the UFS.
   if (!isClearedAtOnce(inode)) return undefined;
   const { blockSizeBytes } = context;
   const writeId = singleWriteOf(storedExtents(context, inode), {
@@ -335,6 +337,7 @@ function moveToNewObject(
   const writeId = context.position as number as WriteId;
   const { shown, holes } = inode.source;
   if (shown !== undefined) return { writeId, fingerprint, size, shown, holes };
-  // `named` aliases the old write id, so no extent has to be rewritten.
+  // The file's extents still refer to the UFS object by its old write id. Record that id as an
+  // alias in `named`, so that no extent has to be rewritten.
   return { writeId, fingerprint, size, named: referencedSourceId(inode), holes };
 }

@@ -27,7 +27,8 @@ type Cleared = Inode["cleared"];
 export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
   const { generation = 0, pending = 0 } = inode.cleared ?? {};
   const key = clearingKey(inode.id, generation);
-  // An existing row can be overwritten: its range lies within the new one (invariant 2).
+  // An earlier truncation may still have a row under this key. Overwriting it is safe, because the
+  // new range to delete includes the old one (invariant 2).
   const isNew = context.state.get(key) === undefined;
   context.state.write(clearing, key, { from });
   const now = { pending: isNew ? pending + 1 : pending };

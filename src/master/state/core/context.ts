@@ -40,7 +40,10 @@ export interface TransactionalState extends StateWriter {
   savepoint(): { rollback(): void; commit(): void };
 }
 
-/** Wake-up hints for the leader's services. The state remains the source of truth. */
+/**
+ * Events that tell the leader's background services that there may be work to do. They are only
+ * hints: each service reads the replicated state to decide what to do.
+ */
 export type StateEvent =
   /** A file is waiting for the obsolete upload `op` to end before it reverts to its UFS version. */
   | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
@@ -349,7 +352,7 @@ export function createInode(
     mountId: attributes.mountId,
     mountPoint: false,
     childCount: 0,
-    // A directory created through Weir has no UFS children to load.
+    // A new directory counts as loaded, because it has no entries in the UFS to fetch.
     loaded: isDirectory,
     removedIndex: 0,
     target: attributes.target,

@@ -102,7 +102,10 @@ const counterKeys: Readonly<Record<CounterName, string>> = {
 };
 
 export const inodeKey: (inode: InodeId) => string = idKeys(flatInodeKey);
-/** Builds a flat string. V8 would have to copy a concatenated one before each first lookup. */
+/**
+ * Builds "inode/" plus the id with a single call. V8 stores a concatenated string in pieces and
+ * must copy it when it is first used as a map key, which is slow on this hot path.
+ */
 function flatInodeKey(inode: number): string {
   const high = Math.floor(inode / 2 ** 32);
   const low = inode >>> 0;
@@ -375,7 +378,7 @@ export function leaseRange(session: SessionId): KeyRange {
 }
 export const allLeasesRange = prefixRange("lease/");
 
-/** Index from a session to its drafts. */
+/** Index from a session to its drafts: files that it has created or emptied and not finished. */
 export function draftKey(session: SessionId, inode: InodeId): string {
   return `draft/${id(session)}/${id(inode)}`;
 }

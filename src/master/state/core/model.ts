@@ -118,7 +118,10 @@ export const inode = struct({
   childCount: unsigned(),
   /** All UFS entries of the directory have been loaded. Never reverts to false. */
   loaded: boolean,
-  /** Last log index at which write-back changed one of the directory's entries in the UFS. */
+  /**
+   * Last log index at which write-back changed one of the directory's entries in the UFS. A UFS
+   * listing taken before this index may be out of date.
+   */
   removedIndex: unsigned(),
   target: optional(name),
   lineageId: optional(unsigned<LineageId>()),
@@ -200,7 +203,10 @@ export const inode = struct({
   policies: appended(unsigned()),
   /** The queued operation that removes an unlinked file's UFS object. */
   removeOp: appended(unsigned<WritebackOpId>()),
-  /** The UFS object was moved to `unlinkedPath` and stays there until the inode is reclaimed. */
+  /**
+   * The file is unlinked, but may still have readers. Its UFS object was moved to a hidden path
+   * (`unlinkedPath`) and stays there until the inode is reclaimed.
+   */
   aside: appended(boolean),
   /** Cluster time at which the directory's last complete UFS listing started, if known. */
   syncedAtMs: appended(unsigned()),
@@ -234,7 +240,10 @@ export const inode = struct({
   isHollow: appended(boolean),
   /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
   movedAt: appended(timestamp),
-  /** Weir has removed, or is about to remove, one of the directory's entries in the UFS. */
+  /**
+   * Weir has removed, or is about to remove, one of the directory's entries in the UFS. In a bucket
+   * that can make the directory vanish, which a sync must not mistake for a deletion.
+   */
   hasLostNames: appended(boolean),
   /**
    * The UFS object of a job input that was modified but not yet persisted again. It still holds
@@ -254,11 +263,17 @@ export const inode = struct({
       running: optional(writeId),
     }),
   ),
-  /** Log position of the last move of data between block files without a version change. */
+  /**
+   * Log position at which compaction or garbage collection last moved the file's data. Moves do not
+   * change the version, so readers use this value to detect an outdated layout.
+   */
   placement: appended(unsigned()),
   /** A hard link was queued for write-back, so the UFS may have an object under that name. */
   hasHardLinkObjects: appended(boolean),
-  /** Cluster time at which a directory in a union mount was last renamed or moved. */
+  /**
+   * Cluster time at which a directory in a union mount was last renamed. A rename moves its files
+   * to the write layer, so listings from before this time name the wrong layers.
+   */
   gatheredAtMs: appended(unsigned()),
   /**
    * Mode, owner and mtime have not been fetched from the UFS yet
@@ -334,7 +349,10 @@ export const blockFile = struct({
 });
 export type BlockFile = Infer<typeof blockFile>;
 
-/** `staging/<inode>/<writeId>`. It has a copy of the mount, to delete the object after unmount. */
+/**
+ * `staging/<inode>/<writeId>`: a hidden UFS object that holds a spilled block file. The row copies
+ * the mount's settings, so that the object can be deleted even after an unmount.
+ */
 export const staging = struct({ path: name, mount: mountTarget });
 export type Staging = Infer<typeof staging>;
 
@@ -381,7 +399,8 @@ const allAnswers = list(
 );
 export const storedResponses: typeof allAnswers = {
   ...allAnswers,
-  // A cheap estimate, because the size is recomputed for every added response.
+  // Estimates the row's memory size from its result counts instead of measuring it, because the
+  // size is recomputed each time a response is added.
   weigh: (answers) => {
     let weight = 0;
     for (const { results } of answers) weight += 100 + 400 * results.length;
@@ -579,7 +598,10 @@ export const treeOp = struct({
   matchedBytes: unsigned(),
   /** Examples of matched paths, at most 8. */
   samples: list(name),
-  /** Earliest change time among the files that a copy run had to skip. */
+  /**
+   * Earliest change time among the files that a copying data policy skipped because they were not
+   * persisted yet. Its next run must include files changed since then.
+   */
   skippedSince: appended(timestamp),
   movedBytes: appended(unsigned()),
 });

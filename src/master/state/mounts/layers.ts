@@ -12,7 +12,7 @@ export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "w
 
 type SingleUfs = Pick<Mount, "uri" | "readOnly" | "options">;
 
-/** Bounded because a lookup may query every layer. */
+/** Maximum layers in a union mount. Kept small because one lookup may have to query every layer. */
 const maxLayers = 16;
 
 /** Returns the UFS settings of a `mount` command. */

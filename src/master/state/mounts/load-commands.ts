@@ -149,7 +149,8 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
-  // A discovered entry's TTL starts now. Files store that in `source.since`, others in `movedAt`.
+  // Save the directory's timestamps, because `addEdge` below overwrites them. For the new inode,
+  // `source.since` or `movedAt` records the time of discovery, at which its TTL starts.
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const created = createInode(
@@ -176,7 +177,8 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   );
   addEdge(context, created, link);
   adoptBase(context, link, entry);
-  // The first load does not modify the directory, so restore its timestamps.
+  // Adding the entry updated the directory's timestamps. Undo that during the first load, because
+  // discovering an existing entry is not a modification.
   if (!directory.loaded) {
     patchInode(context, directory.id, { mtime: modified, ctime: changed });
   }
@@ -188,7 +190,8 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   const { fingerprint } = entry;
   const source = inode.source!;
   if (source.fingerprint === fingerprint) return;
-  // The queued attribute update will report the new fingerprint when it completes.
+  // Weir's own queued attribute update may have changed the fingerprint. Do not treat that as new
+  // content; the update records the new fingerprint when it completes.
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   adoptBase(context, primaryLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
@@ -217,7 +220,8 @@ function adoptContent(
     source: { writeId: context.position as number as WriteId, fingerprint, size, holes },
     version: inode.version + 1,
     persistedVersion: inode.version + 1,
-    // The new content is not the output of the file's job.
+    // The content was replaced outside Weir, so the job that produced the file can no longer
+    // recompute it.
     ...withoutLineage(inode),
   });
 }

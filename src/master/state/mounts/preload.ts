@@ -24,7 +24,8 @@ function dependenciesOf(command: Command): readonly Dependency[] {
   if (command.kind !== "rename") return [];
   return [
     { parent: command.sourceParent, name: command.sourceName, needsChildren: false },
-    // An exchange does not require an empty target.
+    // Replacing a directory requires it to be empty, so its entries must be loaded. An exchange has
+    // no such requirement.
     {
       parent: command.targetParent,
       name: command.targetName,

@@ -169,7 +169,8 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
   if (lease !== undefined) context.state.put(leaseKey(lease.session, created.id), presence);
   if (lease !== undefined && command.draft === true) created = beginDraft(context, created.id);
   const writeId = lease?.writeId;
-  // A leased file is incomplete. It is persisted when the lease ends.
+  // Queue no write-back yet for a file created with a write lease: its content is still to come,
+  // and is persisted when the lease ends.
   if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
     const status =
       writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
@@ -341,7 +342,8 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   if (unwritten !== undefined) {
     dequeueOp(context, unwritten);
-    // The UFS may still have an earlier version under the old name.
+    // The latest upload of this hard link failed, but the UFS may still have an earlier version
+    // under the old name, so delete that.
     queueDelete(context, source, from, "file");
   }
   moveLink(context, source, { from, to, isShown: true });

@@ -9,7 +9,10 @@ import { primaryLinkOf } from "../core/queries.ts";
 
 /** Depth limit for new directories and mounts: 1,024 levels, or fewer with long names. */
 export const maxDepth = 8192;
-/** Depth limit after a rename. Doubled so that any created tree fits under any other. */
+/**
+ * Depth limit for renames. It is twice the limit for creation, so that a tree of maximum depth can
+ * still be moved into the deepest directory of another.
+ */
 export const maxMovedDepth = 2 * maxDepth;
 
 const minComponentBytes = 8;

@@ -242,7 +242,8 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
     const successor = isPrimary ? linksOf(context.state, child.id)[1] : undefined;
     if (successor === undefined) queueDelete(context, child, link, "file");
     else {
-      // The rename supplies the object, so the link's failed upload is no longer needed.
+      // The rename below puts the content at the next link's UFS path, so a failed upload to that
+      // path no longer needs to be retried.
       const unwritten = failedLinkWrite(context, child, successor);
       if (unwritten !== undefined) dequeueOp(context, unwritten);
       queueRename(context, child, { from: link, to: successor });

@@ -23,7 +23,8 @@ export function isMarkedImmutable(reader: PointReader, inode: Inode): boolean {
 /** Returns the status for a client that opens the inode, which includes `isImmutable`. */
 export function statusForOpen(reader: PointReader, inode: Inode): FileStatus {
   const status = statusOf(inode);
-  // A writer that got its lease before the path was marked may still commit.
+  // Do not report a file with a write lease as immutable, because a writer that got its lease
+  // before the path was marked may still change it.
   if (inode.kind !== "file" || inode.lease !== undefined) return status;
   const isReadOnly = mountOf(reader, inode.mountId)?.readOnly === true;
   return isReadOnly || isMarkedImmutable(reader, inode) ? { ...status, isImmutable: true } : status;

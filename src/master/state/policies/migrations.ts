@@ -75,7 +75,10 @@ function changedSinceLastRun(inode: Inode, { after, newInodesFrom }: Migrate): b
   return newInodesFrom !== undefined && inode.id >= newInodesFrom;
 }
 
-/** Returns the later of mtime and ctime. Users cannot backdate both. */
+/**
+ * Returns when a file last changed: the later of mtime and ctime. The mtime alone is not reliable,
+ * because users can set it to the past.
+ */
 function changedAt({ mtime, ctime }: Inode): Timestamp {
   return isLater(mtime, ctime) ? mtime : ctime;
 }

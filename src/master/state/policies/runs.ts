@@ -26,7 +26,8 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
   };
   // Only a fully successful run with an unchanged rule advances `copiedUpTo`.
   const isWhole = state === "done" && failed === 0 && !work.isDryRun;
-  // A write committed after the run started may carry a slightly earlier timestamp.
+  // Set the watermark slightly before the start of the run. A write committed after the start may
+  // carry an earlier timestamp, and the next run must not skip it.
   const begunAt = work.before ?? startedAt;
   const watermark = earliestSeen(begunAt);
   const isCopied = isWhole && work.migration.keep && isSameRule(policy, treeOp, work.migration);

@@ -17,7 +17,7 @@ export const noUsage: Readonly<Sum> = {
   bytesAbove: 0,
   unpersistedBytesAbove: 0,
 };
-/** Shared constant, because most inodes start as empty files. */
+/** The usage of an empty file. Most inodes start as one, so sharing it saves an allocation. */
 const emptyFile: Usage = { ...noUsage, files: 1 };
 const loadedDirectory: Usage = { ...noUsage, directories: 1 };
 const unloadedDirectory: Usage = { ...noUsage, directories: 1, unloadedDirectories: 1 };

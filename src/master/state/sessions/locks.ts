@@ -36,7 +36,7 @@ import {
 } from "../core/model.ts";
 import { may, sessionOf, statusOf } from "../core/queries.ts";
 
-/** Limit per file, because every lock and unlock scans all held locks and waiters. */
+/** Maximum held locks per file. It is limited because every lock and unlock scans them all. */
 export const maxHeld = 1024;
 const maxWaiting = 1024;
 const longestOwner = 64;
@@ -242,7 +242,8 @@ function settle(
   const held = new HeldLocks(requested.held);
   const free = [...freed];
   let { waiting } = requested;
-  // Some waiters may have been blocked only by the lock limit.
+  // If the file was near its lock limit, recheck every waiter, because some may have been blocked
+  // by the limit and not by a conflicting lock.
   let isFull = isNearlyFull(locksOf(context.state, inode).held.length);
   // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters.
   for (let [from, end] = [0, -1]; end !== free.length; ) {

@@ -70,13 +70,15 @@ export function admit(state: StateWriter, request: Request, clusterTimeMs: numbe
       `sequence ${request.sequence}, expected one below ${sequenceEnd}`,
     );
   }
-  // Most requests arrive in order and need no duplicate lookup.
+  // A sequence number above all executed ones cannot be a retry, so skip the lookup of a cached
+  // response. This is the common case.
   const isFirst = request.sequence >= found.executedBelow;
   const known = isFirst ? undefined : responseOf(state, request);
   if (known !== undefined) {
     return { kind: "replay", position: known.position as Position, results: known.results };
   }
-  // A request cannot acknowledge its own response.
+  // Never prune past this request's own sequence number, whatever the client acknowledges, because
+  // its response must stay cached for retries.
   const prunedBelow = Math.max(
     found.prunedBelow,
     Math.min(request.acknowledgedBelow, request.sequence),
@@ -145,7 +147,8 @@ export function cacheResponse(
 ): void {
   const { session: id, sequence } = request;
   if (id === 0) return;
-  // The highest sequence has no stored response (invariant 3), so skip a possible disk read.
+  // The session's newest request cannot have a stored response yet (invariant 3), so use `add`,
+  // which skips reading the old row from disk.
   const isHighest = sessionOf(state, id)?.executedBelow === sequence + 1;
   const isShared = results.length <= maxSharedResults;
   if (!isShared) {

@@ -66,7 +66,7 @@ export function startDataJob(context: Context, command: CommandOf<"startDataJob"
   if (root.kind === "directory" && !mayEnter(context, root)) {
     refuse("PermissionDenied", "the caller may not list the directory");
   }
-  // A single file is handled like a directory with one entry.
+  // `isTree` is set even for a single file, which the job treats as a directory with one entry.
   const id = beginTreeOp(context, { root: root.id, isTree: true, work: { kind: "data", job } });
   return { ok: true, id };
 }
@@ -156,7 +156,8 @@ function applyStep(
   }
   const asCaller = { ...context, caller };
   for (const [i, name] of names.entries()) {
-    // Stop early if needed: each file can queue an operation for up to a thousand hard links.
+    // Stop early once this log entry has queued many write-back operations. A single file can queue
+    // up to a thousand, one for each hard link.
     if (i > 0 && work.kind === "change" && isEntryFull(context)) {
       progress.scanned += i;
       return { upTo: names[i - 1]! };
@@ -175,7 +176,8 @@ function applyStep(
       else if (child.mountId === found.mountId) progress.open(child.id);
       continue;
     }
-    // Check access first, because the change itself may revoke it.
+    // Check access to a subdirectory before changing its mode or owner, because the change may
+    // revoke that access.
     if (child.kind === "directory" && mayEnter(asCaller, child)) progress.open(child.id);
     const isDone = attempt(progress, child.id, () => changeOne(asCaller, child, work.change));
     if (isDone) progress.done++;

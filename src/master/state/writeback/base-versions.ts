@@ -79,7 +79,8 @@ export function releaseName(context: Context, link: Link): void {
   if (context.state.get(tombstoneKey(parent, name)) !== undefined) return;
   dropBase(context, link);
   const key = conflictKey(parent, name);
-  // Keep a `notLinked` record, because it explains why the name disappeared.
+  // Keep a `notLinked` conflict record although the name is gone, because it tells the user why
+  // their hard link disappeared.
   const kind = context.state.read(conflict, key)?.kind;
   if (kind !== undefined && kind !== "notLinked") context.state.delete(key);
 }

@@ -64,7 +64,8 @@ function finish(
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
   dequeueOp(context, op);
-  // Drop the base version if the target entry was removed meanwhile, as after a failed overwrite.
+  // The target name may have been removed while the operation ran, as after a failed overwrite. If
+  // so, delete the record of which UFS object to expect under that name.
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
@@ -265,7 +266,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       }
       // Forget the old version retained for jobs: this operation may have changed its fingerprint.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
-      // A rename or a timestamp change can give the same object a new fingerprint.
+      // A rename or a timestamp change can give the same UFS object a new fingerprint. Record it,
+      // so that the next sync does not mistake it for an external change.
       if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
       if (isWritten && inode.source !== undefined) {
         patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });

@@ -34,12 +34,15 @@ import {
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
 
-/** Longer paths may be near the UFS's length limit, so their names are cut to fit the suffix. */
+/**
+ * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
+ * end of the file name instead of being appended.
+ */
 const longPathBytes = 700;
 
 /** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
 export function conflictName(path: string, serial: number, label = "conflict"): string {
-  // Names that begin with "%" may be escaped keys, which cannot take a suffix.
+  // Replace a leading "%", which may mark an escaped S3 key. Such a name cannot take a suffix.
   const name = nameOf(path).replace(/^%/, "_");
   const suffix = `.${label}-${serial}`;
   const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
@@ -222,7 +225,8 @@ export function afterSkipped(context: Context, op: WritebackOp): void {
   if (action.kind === "delete") recordSkipped(context, op, "notDeleted");
   if (action.kind !== "rename") return;
   recordSkipped(context, op, "notRenamed");
-  // Write Weir's version to the rename's target. A dirty file will be uploaded there anyway.
+  // The UFS rename was skipped, so upload Weir's version to the target path instead. A file with
+  // unpersisted changes needs no extra upload, because its next one goes there anyway.
   const moved = inodeOf(context.state, action.inode);
   if (moved?.kind === "symlink") {
     queueCreate(context, moved);

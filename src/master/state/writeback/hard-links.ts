@@ -48,10 +48,12 @@ export function hasDiverged(
   if (file.kind !== "file" || file.nlink < 2) return false;
   const { object } = baseOf(reader, { parent, name: entry.name });
   if (object === undefined) return true;
-  // A queued operation may have set the mtime already.
+  // Ignore a different mtime while the mount has queued write-back, because Weir's own attribute
+  // update may have changed it.
   const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
   if (mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime })) return false;
-  // Weir's own moves can change an ETag or a layer, but keep size and mtime (to a millisecond).
+  // A different fingerprint does not prove an external change, because Weir's own renames can
+  // change the ETag or union layer. They preserve size and mtime (to 1 ms), so compare those.
   const isListedTime = ({ sec, nsec }: Inode["mtime"]) =>
     Math.abs((sec - entry.mtime.sec) * 1e9 + nsec - entry.mtime.nsec) < 1e6;
   return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);

@@ -119,7 +119,8 @@ function restoreBesidePartial(context: Context, file: Inode): void {
   addEdge(context, restored, link);
   for (const each of hardLinks) addLink(context, restored, each);
   writeMissingLinks(context, restored.id);
-  // Copy the ACL too. Otherwise its mask, stored in the mode's group bits, would grant access.
+  // Copy the ACL too. With an ACL, the mode's group bits hold the ACL mask; without it, they would
+  // be read as permissions of the owning group and could grant too much.
   const acl = aclOf(state, file);
   if (acl === undefined) return;
   const rights = { mode, access: acl, defaults: undefined };

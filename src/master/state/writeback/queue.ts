@@ -389,7 +389,8 @@ export function queueMigration(
     mountId: node.mountId,
     action: { kind: "migrate", path, inode, version, from, to, keep, treeOp },
     directories: [link.parent],
-    // Ignore listings meanwhile: the fingerprint changes although the content does not.
+    // Make syncs skip this name during the migration. The object's fingerprint changes, which a
+    // sync would mistake for new content.
     arrival: link,
   });
   return true;

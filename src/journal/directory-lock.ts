@@ -80,7 +80,8 @@ async function linkNew(from: string, to: string): Promise<boolean> {
 
 async function isAlive(token: string): Promise<boolean> {
   const [pid = "", ...rest] = token.split(" ");
-  // A power loss can leave an empty lock file. A live owner writes the file before linking it.
+  // A lock file without a PID was left by a power loss and is stale. It cannot belong to a live
+  // process, which writes its PID before linking the file into place.
   if (!/^[1-9]\d*$/.test(pid)) return false;
   if (Number(pid) === process.pid) return held.has(token);
   try {

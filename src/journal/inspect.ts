@@ -41,7 +41,10 @@ export type Inspected =
       readonly problem: string;
     };
 
-/** The result that opening the journal would have. */
+/**
+ * The outcome of a dry run of recovery: the state and torn writes that opening the journal would
+ * find.
+ */
 export interface Verdict {
   readonly state: JournalState;
   readonly segmentCount: number;

@@ -24,7 +24,10 @@ import type { Journal, JournalBatch, JournalIdentity, JournalState } from "../ra
 
 /** Size limit for batching appends into one group commit. */
 const maxGroupBytes = 8 * 1024 * 1024;
-/** Idle time after which an empty frame is written to prove that the last write was durable. */
+/**
+ * Idle time after which an empty frame is appended. A later frame shows recovery that the write
+ * before it was synced, so damage to that write is not mistaken for a torn tail.
+ */
 const attestAfterMs = 100;
 
 export interface JournalOptions {
@@ -214,7 +217,7 @@ class FileJournal implements Journal {
       baseTerm: term,
     };
     // The active segment cannot be deleted. If the disk is full and all entries are compacted,
-    // start a new segment so that the current one can be.
+    // start a new segment, so that the current one can be deleted to free space.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
     this.#segments.removeSegmentsThrough(index);
@@ -275,14 +278,17 @@ class FileJournal implements Journal {
     if (!this.#isAttested && this.#failure === undefined) this.#attestLater(attestAfterMs);
   }
 
-  /** Schedules an empty frame, which proves that the last write was durable (invariant 4). */
+  /**
+   * Schedules an empty frame after the last synced write, so that recovery can tell corruption of
+   * that write from a torn tail (invariant 4).
+   */
   #attestLater(delayMs: number): void {
     this.#cancelAttestation ??= this.#clock.after(delayMs, () => {
       this.#cancelAttestation = undefined;
       if (this.#isAttested || this.#draining !== undefined || this.#failure !== undefined) return;
       const restMs = this.#lastWriteMs + attestAfterMs - this.#clock.monotonicMs();
       if (restMs > 0) this.#attestLater(Math.ceil(restMs));
-      // The next append reports any failure.
+      // The error can be ignored here because it is stored, and the next append reports it.
       else this.#enqueue([]).catch(() => undefined);
     });
   }
@@ -315,7 +321,8 @@ class FileJournal implements Journal {
         const all = announcement.length === 0 ? records : [...records, ...announcement];
         await this.#segments.write(all, this.#track(records));
       } else if (records.length > 0 || this.#segments.hasNext) {
-        // Build the head first: it must hold the state from before these records.
+        // Build the new segment's opening records before calling `#track`, because they must
+        // describe the state from before this write.
         const head = this.#head([]);
         await this.#segments.roll(head, records, this.#track(records));
       } else {
@@ -326,7 +333,10 @@ class FileJournal implements Journal {
     this.#isAttested = records.length === 0;
   }
 
-  /** Returns the records that start a segment: identity, hard state and base. */
+  /**
+   * Returns the records that start every segment: the node's identity, the Raft hard state and the
+   * log compaction point (base).
+   */
   #head(extra: readonly JournalRecord[]): JournalRecord[] {
     const head: JournalRecord[] = [{ type: "identity", identity: this.#identity! }];
     const { term } = this.#hardState;
@@ -338,7 +348,10 @@ class FileJournal implements Journal {
     return head;
   }
 
-  /** Tracks the hard state and base in `records`, and returns their highest entry index. */
+  /**
+   * Remembers the latest hard state and compaction point in `records`, so that the next segment can
+   * start with them. Returns the highest entry index in `records`.
+   */
   #track(records: readonly JournalRecord[]): number {
     let maxIndex = 0;
     for (const record of records) {

@@ -13,7 +13,10 @@ export interface Segment {
   end: number;
   /** Highest entry index in the segment, including superseded entries. 0 if there are none. */
   maxIndex: number;
-  /** Whether the segment contains a `next` record. */
+  /**
+   * Whether the segment contains a `next` record, which states that the following segment file
+   * exists.
+   */
   isNextAnnounced: boolean;
 }
 

@@ -55,7 +55,10 @@ export interface RecoveredSegment {
   readonly tornEnd: number;
   /** The last valid frame's bytes. Includes the segment header if there is at most one frame. */
   readonly lastFrame: Uint8Array;
-  /** Whether the segment contains a `next` record. */
+  /**
+   * Whether the segment contains a `next` record, which states that the following segment file
+   * exists.
+   */
   readonly isNextAnnounced: boolean;
 }
 

@@ -25,7 +25,10 @@ import { nameOfSegment } from "./recovery.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
 import type { Clock } from "../lib/clock.ts";
 
-/** Small, so that a new journal opens quickly. Each later segment is up to four times larger. */
+/**
+ * The first segment is small, so that a new journal opens quickly. Each later segment is up to four
+ * times larger than the previous one.
+ */
 const firstSegmentBytes = 1024 * 1024;
 const scratchBytes = 256 * 1024;
 const temporaryName = "next.tmp";
@@ -178,13 +181,15 @@ export class Segments {
     this.#preparing = this.#prepare(this.#nextSize())
       .catch((thrown: unknown) => {
         this.#hasFailed = true;
-        // No record was lost, so it is safe to retry with a smaller size when needed.
+        // A failed preallocation loses no records, so only warn. It is retried with a smaller size
+        // when the segment is needed.
         this.#logger.warn({ error: String(thrown) }, "cannot preallocate the next segment");
       })
       .finally(() => {
         this.#preparing = undefined;
       });
-    // Refresh the free space. Journal writes will report any disk error.
+    // Refresh the cached free space. A failure is ignored, because journal writes report disk
+    // errors.
     this.#space.check().catch(() => undefined);
   }
 
@@ -221,7 +226,10 @@ export class Segments {
     return Math.min(this.#segmentBytes, previous * 4);
   }
 
-  /** Marks all sealed segments as deletable after the log has restarted in the active one. */
+  /**
+   * Marks all sealed segments as deletable. Called after a reset or a full compaction, when none of
+   * their entries are part of the log any more.
+   */
   forgetEntries(): void {
     for (const segment of this.#sealed) segment.maxIndex = 0;
   }

@@ -45,8 +45,9 @@ export function sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
 }
 
 /**
- * Returns a signal that aborts with `TimeoutError` and does not keep the process alive. Node 20
- * garbage-collects an `AbortSignal.timeout` that only `AbortSignal.any` references.
+ * Returns a signal that aborts with `TimeoutError` and does not keep the process alive. Use this
+ * instead of `AbortSignal.timeout`, which Node 20 garbage-collects before it fires if only
+ * `AbortSignal.any` references it.
  */
 export function timeoutSignal(delayMs: number): AbortSignal {
   const controller = new AbortController();

@@ -38,7 +38,7 @@ export class DeadlineSweep<T> {
     clearTimeout(this.#timer);
     this.#armedForMs = deadlineMs;
     this.#timer = setTimeout(() => this.#sweep(), Math.max(1, Math.ceil(deadlineMs - nowMs)));
-    // The pending calls already keep the process alive.
+    // The timer need not keep the process alive, because any pending call already does.
     this.#timer.unref();
   }
 

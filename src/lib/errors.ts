@@ -87,7 +87,7 @@ export function toWeirError(thrown: unknown, operation: string): WeirError {
 function plainText(message: string, operation: string): string {
   const [, words, path] = /^E[A-Z0-9]+: (.+?), [a-z_]+(?: '(.*?)'.*)?$/.exec(message) ?? [];
   if (words === undefined) return message;
-  // A /proc/self/fd path means nothing to users. `operation` names the real file.
+  // Omit a /proc/self/fd path too: it means nothing to users, and `operation` names the real file.
   const isNamed =
     path === undefined || operation.includes(path) || path.startsWith("/proc/self/fd/");
   return isNamed ? words : `${words} ("${path}")`;
@@ -137,7 +137,8 @@ const codeOfErrno: Readonly<Record<string, ErrorCode>> = {
   ENODATA: "NoData",
   E2BIG: "TooLarge",
   EFBIG: "TooLarge",
-  // A host quota is not a Weir quota. To the writer it is a full disk.
+  // Report an exceeded quota on the host's file system as a full disk. `QuotaExceeded` is reserved
+  // for Weir's own quotas.
   EDQUOT: "NoSpace",
   EBUSY: "Busy",
   ETIMEDOUT: "DeadlineExceeded",
@@ -183,7 +184,8 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   DiskFull: -28,
   Unavailable: -5,
   DeadlineExceeded: -110,
-  // Not EINTR, which programs treat as a successful close(2).
+  // Use EIO rather than EINTR. Programs treat EINTR from close(2) as success and would miss the
+  // failure.
   Cancelled: -5,
   Corrupt: -5,
   ProtocolError: -71,

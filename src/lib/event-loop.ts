@@ -3,7 +3,10 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 
 let last: Promise<unknown> = Promise.resolve();
 
-/** Resolves for one caller per event loop iteration, so that heartbeats can run in between. */
+/**
+ * Waits until the caller has an event loop iteration to itself. Callers resume one per iteration,
+ * so that heartbeats can run between their CPU-heavy steps.
+ */
 export async function ownLoopIteration(): Promise<void> {
   last = last.then(() => nextTurn());
   await last;

@@ -36,7 +36,8 @@ export function compileGlob(
  */
 export function compileGlobAbove(pattern: string): (directory: string) => boolean {
   tokensOf(pattern);
-  // A slash in a set or after a backslash is not a separator, so the pattern cannot be split.
+  // A slash inside `[…]` or after a backslash is not a separator. Such patterns cannot simply be
+  // split at slashes, so prune nothing.
   if (/[[\\]/.test(pattern)) return () => true;
   const parts = pattern.split("/");
   const deep = parts.findIndex((part) => part.includes("**"));

@@ -30,7 +30,7 @@ export type DataPolicyId = Branded<"DataPolicyId">;
 /** A command's log position: entry index × 1,024 + index within the entry (0 … 1,023). */
 export type Position = Branded<"Position">;
 
-/** Limited by the encoding of `Position`. */
+/** Maximum number of commands in one log entry. A `Position` cannot encode more. */
 export const maxCommandsPerEntry = 1024;
 
 /** The position of the command at `place` (0 … 1,023) of the entry at log index `index`. */

@@ -11,7 +11,8 @@ export interface Logger {
 
 /**
  * Returns a logger that writes JSON lines, tagged with `component`, to standard output. Lines that
- * cannot be written are dropped and counted. pino's own destination hangs on a full disk.
+ * cannot be written are dropped and counted. It uses `LineOutput` because pino's default output
+ * hangs on a full disk.
  */
 export function createLogger(component: string, level = "info"): Logger {
   const output = new LineOutput(process.stdout, (lines) =>

@@ -3,7 +3,10 @@ import type { Logger } from "./logger.ts";
 
 const linesPerMinute = 100;
 
-/** Limits the lines of each level. The first line after a gap has the field `suppressed`. */
+/**
+ * Returns a logger that limits the lines per minute at each log level. After lines were dropped,
+ * the next line reports their number in the field `suppressed`.
+ */
 export function rateLimited(logger: Logger): Logger {
   const limit = (level: keyof Logger) => {
     let resetMs = 0;

@@ -50,7 +50,10 @@ export function isStagingPath(path: string): boolean {
 
 export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as WritebackOpId);
 
-/** Prefix of a union UFS's marker objects; see ufs/union/whiteouts.ts. */
+/**
+ * Name prefix of the marker objects, such as whiteouts for deleted files, that a union UFS stores;
+ * see ufs/union/whiteouts.ts.
+ */
 export const markPrefix = ".weir-layer-";
 /** Length of a marker's name: the prefix, a kind and a digest. */
 export const markNameBytes = markPrefix.length + "mask-".length + 32;

@@ -5,7 +5,10 @@
 import { WeirError } from "../errors.ts";
 import { type Appended, type Schema, text } from "./schema.ts";
 
-/** Raise it with every incompatible change, then run `npm run fixtures`. At most 255. */
+/**
+ * Increment this version with every incompatible format change, then run `npm run fixtures`. It
+ * must fit in one byte.
+ */
 export const formatVersion = 15;
 
 /**
@@ -40,7 +43,8 @@ const markSchema: Schema<undefined> = {
 };
 
 /**
- * The first field of requests by which clients and workers join a cluster. Callers omit it:
- * encoding writes the version, and decoding throws `NotSupported` for any other.
+ * A schema field that checks the format version. It comes first in the requests with which clients
+ * and workers join a cluster. Callers do not set it: encoding writes this build's version, and
+ * decoding throws `NotSupported` if the sender's version differs.
  */
 export const formatMark = markSchema as Appended<never>;

@@ -11,7 +11,7 @@ export const maxFrameBytes = 64 * 1024 * 1024;
 /** Largest payload accepted from a peer that has not yet sent a valid frame or handshake. */
 export const untrustedFrameBytes = 64 * 1024;
 
-/** Small frames are gathered in blocks of this size. */
+/** Small frames are copied into shared send buffers of this size. */
 const blockBytes = 64 * 1024;
 /** Larger payloads are written as separate buffers, which is cheaper than copying them. */
 const copiedBytes = 16 * 1024;
@@ -29,7 +29,10 @@ export function frameHeader(payload: Uint8Array): Buffer {
   return header;
 }
 
-/** The unused rest of a block, shared so that idle connections hold no memory. */
+/**
+ * The unused end of the last send buffer. The next connection that sends takes it over, so idle
+ * connections need no buffer of their own.
+ */
 let spare: { readonly block: Buffer; readonly from: number } | undefined;
 
 /**

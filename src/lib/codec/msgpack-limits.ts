@@ -32,7 +32,7 @@ export function countValues(bytes: Uint8Array): number {
       else if (type >= 0xd9) skipBytes(length(1 << (type - 0xd9)));
       else if (type >= 0xc4 && type <= 0xc6) skipBytes(length(1 << (type - 0xc4)));
       else if (type >= 0xca && type <= 0xd3) skipBytes(numberBytes[type - 0xca]!);
-      // msgpackr writes `undefined` as d4 00 00.
+      // The only extension allowed is d4 00 00, which is how msgpackr encodes `undefined`.
       else if (type !== 0xd4 || length(2) !== 0) throw new RangeError("unexpected extension");
     }
   };

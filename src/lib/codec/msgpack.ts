@@ -3,7 +3,10 @@
  * otherwise throws `needsSlowPath`. The schema then falls back to msgpackr, which gives the same bytes.
  */
 
-/** Requests the fallback codec. A constant, so that throwing captures no stack trace. */
+/**
+ * Thrown to make the caller fall back to msgpackr. The error is created once, so that throwing it
+ * does not capture a stack trace.
+ */
 export const needsSlowPath = new Error("This message needs the general codec");
 
 /** Returns whether every character fits in one byte, as required for file names. */
@@ -387,7 +390,9 @@ export class Reader {
     return length;
   }
 
-  /** Reads a word and returns its index in `words`, without allocating a string. */
+  /**
+   * Reads a string from a fixed set and returns its index in `words`, without allocating a string.
+   */
   word(words: Words): number {
     const length = this.#textLength();
     const found = words.find(this.#bytes, this.#at, length);

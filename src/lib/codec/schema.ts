@@ -84,7 +84,7 @@ export function unsigned<T extends number = number>(): Schema<T> {
   return anyUnsigned as Schema<T>;
 }
 
-/** Rejects a value that could not be decoded again. */
+/** Throws for a value that must not be encoded because the decoder would reject it. */
 function unwritable(value: unknown, expected: string): never {
   throw new WeirError("InvalidArgument", `Cannot encode "${String(value)}": expected ${expected}`);
 }
@@ -113,7 +113,7 @@ export const signed: Schema<number> = {
   weigh: () => wordBytes,
 };
 
-/** Any finite number (statistics only: nothing of the replicated state is a float). */
+/** Any finite number. Use it only for statistics: the replicated state contains no floats. */
 export const float: Schema<number> = {
   toWire: (value) => value,
   fromWire: (wire, at) =>
@@ -136,7 +136,7 @@ function wellFormed(value: string): string {
   return value.replace(/\p{Surrogate}/gu, "\ufffd");
 }
 
-/** Text for people, as UTF-8. For file names see `name`. */
+/** Human-readable text, encoded as UTF-8. For file names use `name`. */
 export const text: Schema<string> = {
   toWire: (value) => value,
   fromWire: (wire, at) =>
@@ -146,7 +146,10 @@ export const text: Schema<string> = {
   weigh: (value) => objectBytes + value.length,
 };
 
-/** Raw bytes; the decoded array is a view of the message: copy it to keep it beyond the message. */
+/**
+ * Raw bytes. The decoded array shares memory with the message, so copy it if it must outlive the
+ * message.
+ */
 export const bytes: Schema<Uint8Array> = {
   toWire: (value) => value,
   fromWire: (wire, at) => (wire instanceof Uint8Array ? wire : fail(at, "bytes", wire)),
@@ -170,7 +173,7 @@ export const name: Schema<string> = {
   weigh: (value) => objectBytes + value.length,
 };
 
-/** One of a closed list of words, sent as its text. */
+/** A string enumeration: one of a fixed list of values, encoded as text. */
 export function word<const W extends readonly string[]>(...words: W): Schema<W[number]> {
   const known = new Set<string>(words);
   const places = new Words(words);
@@ -212,7 +215,9 @@ export interface Appended<T> extends Schema<T | undefined> {
   readonly [isAppended]: true;
 }
 
-/** As `optional`, but values may also omit the key. */
+/**
+ * Like `optional`, but the TypeScript type also allows the property to be left out of the object.
+ */
 export function appended<T>(schema: Schema<T>): Appended<T> {
   return optional(schema) as Appended<T>;
 }

@@ -15,7 +15,8 @@ export class SortedIds<Id extends number> {
 
   add(id: Id): void {
     if (this.#size === 0) {
-      // Most sets hold one id, and a literal reserves no spare capacity.
+      // Most sets only ever hold one id. An array literal saves memory here, because `push` would
+      // allocate spare capacity.
       this.#chunks = [[id]];
     } else {
       const { chunk, chunkIndex, index } = this.#find(id);

@@ -469,7 +469,8 @@ export function loadConfig(sources: ConfigSources): Config {
   const lines = parsed.error.issues.map((issue) => {
     const key = issue.path.join(".").replace(/([:=\s]).*/s, "$1…") || "(top level)";
     if (issue.code === "unrecognized_keys") {
-      // A mistyped separator makes the value part of the key.
+      // After a typo such as `token=abc`, YAML treats the value as part of the key. Cut it off,
+      // because it may be a secret.
       const name = issue.keys[0]!.replace(/([:=\s]).*/s, "$1…");
       return `  "${[...issue.path, name].join(".")}" is not a configuration key`;
     }

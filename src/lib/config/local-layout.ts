@@ -21,7 +21,7 @@ export interface Layout {
   readonly lock: string;
   /** The UFS directory mounted at "/". */
   readonly root: string;
-  /** Scratch space of the tour. */
+  /** Scratch directory for the guided tour of Weir's features. */
   readonly tour: string;
   /** State of the S3 server, with --s3. */
   readonly s3: string;

@@ -32,7 +32,10 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   token_file: (text) => ({ "security.tokenFile": text }),
 };
 
-/** Ignored options: fixed behaviour, and /etc/fstab options meant for mount(8) or systemd. */
+/**
+ * Options that are accepted but have no effect. They either name behaviour that cannot be changed,
+ * or appear in /etc/fstab only for mount(8) or systemd.
+ */
 const ignored = new Set([
   ...["defaults", "nosuid", "nodev", "async", "auto", "noauto", "nofail", "_netdev"],
   ...["user", "users", "nouser", "owner", "group", "noatime", "relatime"],

@@ -12,7 +12,8 @@ export function stateDirOf(
 ): string {
   const disk = tiers.find(({ medium }) => medium !== "MEM");
   if (disk !== undefined) return join(disk.directories[0]!, "saved");
-  // Workers may share the scratch directory, even across machines.
+  // Workers may share the scratch directory, even across machines, so derive a unique name from the
+  // host and the tier's path.
   const hash = createHash("sha256").update(`${host}:${tiers[0]!.directories[0]!}`).digest("hex");
   return join(scratchDir, `saved-${hash.slice(0, 16)}`);
 }

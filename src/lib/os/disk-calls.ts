@@ -36,7 +36,7 @@ interface Call {
 
 interface CallOptions<T> {
   readonly syncs?: boolean;
-  /** Cleans up the late result of an abandoned call. */
+  /** Cleans up a result that arrives after the call has timed out, such as an open file. */
   readonly discard?: (late: T) => void;
 }
 
@@ -46,7 +46,7 @@ export class DiskCalls {
   readonly #sweep: DeadlineSweep<Call>;
   readonly #inFlight = new Set<Call>();
   readonly #waiting: { begin(): void; giveUp(error: WeirError): void }[] = [];
-  /** Calls that have a thread, or are about to get it. */
+  /** Number of calls that occupy a thread pool thread or are about to. */
   #count = 0;
   /** Number of abandoned calls that have not returned. */
   #abandoned = 0;
@@ -62,7 +62,7 @@ export class DiskCalls {
     });
   }
 
-  /** Whether an abandoned call is still outstanding. */
+  /** Whether the disk counts as hung, which lasts until every timed-out call has returned. */
   get hangs(): boolean {
     return this.#abandoned > 0;
   }
@@ -126,7 +126,8 @@ export class DiskCalls {
       this.#sweep.watch(call.dueMs);
       return;
     }
-    // The other calls are stuck on the same disk, or soon will be.
+    // Fail all running and queued calls, not just the late one, because they use the same hung
+    // disk.
     const error = this.#refusal();
     const given = [...this.#inFlight];
     this.#inFlight.clear();

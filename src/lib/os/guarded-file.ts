@@ -39,7 +39,10 @@ export async function openGuarded(
   return new GuardedFile(calls, await calls.run(() => open(path, flags, 0o600), { discard }));
 }
 
-/** Buffers still used by abandoned calls → promise that resolves when the last one returns. */
+/**
+ * Buffers that timed-out disk calls may still read or write. Each maps to a promise that resolves
+ * when the last such call returns.
+ */
 const held = new WeakMap<ArrayBufferLike, Promise<void>>();
 
 function noteHeld({ buffer }: Uint8Array, call: Promise<unknown>): void {

@@ -16,7 +16,10 @@ import {
 import { promisify } from "node:util";
 import type { TierFile } from "./guarded-file.ts";
 
-/** Largest file to close synchronously. The last close of an unlinked file frees its memory. */
+/**
+ * Largest file to close synchronously. The last close of an unlinked file frees its memory, which
+ * would block the event loop for too long with a larger file.
+ */
 export const smallFileBytes = 1024 * 1024;
 
 export class MemoryFile implements TierFile {

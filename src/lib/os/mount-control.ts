@@ -9,7 +9,7 @@ import { text } from "node:stream/consumers";
 
 const directory = "/run/weir/control";
 
-/** The new serving process, or the reason why there is none. */
+/** The pid of the new process that serves the mount, or the reason why the restart failed. */
 export type RestartOutcome = { readonly pid: number } | { readonly error: string };
 
 /** Accepts requests for the mount on `device` (`major:minor`). @throws Error from the system */
@@ -19,7 +19,8 @@ export async function listenForRestarts(
 ): Promise<Server> {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   chmodSync(directory, 0o700);
-  // The kernel reuses device numbers, so a socket of this name belongs to a mount that is gone.
+  // Remove any existing socket. It was left by an earlier mount whose device number the kernel has
+  // reused.
   rmSync(`${directory}/${device}`, { force: true });
   const server = createServer((socket) => {
     socket.on("error", () => undefined);

@@ -26,7 +26,7 @@ function socketName(device: string, pid: number): string {
 /** Serves `presence` until the process exits. @throws WeirError `Unavailable` */
 export function announceMount(device: string, presence: MountPresence): Promise<void> {
   const server = createServer((socket) => {
-    // The client may have disconnected.
+    // Ignore socket errors, which only mean that the client disconnected early.
     socket.on("error", () => undefined);
     socket.end(JSON.stringify(presence));
   });

@@ -40,7 +40,7 @@ function descriptorsOfDevice(): number[] {
     try {
       return readlinkSync(`${ownDescriptors}/${fd}`) === "/dev/fuse";
     } catch {
-      // Closed since it was listed.
+      // The descriptor was closed after the directory was listed.
       return false;
     }
   };

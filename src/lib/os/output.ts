@@ -109,7 +109,7 @@ export class LineOutput {
     const lost = this.#lost;
     this.#lost = 0;
     if (lost > 0) this.#onLost(lost);
-    // The callback may already have started a write.
+    // Check again, because `onLost` may have logged a line and thereby started a write.
     if (this.#rest.length === 0) this.#next();
   }
 

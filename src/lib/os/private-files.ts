@@ -5,7 +5,8 @@ import { WeirError } from "../errors.ts";
 /** Atomically creates or replaces a file. By default only its owner can read it. */
 export function replaceFile(path: string, text: string, mode = 0o600): void {
   const draft = `${path}.new`;
-  // An existing draft could be a symbolic link, or be open in another user's process.
+  // Never reuse an existing temporary file. It could be a symbolic link, or another user could have
+  // it open and read the new content.
   rmSync(draft, { force: true });
   writeFileSync(draft, text, { mode, flag: "wx", flush: true });
   if (mode !== 0o600) chmodSync(draft, mode);
@@ -13,8 +14,9 @@ export function replaceFile(path: string, text: string, mode = 0o600): void {
 }
 
 /**
- * Creates a directory if needed, and closes it to other users.
- * @throws WeirError `PermissionDenied` if another user created it, as anyone can in /dev/shm
+ * Creates a directory if needed, and makes it accessible only to its owner.
+ * @throws WeirError `PermissionDenied` if another user owns it, which can happen in a
+ *   world-writable parent such as /dev/shm
  */
 export function makePrivateDirectory(path: string): void {
   mkdirSync(path, { recursive: true, mode: 0o700 });

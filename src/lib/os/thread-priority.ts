@@ -13,8 +13,9 @@ import { constants, getPriority, setPriority } from "node:os";
 const lowerBy = 5;
 
 /**
- * Lowers all existing V8 and libuv threads, and thus any threads that they start. Call once from
- * the main thread. Threads that the main thread starts later keep normal priority.
+ * Lowers the priority of all existing V8 and libuv threads, and thus of any threads that they
+ * start. Call once from the main thread. Threads that the main thread starts later keep normal
+ * priority.
  */
 export async function lowerHelpers(): Promise<void> {
   if (process.platform !== "linux") return;
@@ -23,7 +24,7 @@ export async function lowerHelpers(): Promise<void> {
   for (const thread of threads.map(Number)) if (thread !== process.pid) lower(thread);
 }
 
-/** Lowers the calling thread, which must not be the main thread. */
+/** Lowers the priority of the calling thread, which must not be the main thread. */
 export function lowerThisThread(): void {
   if (process.platform === "linux") lower(0);
 }

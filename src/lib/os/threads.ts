@@ -21,7 +21,7 @@ export function assertRelease(release: string, operation: string): void {
 export function startThread(module: string, options: WorkerOptions): Worker {
   const file = programFile(module);
   if (isCompiled) return new Worker(file, { ...options, execArgv: [] });
-  // Worker threads do not inherit the TypeScript loader.
+  // Worker threads do not inherit the TypeScript loader, so load the module through tsx explicitly.
   const loader = JSON.stringify(createRequire(import.meta.url).resolve("tsx/cjs/api"));
   const program = `require(${loader}).require(${JSON.stringify(file)}, ${JSON.stringify(file)})`;
   return new Worker(program, { ...options, execArgv: [], eval: true });

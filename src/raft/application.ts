@@ -36,7 +36,8 @@ function raiseApplied(state: State, index: Index): void {
   const from = Math.max(state.appliedIndex, state.log.baseIndex) + 1;
   for (const entry of state.log.slice(from, index + 1)) bytes += entry.payload.length;
   if (state.role === "leader") state.unappliedBytes -= bytes;
-  // Entries covered by a snapshot may never have been counted in `applyingBytes`.
+  // Reset the count once nothing is pending. Subtracting could make it negative, because entries
+  // skipped by a snapshot were never added to `applyingBytes`.
   state.applyingBytes = index >= state.applyCursor ? 0 : state.applyingBytes - bytes;
   state.appliedIndex = index;
 }
@@ -45,8 +46,9 @@ function raiseApplied(state: State, index: Index): void {
 export function installed(state: State, input: Installed): void {
   const { index, term, from } = input;
   if (index > state.commitIndex) {
-    // If the log has the snapshot's last entry, retain it: later entries may be acknowledged.
-    // Otherwise the log is too short or conflicts with committed entries.
+    // Keep the log if it contains the snapshot's last entry, because this node may have
+    // acknowledged later entries to the leader. Otherwise the log is too short or conflicts with
+    // committed entries, so discard it.
     if (state.log.termAt(index) !== term) {
       if (state.role !== "follower") becomeFollower(state, state.term, undefined);
       state.resetLog(index, term);

@@ -138,7 +138,10 @@ export class RaftCore {
   get configurationIndex(): Index {
     return this.#state.configurations.activeIndex;
   }
-  /** Returns the index of the latest superseded (hence committed) configuration with the member. */
+  /**
+   * Returns the log index of the latest configuration that includes the node and has since been
+   * replaced by another. A replaced configuration is known to be committed.
+   */
   settledWith(id: NodeId): Index | undefined {
     return this.#state.configurations.settledWith(id)?.index;
   }
@@ -150,7 +153,10 @@ export class RaftCore {
   get isAlone(): boolean {
     return isSoleVoter(this.#state.configuration, this.#state.id);
   }
-  /** The other members, plus removed nodes that still have to be notified. */
+  /**
+   * The nodes to send messages to: the other members, plus removed nodes that have yet to learn of
+   * their removal.
+   */
   get peers(): readonly NodeId[] {
     const { others, progress } = this.#state;
     const leaving = [...progress.keys()].filter((id) => !others.includes(id));

@@ -13,7 +13,8 @@ type VoteReply = Extract<Message, { kind: "voteReply" }>;
 /** Starts a pre-vote after an election timeout. A real election follows if it succeeds. */
 export function campaign(state: State): void {
   if (!state.mayCampaign) {
-    // Still forget the leader, or vote stickiness would make this node reject other candidates.
+    // This node may not campaign, but it must still forget the silent leader. A node that believes
+    // it has a leader refuses to vote for other candidates.
     becomeFollower(state, state.term, undefined);
     return;
   }
@@ -22,7 +23,10 @@ export function campaign(state: State): void {
   concludeElection(state);
 }
 
-/** Starts an election. With `transfer`, voters ignore vote stickiness. */
+/**
+ * Starts an election. With `transfer`, the leader has asked for the election, so nodes vote even if
+ * they have heard from that leader recently.
+ */
 function startElection(state: State, transfer: boolean): void {
   becomeCandidate(state);
   state.campaignsForTransfer = transfer;
@@ -32,7 +36,8 @@ function startElection(state: State, transfer: boolean): void {
 function requestVotes(state: State, preVote: boolean, term: Term): void {
   const { lastIndex, lastTerm } = state.log;
   for (const to of state.others) {
-    // Do not ask learners. A learner still votes if asked, as it may not know of its promotion.
+    // Do not ask learners, because their votes do not count. A learner that is asked still votes,
+    // since it may have been promoted without knowing it yet.
     if (!isVoter(state.configuration, to)) continue;
     const body = {
       kind: "requestVote",
@@ -71,7 +76,8 @@ export function onRequestVote(state: State, message: RequestVote): void {
     // A rejection carries this node's term, so that a stale candidate learns it.
     state.sendWhenTermDurable(from, { kind: "voteReply", preVote, granted });
   } else if (preVote) {
-    // Echo the requested term. A pre-vote is not binding, and the local term may be lower.
+    // Reply with the term that the candidate proposed, so that it counts the pre-vote. This node's
+    // own term may be lower, because a pre-vote does not raise it.
     state.sendWhenTermDurable(from, { kind: "voteReply", preVote, granted }, term);
   } else {
     state.setHardState(state.term, from);
@@ -119,7 +125,8 @@ export function onGone(state: State, node: NodeId): void {
     campaignWithin(state, 1 + state.failoverRank * state.heartbeatTicks);
     return;
   }
-  // Another node campaigned first. Responding late is safe, because a pre-vote is not binding.
+  // Another node asked for a pre-vote while the leader still seemed alive. Answer it now instead of
+  // competing with it. A late response is safe, because a pre-vote is not binding.
   state.drawElectionTimeout();
   onRequestVote(state, asked);
 }

@@ -38,7 +38,8 @@ export function changeMembers(state: State, change: MemberChange): MembersChange
   }
   const isVoterChange = configuration.outgoing.length > 0;
   if (isVoterChange && !state.hasActiveQuorum(configuration)) {
-    // Without a reachable quorum, the cluster could never commit again.
+    // A configuration takes effect as soon as it is appended, so the cluster would stop committing
+    // if the new quorum were unreachable.
     return refuse(
       "Busy",
       "Cannot change the members: too few voters of the new configuration are responding",

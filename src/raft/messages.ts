@@ -28,8 +28,8 @@ const codeOf = Object.fromEntries(kinds.map((kind, code) => [kind, code])) as Re
 const entryKinds: readonly EntryKind[] = ["command", "noop", "configuration"];
 
 /**
- * Flag bits. `first`: preVote, ok, or (on a heartbeat) commit notice. `second`: granted or
- * transfer.
+ * The two flag bits, whose meaning depends on the message kind. `first` encodes `preVote` or `ok`,
+ * or marks a heartbeat as a commit notice. `second` encodes `granted` or `transfer`.
  */
 const first = 1;
 const second = 2;
@@ -151,7 +151,10 @@ export function decodeMessage(encoded: Buffer, from: NodeId, to: NodeId): Messag
   return { from, to, term, ...body };
 }
 
-/** Checks the internal consistency that the core relies on. The core checks it against the log. */
+/**
+ * Checks that a message's terms and indexes are consistent with each other. The Raft core assumes
+ * this, and only checks the message against its own log.
+ */
 function checkFields(term: Term, body: MessageBody): void {
   switch (body.kind) {
     case "append": {

@@ -24,7 +24,10 @@ export class Progress {
   inflightBytes = 0;
   /** Ticks since the follower last responded in this term. */
   silentTicks = Number.MAX_SAFE_INTEGER;
-  /** Highest read token that the follower has answered in this term. */
+  /**
+   * Number of the latest heartbeat round that the follower has acknowledged in this term.
+   * Linearizable reads wait until a quorum has acknowledged their round.
+   */
   readToken = 0;
   /** Highest commit index sent to the follower. */
   commitSent = 0;
@@ -36,7 +39,10 @@ export class Progress {
   // The leader's last index when the current catch-up round began. Reaching it ends the round.
   #roundTarget = 0;
   #roundTicks = 0;
-  /** Total ticks of consecutive catch-up rounds that each finished within an election timeout. */
+  /**
+   * How many ticks the follower has kept up with the log, finishing each catch-up round within an
+   * election timeout. A learner is promoted automatically only once this is high enough.
+   */
   steadyTicks = 0;
 
   constructor(id: NodeId, next: Index) {

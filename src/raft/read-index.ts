@@ -29,7 +29,7 @@ export interface Confirmed {
   readonly index: Index;
 }
 
-/** A read that waits for a round. */
+/** A read that waits for the next heartbeat round to confirm leadership. */
 interface Waiting extends Reader {
   ticks: number;
 }
@@ -45,7 +45,10 @@ export class ReadQueue {
   #rounds: Round[] = [];
   #token = 0;
 
-  /** The token that a heartbeat carries now. */
+  /**
+   * The number of the latest heartbeat round. Heartbeats carry it, and followers echo it to confirm
+   * the reads of that round.
+   */
   get token(): number {
     return this.#token;
   }

@@ -43,7 +43,8 @@ export function onReadRequest(
 }
 
 /**
- * Handles a read index reply. Any leader's reply is valid, as it was confirmed after the request.
+ * Handles a read index reply. It is valid even if the leader has changed since, because the sender
+ * confirmed its leadership after the request was made.
  */
 export function onReadReply(state: State, message: Extract<Message, { kind: "readReply" }>): void {
   for (const id of state.forwardedReads.takeAnswered(message.request)) {

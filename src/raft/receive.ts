@@ -70,7 +70,8 @@ function adoptTerm(state: State, message: Message): boolean {
     }
     if (message.preVote) return true;
   }
-  // A granted pre-vote echoes the term that was asked for, which nobody has entered yet.
+  // Do not adopt the term of a granted pre-vote. It only echoes the term that this node proposed,
+  // which has not started yet.
   if (message.kind === "voteReply" && message.preVote && message.granted) return true;
   const isFromLeader = leaderKinds.includes(message.kind);
   becomeFollower(state, message.term, isFromLeader ? message.from : undefined);

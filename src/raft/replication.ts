@@ -118,7 +118,8 @@ function acknowledged(state: State, progress: Progress, index: Index): void {
 function refused(state: State, progress: Progress, message: AppendReply): void {
   if (progress.state === "snapshot") return;
   if (progress.state === "replicate") {
-    // A pipelined append was lost. A rejection at or before `match` is stale.
+    // A rejection beyond `match` means that a pipelined append was lost, so go back to probing. Any
+    // other rejection is stale and is ignored.
     if (message.index > progress.match) progress.becomeProbe();
     return;
   }
@@ -136,7 +137,8 @@ export function onHeartbeatReply(state: State, message: HeartbeatReply): void {
     progress.readToken = message.readToken;
     confirmReads(state);
   }
-  // If all pipelined appends were lost, this empty append triggers a rejection that reveals it.
+  // Send an empty append to a follower that is behind. If the appends in flight were all lost, the
+  // follower rejects this one, which makes the leader resend them.
   if (progress.state === "replicate" && progress.match < state.log.lastIndex) {
     sendAppend(state, progress, []);
   }
@@ -174,7 +176,10 @@ function sendCommitNotice(state: State, progress: Progress): void {
   state.sendNow(progress.id, { kind: "commitNotice", commit });
 }
 
-/** Caps the commit index at `match`, because the follower's later entries may conflict. */
+/**
+ * Returns the commit index to send to a follower. It is capped at `match`, because the follower's
+ * later entries may differ from the leader's and must not be committed.
+ */
 function commitFor(state: State, progress: Progress): Index {
   return Math.min(progress.match, state.commitIndex) as Index;
 }

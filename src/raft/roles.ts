@@ -75,7 +75,8 @@ function leaveRole(state: State): void {
   state.transferTarget = undefined;
   if (state.role !== "leader") return;
   for (const { from, id } of state.reads.takeAll()) {
-    // Followers retry their forwarded reads with the next leader.
+    // Fail only local reads. Forwarded reads need no response, because followers retry them with
+    // the next leader.
     if (from === undefined) state.readResults.push({ id, index: undefined });
   }
 }

@@ -113,7 +113,10 @@ export class State {
   /** Remaining ticks of fast failover, which starts when the leader's process exits. */
   fastFailoverTicks = 0;
   gone: NodeId | undefined;
-  /** The latest pre-vote ignored due to vote stickiness. Cleared by any message from the leader. */
+  /**
+   * The latest pre-vote request that was ignored because the leader seemed alive. It is answered if
+   * the leader's process turns out to have exited, and cleared by any message from the leader.
+   */
   unansweredPreVote: Extract<Message, { kind: "requestVote" }> | undefined;
 
   // State used only by candidates.
@@ -211,7 +214,10 @@ export class State {
     );
   }
 
-  /** Whether a leader made contact within the minimum election timeout (vote stickiness). */
+  /**
+   * Whether a leader made contact within the minimum election timeout. If so, this node ignores
+   * vote requests (vote stickiness).
+   */
   get hearsLeader(): boolean {
     return this.leader !== undefined && this.electionElapsed < this.electionTicks;
   }
@@ -284,8 +290,9 @@ export class State {
   }
 
   /**
-   * Drops entries from `index` on, and caps in-flight writes accordingly. Otherwise an old write
-   * could mark entries durable that a later leader has re-added (an ABA problem).
+   * Drops entries from `index` on, and lowers the index that in-flight disk writes will report as
+   * durable. Otherwise an old write, on completing, could mark new entries at the same indexes as
+   * durable before they are written.
    */
   truncateLog(index: number): void {
     this.log.truncateFrom(index);

@@ -68,7 +68,10 @@ export type MessageBody =
       readonly preVote: boolean;
       readonly lastIndex: Index;
       readonly lastTerm: Term;
-      /** Set during a leadership transfer to bypass vote stickiness. */
+      /**
+       * Set during a leadership transfer, so that nodes vote even though they have heard from the
+       * leader recently.
+       */
       readonly transfer: boolean;
     }
   | { readonly kind: "voteReply"; readonly preVote: boolean; readonly granted: boolean }

@@ -28,11 +28,20 @@ export interface CheckContext {
   /** Log index of the state being checked. */
   readonly index: number;
   readonly tables: SmallTables;
-  /** Compares indexes (added with positive counts) with primary records (negative counts). */
+  /**
+   * Checks that indexes match the primary records. Each index row is counted as +1 and each record
+   * that needs such a row as -1, so any nonzero total is an inconsistency.
+   */
   readonly relation: Relation;
-  /** Facts seen so far, used to check references from rows that are read later. */
+  /**
+   * Summaries of the rows read so far (see `facts`). Rows that are read later look here to check
+   * that the records they refer to exist.
+   */
   known: FactSet;
-  /** To bound memory, garbage rows are checked in `parts` passes, split by inode id. */
+  /**
+   * The garbage collection queue may not fit in memory, so it is checked in `parts` passes. The
+   * current pass covers the inodes whose id modulo `parts` equals `part`.
+   */
   parts: number;
   part: number;
   /**
@@ -78,7 +87,10 @@ export function formatKey(key: string): string {
  * separated by NUL, with the kind first and any file name last.
  */
 export const facts = {
-  /** `mount` is the inode's mount, or 0 if it may differ from the parent's. */
+  /**
+   * States that directory `parent` has an entry `name` for inode `child`. `mount` is the child's
+   * mount, or 0 where it may differ from the parent's and must not be compared.
+   */
   name: (child: InodeId, parent: InodeId, kind: string, mount: MountId | 0, name: string) =>
     `name\0${child}\0${parent}\0${kind}\0${mount}\0${name}`,
   kept: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
@@ -93,24 +105,36 @@ export const facts = {
   /** The session holds or awaits a lock on the inode. `lockWait` counts its byte-range waits. */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,
-  /** One field of a directory's usage. The fact is counted once per byte, file or other unit. */
+  /**
+   * Stands for one usage total of a directory, such as bytes or files. It is counted once per unit,
+   * so that the stored total and the sum over the children cancel out if they agree.
+   */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
-  /** The name has a tombstone. `tombstoneOf` also identifies the write-back operation. */
+  /**
+   * States that a deleted name is hidden by a tombstone until write-back removes it from the UFS.
+   * `tombstoneOf` also identifies that write-back operation.
+   */
   tombstone: (directory: InodeId, name: string) => `tombstone\0${directory}\0${name}`,
   tombstoneOf: (op: number, directory: InodeId, name: string) =>
     `tombstoneOf\0${op}\0${directory}\0${name}`,
-  /** The name awaits creation in the UFS. `arrivalOf` also identifies the operation. */
+  /**
+   * States that write-back has yet to create the name in the UFS. `arrivalOf` also identifies the
+   * write-back operation that will do so.
+   */
   arrival: (directory: InodeId, name: string) => `arrival\0${directory}\0${name}`,
   arrivalOf: (op: number, directory: InodeId, name: string) =>
     `arrivalOf\0${op}\0${directory}\0${name}`,
   /** An operation is queued for an inode. */
   op: (op: number, inode: InodeId) => `op\0${op}\0${inode}`,
-  /** `queuedMove`: an operation requires this move index key. `indexedMove`: the key exists. */
+  /**
+   * Cross-checks the index of queued UFS moves. `queuedMove` states that a write-back operation
+   * needs the index row `key`, and `indexedMove` that the row exists.
+   */
   queuedMove: (key: string) => `queuedMove\0${key}`,
   indexedMove: (key: string) => `indexedMove\0${key}`,
   lineage: (lineage: number) => `lineage\0${lineage}`,
-  /** A lineage has the inode as an input. */
+  /** States that a recorded lineage job reads the inode as an input. */
   reader: (inode: InodeId) => `reader\0${inode}`,
 };

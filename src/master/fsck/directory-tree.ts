@@ -19,7 +19,10 @@ export class DirectoryTree {
   #ids = new Float64Array(initialCapacity);
   #parents = new Float64Array(initialCapacity);
   #heights = new Uint32Array(initialCapacity);
-  /** The minimum height that each directory requires of its parent. */
+  /**
+   * For each directory, its subtree height (the longest path below it, in bytes) plus its own name.
+   * The height recorded in its parent must be at least this large.
+   */
   #reaches = new Uint32Array(initialCapacity);
   #count = 0;
 

@@ -12,7 +12,10 @@ const replicated =
   "(weir cluster replace NAME); if all agree, the replicated state is inconsistent: save a " +
   "backup for a bug report, then restore an earlier backup or continue with this inconsistency";
 
-/** Hints by kind. Fsck repairs nothing, because only committed commands may change the state. */
+/**
+ * Repair advice for each kind of finding. Fsck itself repairs nothing, because only commands
+ * committed through Raft may change the state.
+ */
 export const hints: Readonly<Record<CheckName, string>> = {
   row: replicated,
   names: replicated,

@@ -64,7 +64,10 @@ export class InodeRows {
   #links: model.Links | undefined;
   #extentCount = 0;
   #contentEnd = 0;
-  /** Per extent generation, the file offset from which extents await deletion. */
+  /**
+   * Truncated extents are deleted in the background. This maps each generation of the file's
+   * extents to the file offset from which they still await deletion.
+   */
   readonly #clearings = new Map<number, number>();
   #isRecalled = false;
   #needsCompaction = false;
@@ -392,7 +395,8 @@ export class InodeRows {
     const { covered } = this.#context.tables;
     const isRoot =
       inode.id === rootInodeId || inode.id === model.trashInodeId || covered.has(inode.id);
-    // A removed directory has no link, but remains while a session holds it.
+    // A removed directory has no link, but its inode remains while a session has it open. Its
+    // expected link count is then 0.
     const isRemoved = !isRoot && links.length === 0 && inode.nlink === 0;
     const nlink = isRemoved ? 0 : 2 + this.#directoryCount;
     if (inode.nlink !== nlink)
@@ -415,7 +419,8 @@ export class InodeRows {
     if (this.#context.mode === "garbage") return;
     const subject = `inode ${inode.id}`;
     for (const [writeId, { counts }] of this.#uses) {
-      // Extents awaiting deletion may reference a UFS object that no longer exists.
+      // Do not report a missing block file if all of its extents await deletion. Such extents may
+      // legitimately refer to a UFS object that no longer exists.
       if (!counts) continue;
       this.#report(
         "content",

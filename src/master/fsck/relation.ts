@@ -34,7 +34,10 @@ export class Relation {
     this.#high = new Int32Array(buckets);
   }
 
-  /** Counts a fact `times` times, negative for the right side. Each character must be one byte. */
+  /**
+   * Adds `times` occurrences of a string to the comparison: positive for the left multiset,
+   * negative for the right one. The string must be latin1.
+   */
   add(fact: string, times: number): void {
     const hash = this.#hash;
     hashRow(fact, noBytes, hash);

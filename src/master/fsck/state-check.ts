@@ -176,7 +176,10 @@ export class StateCheck {
     };
   }
 
-  /** Yields the passes over the per-inode tables, once per garbage partition. */
+  /**
+   * Yields the passes over the per-inode tables. If the garbage collection queue is too large for
+   * memory, it is split by inode id and the passes are repeated for each part.
+   */
   *#inodePasses(): Generator<CheckPass, void> {
     const context = this.#context;
     const { maxGarbage = 4_000_000 } = this.#options;

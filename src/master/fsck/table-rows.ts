@@ -289,7 +289,10 @@ export class TableRows {
     }
   }
 
-  /** Records a garbage/ row if it belongs to the current partition. */
+  /**
+   * Remembers an entry of the garbage collection queue, if the current pass covers its inode. The
+   * inode checks use these entries to detect leaks.
+   */
   garbage(key: string): void {
     const { known, part, parts } = this.#context;
     const garbage = parseGarbageKey(key);
@@ -305,7 +308,10 @@ export class TableRows {
     }
   }
 
-  /** Records a staging/ row, which may outlive its block file. */
+  /**
+   * Remembers a staging/ row, which locates unpersisted data spilled to the UFS. The row may
+   * outlive its block file, so a missing block file is not reported.
+   */
   staging(key: string, value: Uint8Array): void {
     const { inode, writeId } = blockFileOfKey(key);
     const row = recordOf(this.#context, model.staging, key, value);

@@ -12,7 +12,10 @@ export class TreeOpRows {
   #id = 0 as TreeOpId;
   #operation: model.TreeOp | undefined;
   #directories = 0;
-  /** Ids seen so far. The state retains only a bounded number of operations. */
+  /**
+   * Ids of the tree operations seen so far. The list stays small, because the state retains only a
+   * bounded number of operations.
+   */
   readonly #known: TreeOpId[] = [];
 
   constructor(context: CheckContext) {
@@ -56,7 +59,8 @@ export class TreeOpRows {
     if (treeOp.pendingFiles !== files) {
       this.#report(`records ${treeOp.pendingFiles} pending files`, `${files}`);
     }
-    // A cancelled operation deletes its directory rows incrementally.
+    // An operation must have work left exactly while it is running. Cancelled operations are
+    // exempt, because their directory rows are deleted gradually.
     const left = directories + files;
     if (treeOp.state !== "cancelled" && (treeOp.state === "running") !== left > 0) {
       this.#report(

@@ -7,7 +7,10 @@ import type { KeyValue, ReachingRange, ScanRange } from "./types.ts";
 
 /** Minimum number of ranges per combined scan. Fewer ranges are read individually. */
 const stride = 16;
-/** Row limit of a combined scan. Combining does not help where live rows are dense. */
+/**
+ * Maximum number of rows in a combined scan. It is low because combining only saves time in regions
+ * that consist mostly of deleted rows.
+ */
 const maxRows = 64;
 
 /** Reads the row that precedes a range, followed by the range's first `limit` rows. */

@@ -23,7 +23,8 @@ export async function currentDatabase(directory: string): Promise<string> {
       const isBegun = other === firstName && (await readdir(join(directory, other))).length === 0;
       if (!isBegun) throw corruptError(directory, `the file is missing although "${other}" exists`);
     }
-    // Create the directory before the pointer, so that a dangling pointer always means data loss.
+    // Create the database directory before the `CURRENT` file that names it. If `CURRENT` ever
+    // names a missing directory, that then means data loss, not an interrupted first start.
     await mkdir(join(directory, firstName), { recursive: true });
     await syncPath(directory);
     await pointTo(directory, firstName);

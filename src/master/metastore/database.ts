@@ -124,7 +124,10 @@ export class Database {
     }
   }
 
-  /** Every batch records its log position, so rows without a position indicate data loss. */
+  /**
+   * Throws if the database has rows but no applied log position. Every batch writes that position,
+   * so its absence means that data was lost.
+   */
   async #assertHasPosition(): Promise<void> {
     if (this.#level.getSync(bytesOf(appliedKey)) !== undefined) return;
     const [first] = await this.#level.keys({ limit: 1 }).all();

@@ -105,7 +105,9 @@ export class Flusher {
     if (this.#inFlight === undefined) this.#writeFirst();
   }
 
-  /** Whether to seal the active generation without waiting for the timer. */
+  /**
+   * Whether to queue the current batch of changes for flushing now, without waiting for the timer.
+   */
   get #isDue(): boolean {
     const share = this.#overlay.activeWeight / this.#options.flushBytes;
     if (this.#waiters.length > 0 && this.#inFlight === undefined) return true;
@@ -117,7 +119,8 @@ export class Flusher {
     const dueInMs = this.#lastFlushMs + flushIntervalMs - clock.monotonicMs();
     this.#cancelTimer ??= clock.after(Math.max(0, dueInMs), () => {
       this.#cancelTimer = undefined;
-      // If a flush or an entry is in progress, its completion calls `wake` again.
+      // Do nothing while a flush is running or an entry is partly applied. Both call `wake` when
+      // they finish, which schedules the flush again.
       if (this.#inFlight !== undefined || !this.#overlay.canSeal) return;
       if (this.#failure !== undefined || this.#isPaused) return;
       this.#seal();

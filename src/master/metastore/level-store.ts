@@ -71,9 +71,12 @@ export interface MetastoreOptions {
    * is idle). Larger values make the first scan slower. Default 4 MiB.
    */
   readonly flushBytes?: number;
-  /** Overlay size at which the metastore reports `full`. Default 64 MiB. */
+  /** Size of the unflushed changes at which the metastore reports `full`. Default 64 MiB. */
   readonly maxOverlayBytes?: number;
-  /** Cache size for clean rows. LevelDB's block cache gets half as much again. Default 128 MiB. */
+  /**
+   * Size of the cache for clean rows. LevelDB's block cache additionally uses half this amount.
+   * Default 128 MiB.
+   */
   readonly cacheBytes?: number;
 }
 
@@ -207,7 +210,8 @@ class LevelMetastore implements Metastore {
     const { appliedIndex } = this;
     const database = this.#database;
     const values = await database.getMany(cells);
-    // A row may have been changed, flushed and evicted during the read, making the value stale.
+    // Discard the results if newer changes were flushed or a snapshot was installed during the
+    // read, because the values may then be stale.
     if (this.flushedIndex > appliedIndex || this.#database !== database) return;
     for (const [i, cell] of cells.entries()) {
       if (this.#rows.get(cell.key) !== undefined) continue;
@@ -243,7 +247,8 @@ class LevelMetastore implements Metastore {
   }
 
   add<T>(schema: Schema<T>, key: string, value: T): void {
-    // The key is new, so any cached cell marks it as absent and can safely be replaced.
+    // Skip the cache lookup. The key has never been used, so a cached entry for it can only say
+    // that the row is absent, and may be replaced.
     checkKey(key);
     const cell = new Cell(key);
     const { weight } = cell;
@@ -441,7 +446,8 @@ class LevelMetastore implements Metastore {
   async #close(): Promise<void> {
     await this.#installing?.catch(() => undefined);
     try {
-      // A partially applied entry cannot be flushed. It will be replayed from the log.
+      // Skip the final flush if a log entry is only partly applied. The unflushed changes are
+      // replayed from the Raft log at the next start.
       if (this.#flusher.failure === undefined && !this.#overlay.isWithinEntry) {
         await this.#flusher.flush();
       }

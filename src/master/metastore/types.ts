@@ -39,7 +39,10 @@ export function prefixRange(prefix: string): KeyRange {
 
 export type KeyValue = readonly [key: string, value: Uint8Array];
 
-/** Point reads, synchronous: overlay, then cache, then LevelDB. */
+/**
+ * Synchronous reads of single keys. They see unflushed changes first, then cached rows, then
+ * LevelDB.
+ */
 export interface PointReader {
   get(key: string): Uint8Array | undefined;
   /** Returns the decoded record for a key. The object is shared and must not be modified. */
@@ -89,7 +92,10 @@ export interface Metastore extends StateReader, StateWriter {
   savepoint(): { rollback(): void; commit(): void };
   /** Attributes all writes since the previous call to this entry, and schedules their flush. */
   applied(index: number, term: number): void;
-  /** True while the overlay is full. Proposals must then be rejected with `Busy`. */
+  /**
+   * True while too many changes are waiting to be flushed. New proposals must then be rejected with
+   * `Busy`.
+   */
   readonly full: boolean;
   /** Returns the state hash as 16 hex digits. Hashes all unflushed rows synchronously. */
   hash(): string;

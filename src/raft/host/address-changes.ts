@@ -71,7 +71,8 @@ export class AddressChanges {
   }
 
   /**
-   * Filters out conflicting address changes, in a loop: a rejected member keeps its old address.
+   * Drops address changes that conflict with another member's address. Repeats until none is
+   * dropped, because a rejected member keeps its old address, which can cause a new conflict.
    */
   #possible(moves: readonly Move[]): readonly Move[] {
     const { members, transport } = this.#options;
@@ -102,7 +103,8 @@ export class AddressChanges {
         logger.info({ member: names[i], ...place }, "a member has moved");
       }
     } catch (error) {
-      // Not a warning: a lasting error is shown at the operator's next membership change.
+      // Log only at debug level, because the next check retries. If the cause persists, the
+      // operator sees it at the next membership change.
       logger.debug({ members: names, error: String(error) }, "address changes postponed");
     }
   }
@@ -110,7 +112,8 @@ export class AddressChanges {
   async #hasMoved(member: Member, claimed: MemberAddress): Promise<boolean> {
     const { host, raftPort } = member;
     if (ownMachine.test(claimed.host) && !ownMachine.test(host)) return false;
-    // The Raft address is unchanged, so trust the advertised RPC port.
+    // Only the RPC port has changed. Probing the Raft address cannot confirm that, so accept the
+    // port that the member advertises.
     if (claimed.host === host && claimed.raftPort === raftPort) return true;
     return !(await this.#isAt(member, member)) && (await this.#isAt(member, claimed));
   }

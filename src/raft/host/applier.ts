@@ -9,7 +9,8 @@ import type { StateMachineHost } from "./node-options.ts";
 const maxEntriesPerCall = 128;
 const maxBytesPerCall = 16 * 1024;
 /**
- * Use smaller batches until the JIT has warmed up, because a starting master often has a backlog.
+ * Until `bytes` have been applied, use smaller batches. A starting master often has a backlog, and
+ * before the JIT has warmed up a full batch would block the event loop for too long.
  */
 const cold = { bytes: 4 * 1024 * 1024, maxBytesPerCall: 2 * 1024 };
 

@@ -98,7 +98,8 @@ export class Bootstrapper {
       const wasMember = this.#options.wasMember() ?? (this.#isNew ? false : undefined);
       if (wasMember === undefined) throw new WeirError("Unavailable", "The log is still loading");
       socket.write([encode(admitted, { nodeId, wasMember })]);
-      // The leader closes the connection after reading the response.
+      // Wait for the leader to close the connection, because closing it here could discard the
+      // response.
       await socket.next(replyTimeoutMs);
     } catch (error) {
       this.#options.logger.debug({ error: String(error) }, "an admission ended");
@@ -145,7 +146,8 @@ export class Bootstrapper {
     }
     const { clusterId } = this.#identity;
     const isBound = (view: PollResult) => view.kind === "accepted" && view.clusterId === clusterId;
-    // A peer in stage `member` has already confirmed that all masters journaled the list.
+    // If any peer is already a member, this node can start too, because that peer has confirmed
+    // that all masters saved the member list.
     const isBegun = all.some(
       (view) => isBound(view) && view.kind === "accepted" && view.stage === "member",
     );
@@ -153,7 +155,8 @@ export class Bootstrapper {
       await this.#begin();
       return true;
     }
-    // An id may be offered again only while no node is a member (invariant 1).
+    // Hand out node ids only if every peer is reachable and none has started voting. Otherwise a
+    // master that lost its journal could regain its old id and vote twice (invariant 1).
     const mayOffer = all.every(
       (view) => view.kind === "accepted" && (view.stage === "empty" || isBound(view)),
     );
@@ -201,7 +204,8 @@ export class Bootstrapper {
   /** Joins an existing cluster and returns this node's id. */
   async #join({ clusterId, members, lastIndex: admittedAt }: Bootstrap): Promise<string> {
     const { name, clusterName, journal, logger } = this.#options;
-    // A retry: the response was lost, or the leader changed before logging the new member.
+    // This node has already joined, so return the same id. The leader retries if the response was
+    // lost, or if leadership changed before the new member was logged.
     if (this.#identity.clusterId === clusterId && this.#identity.stage === "member") {
       return this.#identity.nodeId!;
     }
@@ -209,7 +213,8 @@ export class Bootstrapper {
       throw new WeirError("Stale", "Cannot join a cluster: this master is not empty");
     }
     const nodeId = randomUUID();
-    // `members` excludes this node, which must not count itself until the log adds it.
+    // Save `members` without adding this node. It must not count itself as a member until a
+    // configuration entry in the log adds it.
     this.#isWriting = true;
     try {
       await journal.initialize({ nodeId, clusterId, members, admittedAt });

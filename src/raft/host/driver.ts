@@ -77,7 +77,10 @@ export class Driver {
   readonly #applier: Applier;
   /** Tracks the size of applied entries against `retainedBytes`. */
   readonly #weight: LogSize;
-  /** Tracks the same entries against the larger limit for snapshot recipients. */
+  /**
+   * Tracks the size of applied entries against the larger limit that applies while a follower is
+   * catching up from a snapshot.
+   */
   readonly #heldWeight: LogSize;
   #inbox: Message[] = [];
   /** Members whose process has ended. */
@@ -224,7 +227,8 @@ export class Driver {
       this.#readers.set(id, reader);
       core.step({ kind: "read", id });
     }
-    // Any later wake-up schedules a new cycle.
+    // Clear the flag before executing the output, so that any input it causes schedules a new
+    // cycle.
     this.#isCycleDue = false;
     this.#execute(core.take());
     this.#reportChange();
@@ -244,7 +248,8 @@ export class Driver {
       );
       core.step({ kind: "stepDown" });
     } else if (core.role === "leader" && this.#persister.fullDiskAgeMs() > longestTimeoutMs) {
-      // Hand over to a follower that has written the whole log, and so must have had disk space.
+      // The disk has been full for too long, so transfer leadership. The transfer completes only to
+      // a follower that has written the whole log, which shows that it had free space.
       core.step({ kind: "transfer", to: undefined });
     }
     core.step({ kind: "tick", hold: isStalled });

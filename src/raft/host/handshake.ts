@@ -48,7 +48,10 @@ export interface Binding {
 export interface Roster {
   /** Returns the node id bound to a name. */
   boundTo(name: string): NodeId | undefined;
-  /** True when a committed configuration newer than `knownAt` leaves the node out (invariant 2). */
+  /**
+   * Returns whether a node has been removed. `knownAt` is the log index at which the node last knew
+   * itself to be a member, so only a later committed configuration counts (invariant 2).
+   */
   wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
   /** Index of the latest committed configuration that includes this node, if any. */
   readonly knownAt: number | undefined;
@@ -58,7 +61,9 @@ export interface Roster {
 export const hello = struct({
   /** The caller's `formatVersion`. It stays the first field in every version. */
   version: unsigned(),
-  /** `address` only probes which node is listening. */
+  /**
+   * Why the caller is connecting. With `address`, it only wants to learn which node is listening.
+   */
   purpose: word("messages", "snapshot", "bootstrap", "admission", "address"),
   clusterName: text,
   clusterId: optional(text),
@@ -66,7 +71,10 @@ export const hello = struct({
   name: text,
   /** The name of the master that the caller expects to reach. */
   to: text,
-  /** See `Roster.knownAt`. */
+  /**
+   * Log index of the latest committed configuration that includes the caller, as far as it knows.
+   * The responder uses it to detect that the caller has since been removed.
+   */
   knownAt: optional(unsigned()),
   /** The caller's address according to its own configuration file. */
   place: optional(struct({ host: text, raftPort: unsigned(), rpcPort: unsigned() })),
@@ -149,7 +157,8 @@ export function answerHello(
     return refuse(`it belongs to cluster "${caller.clusterName}", expected "${self.clusterName}"`);
   }
   if (caller.to !== self.name) {
-    // Not permanent: a member may have moved without the caller knowing yet.
+    // Let the caller retry. The master that it wants may have moved to an address that the caller
+    // has yet to learn.
     return refuse(`it expected "${caller.to}", but reached "${self.name}"`, false);
   }
   if (
@@ -181,7 +190,8 @@ export function answerHello(
       return caller.clusterId === undefined ? refuse("it sent no cluster id") : accept();
     case "bootstrap":
       if (caller.name === self.name) return refuse(`"${self.name}" is the name of another master`);
-      // Not permanent: a master that will be added later may connect before bootstrap finishes.
+      // Let an unlisted caller retry. It may be a master that will be added once bootstrap has
+      // finished.
       if (self.stage !== "member" && !names.includes(caller.name)) {
         return refuse(`"${caller.name}" is not listed in the configuration`, false);
       }

@@ -106,7 +106,8 @@ export class Link {
       } else if (accepted.nodeId === nodeId) {
         this.#use(socket);
       } else {
-        // Retry, because either side may have a stale configuration.
+        // A different node responded at this address. Retry later, because either side may have a
+        // stale configuration.
         socket.close();
         onWrongNode(accepted);
         this.#retry();

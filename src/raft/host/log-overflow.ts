@@ -67,7 +67,10 @@ export class LogOverflow {
     this.#options = options;
   }
 
-  /** Whether the overflow is full enough that snapshot transfers must finish soon. */
+  /**
+   * Whether the log entries spilled to disk are nearing their size limit. Snapshot transfers must
+   * then finish soon, before the entries have to be discarded.
+   */
   get isFilling(): boolean {
     return this.#bytes >= this.#options.maxBytes * fillingPart;
   }
@@ -133,7 +136,7 @@ export class LogOverflow {
   }
 
   async #write(range: EntryRange): Promise<SnapshotSpool | undefined> {
-    // The part was discarded while queued.
+    // Skip the write if these entries were discarded while it was queued.
     if (!this.follows(range.prevIndex)) return undefined;
     const path = join(this.#options.directory, "log.overflow");
     let spool: SnapshotSpool | undefined;
@@ -167,7 +170,8 @@ export class LogOverflow {
   async #remove({ spool }: Part): Promise<void> {
     const written = await spool;
     this.#bytes -= written?.bytes ?? 0;
-    // The file is unlinked, so its space is freed at process exit at the latest.
+    // Ignore errors. The file is already unlinked, so its space is freed at process exit at the
+    // latest.
     await written?.remove().catch(() => undefined);
   }
 

@@ -74,7 +74,8 @@ export class MemberChanges {
       const { host, raftPort, rpcPort } = known;
       const isSame =
         host === requested.host && raftPort === requested.raftPort && rpcPort === requested.rpcPort;
-      // A retry after a lost response.
+      // The same member is already committed, so treat this as a retry after a lost response and
+      // succeed.
       if (isSame && membersOf(members.committed.configuration).includes(known.nodeId)) return known;
       if (isSame) {
         throw new WeirError("Busy", `Cannot add "${requested.name}": it is being added`);
@@ -99,7 +100,8 @@ export class MemberChanges {
     const leaving = members.committed.configuration.members?.find((each) => each.name === name);
     const { nodeId } = known ?? leaving ?? this.#find(name, "remove");
     const isGone = (configuration: Configuration) => !membersOf(configuration).includes(nodeId);
-    // On a retry, the removal may be in the log but not yet committed.
+    // If the member is already gone from the active configuration, an earlier attempt logged its
+    // removal, so only wait for that to commit.
     if (known === undefined) await this.#awaitCommit(this.#latestChange, isGone);
     else await this.#change({ kind: "remove", nodeId }, isGone);
   }
@@ -124,7 +126,8 @@ export class MemberChanges {
       );
     }
     const member = await this.#admit({ name, ...place, promote: true });
-    // An unchanged node id means that this is a retry or that there is nothing to replace.
+    // If the master kept its node id, this is a retry or there is nothing to replace, so no new
+    // change is proposed. Either way, wait until it is the only member with this name.
     const isOnly = (configuration: Configuration) =>
       membersOf(configuration).includes(member.nodeId) &&
       (configuration.members ?? []).every(

@@ -90,7 +90,8 @@ export class Members implements Roster {
   }
   /** Whether a committed configuration ever included this node. If so, its id cannot be reused. */
   get wasMember(): boolean {
-    // Every voter was first committed as a learner, so it has been a member.
+    // A node becomes a voter only after its addition as a learner commits, so a voter counts as a
+    // member even if `#wasMember` is unset.
     return this.#wasMember || isVoter(this.#active, this.#options.self);
   }
   get knownAt(): number | undefined {

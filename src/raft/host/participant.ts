@@ -25,7 +25,10 @@ import type { IndexedConfiguration } from "../configuration-history.ts";
 export const idleTimeouts = 10;
 /** Election timeouts during which a removed member stays connected and responsive. */
 export const leavingTimeouts = 3;
-/** Size limit of the on-disk log overflow, as a multiple of `retainedBytes`. */
+/**
+ * Size limit for log entries that are spilled to disk for lagging followers, as a multiple of
+ * `retainedBytes`.
+ */
 const overflowFactor = 32;
 
 export interface ParticipantOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
@@ -62,7 +65,8 @@ export class Participant {
     const start = startingConfiguration(machine.configuration(), bindings, peers);
     await SnapshotReceiver.clear(options.snapshotDirectory);
     const log = await reconcileLog(journal, machine, logger);
-    // Do not await after this: the caller must have the instance before it can win an election.
+    // The constructor starts the election timer, so return without awaiting anything else. The
+    // caller must have stored the instance before this node can become leader.
     return new Participant(options, start, log);
   }
 
@@ -103,7 +107,8 @@ export class Participant {
       lastIndex: () => driver.core.lastIndex,
       overflow: this.#overflow,
       self: nodeId!,
-      // Always report a failure. After a success, the follower's own report prevents the retry.
+      // Report every finished transfer as failed, so that the core never waits forever. If the
+      // transfer succeeded, the follower's own `snapshotDone` message prevents a retry.
       onOver: (to) => driver.step({ kind: "snapshotDone", to, ok: false, index: zeroIndex }),
     });
     this.changes = new MemberChanges({
@@ -133,7 +138,8 @@ export class Participant {
     if (isFounder || (admittedAt !== undefined && index > admittedAt)) {
       onRemoved("according to its stored state");
     } else {
-      // The node probably has not yet reached the entry that adds it.
+      // Only warn, because a newly admitted node has probably not yet applied the entry that adds
+      // it.
       logger.warn({ nodeId, index }, "this node is not a member according to its stored state");
     }
   }
@@ -179,7 +185,8 @@ export class Participant {
       id: identity.nodeId!,
       configuration: this.#start.configuration,
       configurationIndex: this.#start.index,
-      // Just after bootstrap, `journal.state` does not include the first term yet.
+      // Bootstrap appends term 1 to the journal, but appends do not update `journal.state`. Supply
+      // that term here if the node has only just bootstrapped.
       hardState: hardState.term > 0 ? hardState : { term: 1 as Term, vote: undefined },
       appliedIndex: machine.appliedIndex as Index,
       ...log,

@@ -50,7 +50,10 @@ export const snapshotResume = struct({ chunks: unsigned(), crc: unsigned() });
 export const end = new Uint8Array(0);
 /** The receiver's response after a successful installation. */
 export const done = Buffer.from("done");
-/** The response if the files are corrupt or unverifiable. It requests rows instead. */
+/**
+ * The receiver's response if the raw database files are corrupt or cannot be verified. It asks the
+ * sender to resend the snapshot as key-value rows.
+ */
 export const wantsRows = Buffer.from("rows");
 
 /** The state machine operations that snapshot transfer uses. */

@@ -131,7 +131,8 @@ export class SnapshotReceiver {
       this.#transfer = undefined;
       finish();
     }
-    // The sender closes the connection after reading the response.
+    // Wait for the sender to close the connection, because closing it here could discard the
+    // response.
     await socket.next(stallTimeoutMs).catch(() => undefined);
   }
 
@@ -187,11 +188,13 @@ export class SnapshotReceiver {
       const abort = () =>
         reject(new WeirError("Unavailable", "Cannot install a snapshot: this node is stopping"));
       if (this.#isStopped) {
-        // The last chunks were already buffered when `stop` closed the connection.
+        // A transfer can complete after `stop`, if its last chunks were already buffered. Do not
+        // install it.
         abort();
         return;
       }
-      // A stopped driver would never run the task.
+      // Let `stop` reject this promise. A stopped driver never runs the queued task, so the wait
+      // would otherwise hang.
       this.#abandon = abort;
       this.#options.driver.betweenApplies(async () => {
         this.#abandon = undefined;
@@ -201,7 +204,10 @@ export class SnapshotReceiver {
     });
   }
 
-  /** Runs with exclusive access to the state machine, so the index check remains valid. */
+  /**
+   * Installs the snapshot unless the state machine has already reached its index. No entries are
+   * applied while this runs, so that check cannot become stale.
+   */
   async #install(meta: SnapshotMeta, spool: SnapshotSpool): Promise<boolean> {
     const { machine, logger, onFatal } = this.#options;
     if (meta.index <= machine.appliedIndex) return true;
@@ -221,7 +227,8 @@ export class SnapshotReceiver {
         );
         return false;
       }
-      // All chunks were read, so the state machine itself failed.
+      // A failure after all chunks were read comes from the state machine, not the transfer, so it
+      // is fatal.
       if (isWhole) onFatal(error);
       throw error;
     }

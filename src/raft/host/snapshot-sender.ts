@@ -36,7 +36,10 @@ import {
 export const throttledBytesPerSecond = 6 * 1024 * 1024;
 /** A transfer that falls behind its rate limit may burst to make up at most this much time. */
 const burstMs = 50;
-/** Poll interval and minimum resend delay for overflow appends, which a busy follower may drop. */
+/**
+ * When sending log entries that were spilled to disk: how often to check for an acknowledgement,
+ * and the minimum wait before resending entries that a busy follower may have dropped.
+ */
 const pollMs = 5;
 const resendMs = 500;
 
@@ -122,7 +125,10 @@ export class SnapshotSender {
     return Math.min(...needed.filter((index) => index >= baseIndex() || overflow.follows(index)));
   }
 
-  /** Sends a snapshot or the log overflow, unless a transfer to the follower is already running. */
+  /**
+   * Starts catching up a follower, unless a transfer to it is running. Sends the log entries
+   * spilled to disk if they suffice, and a snapshot otherwise.
+   */
   send(to: NodeId): void {
     if (this.#running.has(to) || this.#isStopped) return;
     const { logger, onOver, overflow, matchOf } = this.#options;
@@ -215,7 +221,8 @@ export class SnapshotSender {
       if (chunk.length === 0) continue;
       bytes += chunk.length;
       if (position++ >= skip) {
-        // Skipped chunks are not rate-limited, because the follower would time out meanwhile.
+        // Rate-limit only the chunks that are sent. If a resumed transfer also throttled the chunks
+        // that it skips, the follower would time out waiting for data.
         await this.#throttle(held, chunk.length);
         await socket.writeWithBackpressure(chunk, stallTimeoutMs);
         this.#advanced(held, position);
@@ -243,10 +250,7 @@ export class SnapshotSender {
       // Empty frames are keep-alives.
       if (response.length > 0) return response;
       if (clock.monotonicMs() >= untilMs) {
-        throw new WeirError(
-          "Unavailable",
-          `Cannot wait for ${to}: snapshot installation timed out`,
-        );
+        throw new WeirError("Unavailable", `Timed out waiting for ${to} to install the snapshot`);
       }
     }
   }
@@ -268,7 +272,9 @@ export class SnapshotSender {
   }
 
   /**
-   * Returns whether the entries after `index` are compacted and the overflow cannot retain them.
+   * Returns whether a snapshot at `index` must be sent without a rate limit. That is the case if
+   * the entries after it were compacted and their on-disk copy is missing or nearing its size
+   * limit.
    */
   #isUrgent(index: number): boolean {
     const { baseIndex, overflow } = this.#options;

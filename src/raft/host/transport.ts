@@ -57,7 +57,7 @@ export interface TransportOptions {
   readonly listen: { readonly host: string; readonly port: number };
   /** All masters of the configuration file, this one included. */
   readonly peers: readonly Peer[];
-  /** Undefined with `security.insecure`. */
+  /** The master's certificate for mutual TLS. Undefined with `security.insecure`. */
   readonly credentials?: Credentials | undefined;
   /** Reports a peer without a master's certificate. */
   readonly onDenied?: ((event: AuditEvent) => void) | undefined;
@@ -97,7 +97,10 @@ export class Refusal extends WeirError {
 /** An incoming connection. */
 interface Inbound {
   readonly socket: FramedSocket;
-  /** The caller's `Roster.knownAt` when it connected. */
+  /**
+   * Log index of the latest committed configuration that included the caller, as it reported when
+   * connecting.
+   */
   readonly knownAt: number | undefined;
   /** The caller's advertised address. */
   readonly place: MemberAddress | undefined;
@@ -117,7 +120,10 @@ export class Transport {
   readonly #complaints = new Set<string>();
   /** Connections that have not completed the handshake, oldest first. */
   readonly #handshaking = new Set<FramedSocket>();
-  /** Connections without a master's certificate. They must not displace those that have one. */
+  /**
+   * Connections without a master's certificate, which are about to be refused. They have their own
+   * limit, so that a flood of them cannot push out connections from real masters.
+   */
   readonly #refusing = new Set<FramedSocket>();
   /** Bootstrap, admission and address probe connections, oldest first. */
   readonly #nonMembers = new Set<FramedSocket>();
@@ -198,7 +204,10 @@ export class Transport {
     }
   }
 
-  /** Current permanent rejections by member, ignoring those from empty masters. */
+  /**
+   * The members that currently reject this node permanently, with their errors. Rejections by
+   * masters that have no data are ignored.
+   */
   get refusals(): ReadonlyMap<NodeId, Error> {
     const refusals = new Map<NodeId, Error>();
     for (const [id, { refusal }] of this.#links) {
@@ -376,7 +385,8 @@ export class Transport {
   async #refuse(socket: FramedSocket, name: string, reply: Refused): Promise<void> {
     socket.write([encode(helloReply, reply)]);
     if (reply.permanent) this.logPeerProblem(name, reply.reason);
-    // The caller closes the connection after reading the reason.
+    // Wait for the caller to close the connection, because closing it here could discard the
+    // reason.
     await socket.next(handshakeTimeoutMs).catch(() => undefined);
     socket.close();
   }
@@ -398,7 +408,8 @@ export class Transport {
     if (!isMaster) {
       const reason = `it has no valid master certificate. ${certificateHint}`;
       this.logPeerProblem(from, reason);
-      // Not permanent: the caller must keep running until its certificate is replaced.
+      // Mark the refusal as temporary. Permanent refusals can make the caller exit, but it should
+      // keep retrying until its certificate is replaced.
       const details = { permanent: false, removed: undefined, nodeId: undefined };
       return this.#refuse(socket, from, { kind: "refused", reason, ...details });
     }

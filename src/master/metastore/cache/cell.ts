@@ -40,7 +40,10 @@ export class Cell implements Contents, Span {
   high = 0;
   isStored = false;
   isReadAhead = false;
-  /** The unflushed generation that last changed this row, or 0 if the row is clean. */
+  /**
+   * Number of the unflushed batch of changes (`Generation`) that last modified this row, or 0 if
+   * the row is clean.
+   */
   generation = 0;
 
   constructor(key: string) {
@@ -98,7 +101,8 @@ export class Cell implements Contents, Span {
     }
     if (this.value === null) return undefined;
     const value = decode(schema, bytesOf(this)!, this.key);
-    // A dirty row must retain its original bytes until it is flushed.
+    // Cache the decoded record only if the row is clean. A dirty row must keep its original bytes,
+    // because those are what the flush has to write.
     return this.schema === undefined && this.generation === 0
       ? this.#decoded(schema, value)
       : value;

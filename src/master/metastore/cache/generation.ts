@@ -28,11 +28,15 @@ export class Generation {
   /** Drops all but the first `count` cells after a rollback. */
   truncate(count: number): void {
     this.cells.length = count;
-    // Already indexed keys can stay, because `range` may return unchanged keys.
+    // Rolled-back keys need not be removed from `#keys`, because callers of `range` ignore keys
+    // that turn out to be unchanged.
     this.#sortedUpTo = Math.min(this.#sortedUpTo, count);
   }
 
-  /** Saves a cell's contents before a later generation changes it. */
+  /**
+   * Saves a cached row's contents before a later batch of changes overwrites them, so that this
+   * batch still flushes its own version of the row.
+   */
   keep(cell: Cell): void {
     const { schema, value, chunk, start, end, weight } = cell;
     this.#saved.set(cell, { schema, value, chunk, start, end, weight });
@@ -43,7 +47,10 @@ export class Generation {
     return cell.generation === this.number ? cell : this.#saved.get(cell);
   }
 
-  /** Looks up a changed cell by key. Only valid once the generation is sealed. */
+  /**
+   * Looks up a changed row by key. The lookup table is built only once, so call this only after the
+   * generation has stopped accepting writes.
+   */
   cellOf(key: string): Cell | undefined {
     this.#cellOf ??= new Map(this.cells.map((cell) => [cell.key, cell]));
     return this.#cellOf.get(key);

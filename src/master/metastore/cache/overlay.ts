@@ -10,7 +10,10 @@ import type { Cell } from "./cell.ts";
 import { Generation } from "./generation.ts";
 import { Savepoints } from "./savepoints.ts";
 
-/** A generation with the log position of the last entry in it. */
+/**
+ * A batch of changes that is closed to writes and awaits its flush, with the position of the last
+ * log entry that it covers.
+ */
 export interface Sealed {
   readonly generation: Generation;
   readonly index: number;
@@ -55,12 +58,15 @@ export class Overlay {
     return this.#active.weight;
   }
 
-  /** The oldest of the sealed generations. */
+  /** The oldest batch of changes that awaits its flush. */
   get first(): Sealed | undefined {
     return this.#sealed[0];
   }
 
-  /** Whether entries have been applied since the last sealing, and none is half applied. */
+  /**
+   * Whether the current batch of changes can be closed for flushing. It must cover at least one log
+   * entry, and no entry may be partly applied.
+   */
   get canSeal(): boolean {
     return this.#appliedIndex > this.#sealedIndex && !this.#isWithinEntry;
   }
@@ -100,7 +106,10 @@ export class Overlay {
     this.#isWithinEntry = false;
   }
 
-  /** Seals the active generation and starts a new one. Requires `canSeal`. */
+  /**
+   * Closes the current batch of changes, queues it for flushing and starts a new one. Requires
+   * `canSeal`.
+   */
   seal(): void {
     const generation = this.#active;
     this.#sealed.push({ generation, index: this.#appliedIndex, term: this.#appliedTerm });

@@ -13,7 +13,7 @@ export class RowTable {
   #old = new Map<string, Cell>();
   #youngBytes = 0;
 
-  /** Dirty cells may exceed `maxBytes`. */
+  /** `maxBytes` is a soft limit, because dirty rows cannot be evicted until they are flushed. */
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes;
   }
@@ -29,7 +29,8 @@ export class RowTable {
 
   set(cell: Cell): void {
     this.#young.set(cell.key, cell);
-    // A replaced row counts twice until the next rotation, which only makes the limit stricter.
+    // The size of a replaced row is not subtracted. This overestimate is harmless: it only causes
+    // eviction to start earlier.
     this.#youngBytes += cell.weight;
     if (this.#youngBytes * 2 >= this.#maxBytes) this.#rotate();
   }

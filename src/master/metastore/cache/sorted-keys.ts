@@ -12,7 +12,10 @@ import { bisect } from "../../../lib/collections/sorted-ids.ts";
 const maxInLeaf = 512;
 /** Number of keys sampled to choose a pivot. */
 const sampleLength = 31;
-/** Minimum fraction on each side of a partition. Guards against adversarial or repeated keys. */
+/**
+ * Smallest fraction of the keys that each side of a quicksort partition must get. A more uneven
+ * split falls back to a full sort, which avoids quadratic time on adversarial or repeated keys.
+ */
 const minPart = 1 / 16;
 
 /** One sorted set per first key character, so that listing sessions does not sort all file keys. */

@@ -54,7 +54,8 @@ export async function findCorruption(
       verified?.add(name, stats);
     }
   }
-  // The manifest of a database that was never opened names no log.
+  // The write-ahead log named in the manifest must exist. Log number 0 is exempt: it means that a
+  // new database has not created its first log yet.
   if (live.firstLog > 0 && !logs.some(({ number }) => number === live.firstLog)) {
     return `"${String(live.firstLog).padStart(6, "0")}.log" is missing`;
   }

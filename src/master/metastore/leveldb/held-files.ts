@@ -11,7 +11,7 @@ import type { Clock } from "../../../lib/clock.ts";
 
 /** Delay from a write to the directory scan. Shorter-lived files are never held open. */
 const scanDelayMs = 250;
-/** Enough for a 2 GiB database of 2 MiB tables. */
+/** Maximum number of files to hold open. This covers a 2 GiB database of 2 MiB tables. */
 const maxFiles = 1024;
 
 export class HeldFiles {

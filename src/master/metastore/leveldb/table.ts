@@ -66,7 +66,8 @@ export function* entriesOfTable(table: TableFile, from: string): Generator<Entry
     if (!isIntact(block, handle)) throw table.damaged(offset);
     return entriesIn(contentOf(block));
   };
-  // A block's index key is an upper bound on the keys in that block.
+  // A block's index key is an upper bound on its keys, so blocks whose bound is below `from` can be
+  // skipped without reading them.
   for (const { key: bound, value } of entriesAt(indexes[1])) {
     if (bound < from) continue;
     const entries = entriesAt(handleIn(new Bytes(value))).filter(({ key }) => key >= from);

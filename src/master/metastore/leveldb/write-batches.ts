@@ -40,7 +40,8 @@ export class WriteBatches {
       put: (key, value) => batch._put(key, value),
       delete: (key) => batch._del(key),
       write: async () => {
-        // On a closed database, the native binding would write through a dangling pointer.
+        // Check that the database is open. The private `_write` does not, and would use freed
+        // native memory.
         if (this.#level.status !== "open") {
           throw new WeirError("Unavailable", "Cannot write to the metadata store: it is closed");
         }

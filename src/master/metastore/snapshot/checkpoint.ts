@@ -18,7 +18,10 @@ const growingName = /^(CURRENT|MANIFEST-\d+|\d+\.log)$/;
 const chunkBytes = 256 * 1024;
 /** Maximum number of concurrent open, stat or close calls. */
 const filesAtOnce = 32;
-/** Share of the open file limit available to checkpoints. LevelDB fails fatally if it runs out. */
+/**
+ * Fraction of the process's open file limit that checkpoints may use. The rest is kept free because
+ * running out of file descriptors is fatal for LevelDB.
+ */
 const maxOpenPart = 1 / 2;
 
 /** Number of files open or being opened by this thread's checkpoints. */

@@ -85,7 +85,8 @@ export async function openNext(
     },
   );
   try {
-    // Do not delete the database on failure: an unsynced pointer may still refer to it.
+    // If updating `CURRENT` fails, keep the new database on disk, because the file may already name
+    // it.
     await pointTo(directory, next);
     return { name: next, database, sum };
   } catch (thrown) {
@@ -131,7 +132,8 @@ async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: 
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
     const operation = `Cannot install a snapshot of index ${index}`;
-    // Omit the recovery advice: local state is intact, and the sender reports its own corruption.
+    // Replace the error, whose message advises rebuilding this master. Only the received files are
+    // corrupt, and the sender reports any corruption of its own.
     if (hasCode(cause, "Corrupt"))
       throw new WeirError("Corrupt", `${operation}: its files are damaged`, { cause });
     throw new WeirError("Unavailable", `${operation}: ${toWeirError(cause, operation).message}`, {

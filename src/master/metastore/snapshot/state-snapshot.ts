@@ -11,7 +11,10 @@ import { checkedValue } from "../row-checksum.ts";
 
 /** Maximum chunk size. A larger row gets its own chunk. */
 const chunkBytes = 512 * 1024;
-/** Target chunk size for a full snapshot. Large, because each chunk waits on a busy event loop. */
+/**
+ * Target chunk size for a full snapshot. Each chunk has to wait for the busy main thread, so fewer,
+ * larger chunks transfer faster.
+ */
 const gatheredBytes = 256 * 1024;
 /** Target chunk size for a key range. Small, because the reader decodes it without yielding. */
 const pageBytes = 32 * 1024;

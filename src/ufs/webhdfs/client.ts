@@ -148,6 +148,10 @@ export class WebHdfs {
       return (await jsonOf(response, operation))?.["boolean"] !== false;
     };
     if (await tryRename()) return;
+    // A missing source gives the same response, and must not cost the target.
+    if ((await this.status(path, operation)) === undefined) {
+      throw new WeirError("NotFound", `${operation}: the source does not exist`);
+    }
     // Some gateways ignore OVERWRITE, so delete the target and try again.
     await this.remove(destination, operation);
     if (await tryRename()) return;

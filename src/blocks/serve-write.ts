@@ -56,10 +56,14 @@ export async function serveWrite(
   stream.onMessage = (message) => {
     const { header, payload } = message;
     const isCall = (header.kind === "flush" || header.kind === "close") && payload.length === 0;
-    if (header.kind !== "chunk" && !isCall) return refuse(`got a "${header.kind}" message`);
+    if (header.kind !== "chunk" && !isCall) {
+      refuse(`got a "${header.kind}" message`);
+      return;
+    }
     count(message, 1);
     if (queued.cost > share.held || queued.calls > maxQueuedCalls) {
-      return refuse("the writer sent more than its credit allows");
+      refuse("the writer sent more than its credit allows");
+      return;
     }
     // A small view would keep a whole receive buffer alive.
     queue.push(

@@ -32,7 +32,8 @@ function startWatch(credentials: Credentials): Map<TLSSocket, Watched> {
   const timer = setInterval(() => {
     if (sockets.size === 0) {
       watches.delete(credentials);
-      return clearInterval(timer);
+      clearInterval(timer);
+      return;
     }
     const { ca } = credentials.tls().options;
     for (const [socket, peer] of sockets) {

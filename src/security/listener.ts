@@ -81,7 +81,8 @@ export class Listener extends Server {
         socket.pause().unshift(first);
         if (first[0] !== handshakeRecord) {
           const reason = "the server requires TLS. Hint: turn off security.insecure on the client";
-          return onConnection(socket.resume(), refusal(reason));
+          onConnection(socket.resume(), refusal(reason));
+          return;
         }
         const current = credentials.tls();
         if (current !== settings) {

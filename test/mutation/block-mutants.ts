@@ -26,8 +26,8 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "times out later within a write chain than at the writer",
     file: "src/blocks/serve-write.ts",
-    find: "const options = { resumeAt, signal, degrade: true, silenceMs };",
-    replace: "const options = { resumeAt, signal, degrade: true };",
+    find: "silenceMs: silenceMs && Math.min(silenceMs, longestSilenceMs),",
+    replace: "silenceMs: undefined,",
     suites: ["test/blocks/silent-worker.test.ts"],
   },
   {

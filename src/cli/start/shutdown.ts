@@ -122,10 +122,7 @@ function strayFilesText({ mountPoint }: Layout): string[] {
   ];
 }
 
-async function persistAll(
-  { layout, config }: Running,
-  options: ShutdownOptions,
-): Promise<FlushResult> {
+async function persistAll({ config }: Running, options: ShutdownOptions): Promise<FlushResult> {
   let masters: MasterConnection | undefined;
   try {
     masters = new MasterConnection({

@@ -473,7 +473,10 @@ class Link {
       case "reply":
       case "end":
       case "error": {
-        if (frame.kind === "error" && frame.id === refusalId) return this.#refused(frame.error);
+        if (frame.kind === "error" && frame.id === refusalId) {
+          this.#refused(frame.error);
+          return;
+        }
         const pending = this.#pending.get(frame.id);
         if (pending === undefined) return;
         this.#pending.delete(frame.id);

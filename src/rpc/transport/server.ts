@@ -129,7 +129,8 @@ export class RpcServer {
     const { host, port } = options;
     const rpc = new RpcServer(options);
     const server = rpc.#server.listen({ host, port, backlog: 1024 });
-    await once(server, "listening").catch((cause: NodeJS.ErrnoException) => {
+    await once(server, "listening").catch((thrown: unknown) => {
+      const cause = thrown as NodeJS.ErrnoException;
       const reason =
         cause.code === "EADDRINUSE" ? "the port is in use by another process" : cause.message;
       throw new WeirError("Unavailable", `Cannot listen on ${host}:${port}: ${reason}`, { cause });
@@ -486,7 +487,8 @@ class ServedConnection {
   #receive(frame: Frame): void {
     const { identity } = this;
     if (identity instanceof WeirError && ++this.#unauthenticatedFrames > maxUnauthenticatedFrames) {
-      return this.reject(identity);
+      this.reject(identity);
+      return;
     }
     switch (frame.kind) {
       case "request":
@@ -527,7 +529,8 @@ class ServedConnection {
     if (this.identity instanceof WeirError) {
       if (method !== authenticate.name || !this.#mayPresentToken) {
         this.#report({ method }, this.identity);
-        return this.reject(this.identity);
+        this.reject(this.identity);
+        return;
       }
       this.#mayPresentToken = false;
     }

@@ -140,7 +140,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
       "problems",
       "dirtyFiles",
     ] as const) {
-      await admin.masters.leader.call(masterApi[name] as Method<object, unknown>, all, limits);
+      await admin.masters.leader.call<object, unknown>(masterApi[name], all, limits);
     }
     const path = `/healthy-${files++}`;
     await other.writeFile(path, content);

@@ -52,7 +52,9 @@ function overNats(goal: string, run: (scene: NatsScene) => Promise<boolean>): At
 /** Returns whether the server accepted the subscription. */
 async function listen(nats: NatsConnection, subject: string, onMessage: (message: Msg) => void) {
   const subscription = nats.subscribe(subject, {
-    callback: (error, message) => void (error === null && onMessage(message)),
+    callback: (error, message) => {
+      if (error === null) onMessage(message);
+    },
   });
   await nats.flush();
   return !subscription.isClosed();
@@ -70,7 +72,13 @@ async function adminsFile({ cluster, admin, name, closeLater }: NatsScene) {
 async function adminsInbox({ cluster, closeLater }: NatsScene) {
   const connection = closeLater(await openBlockConnection(cluster.config, cluster.credentials()));
   let count = 0;
-  const handler = { message: () => void count++, noResponders() {}, disconnected() {} };
+  const handler = {
+    message: () => {
+      count++;
+    },
+    noResponders() {},
+    disconnected() {},
+  };
   const { subject } = connection.openInbox(`${root}.r`, handler);
   await connection.subscribed(10_000);
   return { subject, wasReached: () => connection.subscribed(10_000).then(() => count > 0) };

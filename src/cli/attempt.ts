@@ -58,7 +58,8 @@ function reasonOf(message: string, subjects: readonly string[]): string {
   const names = [...operation.matchAll(/"([^"]*)"/g)].map(([, name]) => name!);
   const known = subjects.flatMap((each) => [each, each.replace(/\/+$/, ""), lastPart(each)]);
   const otherName = names.find((name) => !known.includes(name));
-  // An operand that is a numeric id appears in the message without quotes.
+  // The message can also refer to the user's operand without quotes: by inode number, or because
+  // the operand is itself a numeric id.
   const isSame =
     /\binode \d/.test(operation) || operation.split(" ").some((word) => subjects.includes(word));
   if (otherName === undefined && (names.length > 0 || isSame)) return reason;

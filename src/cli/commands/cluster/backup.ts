@@ -155,7 +155,10 @@ export function registerBackup(program: Command, context: CliContext): void {
     });
 }
 
-/** Returns the instructions shown after a restore. `start` prefixes the master's command. */
+/**
+ * Returns the instructions shown after a restore. `start` holds any environment variable assignment
+ * that must precede the `weir master` command.
+ */
 function nextSteps(config: Config, name: string, start: string): string {
   const others = config.masters.filter((master) => master.name !== name);
   const first = `\nNow start it:\n  ${start}weir master --name ${name}\n`;

@@ -69,14 +69,17 @@ export function registerCert(program: Command, context: CliContext): void {
     "issue client --out /srv/weir-client",
   ])
     .addArgument(
-      new Argument("<role>", "client writes only public files, for users with a token").choices([
-        ...certificateRoles,
-        "client",
-      ]),
+      new Argument(
+        "<role>",
+        "Role of the process; client writes only the public files that token users need",
+      ).choices([...certificateRoles, "client"]),
     )
     .requiredOption("--out <dir>", "Directory to write to")
-    .option("--name <name>", "The holder's name in logs (default: the role)")
-    .option("--host <host...>", "Host names and addresses, which NATS servers verify of each other")
+    .option("--name <name>", "Name that identifies the process in logs (default: the role)")
+    .option(
+      "--host <host...>",
+      "Host names and addresses of a NATS server, which the other servers verify",
+    )
     .option("--ttl <duration>", "Lifetime (default: 365d)", parseDuration)
     .option(...dirOption)
     .action(async (role: CertificateRole | "client", options: IssueOptions) => {

@@ -175,7 +175,10 @@ async function withLeader(
   }
 }
 
-/** Sends a change to the leader. An unknown outcome is reported, not retried. */
+/**
+ * Sends a membership or leadership change to the leader. If the call fails after the change may
+ * have been applied, it is not retried; the error asks the user to check the members.
+ */
 async function change<Q, S>(
   connection: MasterConnection,
   method: Parameters<typeof connection.call<Q, S>>[0],
@@ -255,12 +258,12 @@ async function waitFor(
     const { members } = await membersOf(connection);
     const member = members.find((each) => each.name === name && each.role !== "outgoing");
     if (member === undefined) {
-      throw new WeirError("NotFound", `Cannot wait for "${name}": it was removed meanwhile`);
+      throw new WeirError("NotFound", `Stopped waiting for "${name}": it was removed meanwhile`);
     }
     if (promote ? member.role === "voter" : member.isActive === true && member.lag === 0) return;
     await sleep(pollMs);
   }
-  throw new WeirError("DeadlineExceeded", `Cannot wait any longer for "${name}" to catch up`);
+  throw new WeirError("DeadlineExceeded", `Timed out waiting for "${name}" to catch up`);
 }
 
 /** Returns a master's address. Flags override the configuration. */

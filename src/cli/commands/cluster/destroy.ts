@@ -63,7 +63,8 @@ function tierDirectories(layout: Layout): string[] {
     const tiers = workerNames.flatMap((name) => workerTiers(config, name));
     return tiers.flatMap((tier) => tier.directories);
   } catch (error) {
-    // A copied state directory still refers to the original's tiers, which must not be deleted.
+    // The saved configuration is rejected if the state directory was copied from elsewhere. Its
+    // cache directories then belong to the original cluster, so do not delete them.
     if (hasCode(error, "ConfigInvalid")) return [];
     throw error;
   }

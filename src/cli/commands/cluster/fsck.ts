@@ -23,7 +23,10 @@ interface FsckOptions extends CommonOptions {
   readonly limit: number;
 }
 
-/** Rows per second. This uses about a quarter of the checking master's main thread. */
+/**
+ * The default scan rate, in metadata rows per second. At this rate the check uses about a quarter
+ * of the master's main thread.
+ */
 const defaultRate = 50_000;
 const defaultLimit = 1000;
 

@@ -83,9 +83,12 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
 
   let outcome: TourOutcome = "passed";
   try {
-    // The tour erases a worker, so it never runs on a cluster that may hold data.
+    // The tour (the --tour demonstration) erases a worker's data to show recovery, so it runs only
+    // on a new cluster, which holds no user data.
     if (options.tour === true && cluster.isNew) {
-      events.quiet = true; // The tour kills processes on purpose and reports that itself.
+      // Process events are muted because the tour kills processes on purpose and prints its own
+      // messages about that.
+      events.quiet = true;
       outcome = await connectAndRunTour(cluster, options, output, signal);
       events.quiet = false;
     } else {

@@ -37,7 +37,8 @@ export function registerStatus(program: Command, context: CliContext): void {
     .action(async (options: CommonOptions) => {
       const config = configOf(context, options);
       const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
-      // Report the current state instead of waiting for an election.
+      // Without a leader, use a short timeout so that the command reports the current state instead
+      // of waiting for an election.
       const deadlineMs = view.leader === undefined ? 500 : undefined;
       const problems = await listProblems(masters, config, deadlineMs).finally(() =>
         masters.close(),

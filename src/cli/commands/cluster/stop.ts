@@ -1,4 +1,7 @@
-/** `weir stop`: asks this directory's supervisor to shut down, and shows its progress. */
+/**
+ * `weir stop`: asks the supervisor (the `weir start` process of this directory) to shut the cluster
+ * down, and shows its progress.
+ */
 import type { Command } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -38,7 +41,7 @@ export function registerStop(program: Command, context: CliContext): void {
       if (!signalProcess(supervisor, "SIGTERM") && isAlive(supervisor)) {
         throw new WeirError("PermissionDenied", "Cannot stop: another user started this cluster");
       }
-      // The supervisor may have been suspended with Ctrl-Z.
+      // A supervisor suspended with Ctrl-Z cannot handle SIGTERM, so resume it.
       signalProcess(supervisor, "SIGCONT");
       let report: ShutdownReport | undefined;
       for (let isRunning = true; isRunning; ) {

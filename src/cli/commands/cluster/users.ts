@@ -1,4 +1,7 @@
-/** `weir user`, `weir token` and `weir whoami`. */
+/**
+ * `weir user`, `weir token` and `weir whoami`: manage users and their access tokens, and show the
+ * caller's identity.
+ */
 import { type Command, Option } from "commander";
 import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
 import { WeirError } from "../../../lib/errors.ts";

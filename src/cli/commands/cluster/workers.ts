@@ -17,7 +17,10 @@ import { disksText } from "../../disks-text.ts";
 import { printResult, bytesText, countOf, countText, durationText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
 
-/** Minimum poll interval during a drain. It grows to keep polling under 10% of the time. */
+/**
+ * Minimum delay between polls of a drain's progress. The delay is longer when polls are slow, so
+ * that at most 10% of the time is spent polling.
+ */
 const pollMs = 500;
 const progressIntervalMs = 5000;
 
@@ -31,7 +34,7 @@ interface DrainOptions extends CommonOptions {
   readonly wait: boolean;
   readonly background?: true;
   readonly cancel?: true;
-  /** Bytes per second. */
+  /** Maximum rate at which data is moved off the worker, in bytes per second. */
   readonly limit?: number;
 }
 
@@ -134,7 +137,8 @@ export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): W
 
 /**
  * Waits until a worker is drained, printing progress.
- * @throws WeirError `Lost` if it is lost with the only replica of some data; `Cancelled`
+ * @throws WeirError `Lost` if the worker is lost while it holds the only replica of some data;
+ *   `Cancelled` if the user interrupts the wait
  */
 async function drained(
   context: CliContext,
@@ -167,7 +171,7 @@ async function drained(
     const restMs = Math.max(pollMs, 9 * (performance.now() - beginMs));
     await sleep(restMs, interruption).catch(() => {
       const hint = "the drain continues; see weir workers ls, or stop it with --cancel";
-      throw new WeirError("Cancelled", `Cannot wait for "${name}" any longer: ${hint}`);
+      throw new WeirError("Cancelled", `Stopped waiting for "${name}": ${hint}`);
     });
   }
 }

@@ -65,7 +65,8 @@ export function registerXattrs(command: AddCommand, context: CliContext): void {
 function shownValue(value: Uint8Array): string {
   const bytes = Buffer.from(value);
   const text = bytes.toString("utf8");
-  // Invalid UTF-8 does not survive the round trip.
+  // Decoding replaces invalid UTF-8, so the value is valid text only if encoding it again gives the
+  // original bytes.
   const isText = Buffer.from(text, "utf8").equals(bytes) && !/\p{Cc}/u.test(text);
   return isText ? JSON.stringify(text) : `0s${bytes.toString("base64")}`;
 }

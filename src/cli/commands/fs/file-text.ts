@@ -22,7 +22,7 @@ export function statusValue(status: FileStatus): Record<string, unknown> {
 /** Details that `stat` shows in addition to the file's status. */
 export interface StateOfFile {
   readonly replicas?: FileReplicas | undefined;
-  /** The reason why the UFS rejected the file. */
+  /** The error with which the UFS rejected the attempt to persist the file. */
   readonly refusal?: string | undefined;
 }
 
@@ -173,7 +173,7 @@ export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): str
 
 function isoTime({ sec, nsec }: Timestamp): string {
   const milliseconds = sec * 1000 + Math.floor(nsec / 1_000_000);
-  // A valid file timestamp can exceed the range of Date.
+  // A valid file timestamp can exceed the range of Date, so print such a value in seconds.
   if (Math.abs(milliseconds) > 8.64e15) return `${sec} s since 1970`;
   return new Date(milliseconds).toISOString();
 }

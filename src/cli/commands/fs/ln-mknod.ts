@@ -103,7 +103,8 @@ async function link(
     if (kind === "directory") throw error;
     const temporary = `${at.slice(0, at.lastIndexOf("/") + 1)}.weir-ln-${randomUUID()}`;
     const created = await create(temporary);
-    // rename(2) between two links to one inode is a no-op and would leave the temporary name.
+    // If the existing path is already a hard link to the same inode, a rename would do nothing and
+    // leave the temporary link behind, so remove that link instead.
     if (created.inode === inode) await client.remove(temporary);
     else await client.rename(temporary, at);
     return client.stat(at);

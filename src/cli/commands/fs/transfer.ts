@@ -124,7 +124,7 @@ export async function putTree(
     throw new WeirError("IsDirectory", `Cannot put "${local}": it is a directory; use --recursive`);
   }
   const total = { files: 0, bytes: 0 };
-  // Errors inside a tree name the file that failed.
+  // Wraps `work` so that an error names the file that failed, not just the top of the tree.
   const each = (work: (entry: LocalEntry) => Promise<void>) => (entry: LocalEntry) =>
     entry.to === path ? work(entry) : attempt(["write", showPath(entry.to)], () => work(entry));
   await forEachConcurrently(

@@ -12,7 +12,10 @@ import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { printResult, shellWord } from "../../output.ts";
 import { nodeArguments } from "../../../lib/package.ts";
 
-/** The system-wide configuration, used because mount(8) can run in any directory. */
+/**
+ * The default configuration file for `mount -t weir`. The path is fixed because mount(8) can run in
+ * any working directory.
+ */
 const machineConfig = "/etc/weir/weir.yaml";
 
 /** The flags from mount(8): `SPEC DIR [-sfnv] [-N NAMESPACE] [-o OPTIONS] [-t TYPE]`. */
@@ -70,7 +73,10 @@ export function registerMountHelper(command: AddCommand, context: CliContext): v
     });
 }
 
-/** Converts `spec` (a file, a master list, or `weir` for the system default) to arguments. */
+/**
+ * Converts mount(8)'s source argument to command-line arguments for the FUSE process. `spec` is a
+ * configuration file, a list of masters, or `weir` for the system-wide configuration.
+ */
 function sourceOf(context: CliContext, spec: string, config: string | undefined): string[] {
   if (config !== undefined) return ["--config", findConfig(context, config)];
   if (spec === "weir" || spec === "none") {

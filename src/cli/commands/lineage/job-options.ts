@@ -53,7 +53,10 @@ export function withJobOptions(command: Command): Command {
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
 }
 
-/** Builds the lineage to record. @throws WeirError `InvalidArgument` without outputs */
+/**
+ * Builds the lineage record (a job with its input and output paths) from the command line.
+ * @throws WeirError `InvalidArgument` if no output is given
+ */
 export function lineageOf(
   argv: readonly string[],
   options: JobOptions,

@@ -153,7 +153,10 @@ export function printLineage(output: Output, lineage: LineageInfo): void {
   printResult(output, lineageValue(lineage), () => lineageSheet(lineage));
 }
 
-/** Converts a lineage for JSON output. Start times are cluster time in ms, not Unix time. */
+/**
+ * Converts a lineage for JSON output. Start times are renamed to show that they count milliseconds
+ * on the cluster's own clock, not since the Unix epoch.
+ */
 export function lineageValue(lineage: LineageInfo): Record<string, unknown> {
   return {
     ...lineage,

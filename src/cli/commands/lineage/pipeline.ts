@@ -84,7 +84,10 @@ export async function recordAll(
   return applied;
 }
 
-/** Records a new job. If the outcome is unknown, checks whether it was recorded. */
+/**
+ * Records a new job. A request that fails, for example by timing out, may still have been applied,
+ * so this looks for the job before reporting the error.
+ */
 async function record(client: Recorder, job: PipelineJob): Promise<LineageId> {
   try {
     return await client.lineages.record(job);

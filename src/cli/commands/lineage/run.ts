@@ -37,8 +37,8 @@ Examples:
         try {
           printLineage(output, await client.lineages.run(id));
         } catch (error) {
-          // Delete the lineage, whose outputs would block a retry. The masters keep it if the job
-          // succeeded after all.
+          // Delete the failed job's record, because its output paths would otherwise stay taken and
+          // make a retry fail. The masters keep the record if the job succeeded after all.
           const isOver = hasCode(error, "JobFailed", "Lost", "Unavailable");
           if (isOver) await client.lineages.delete(id).catch(() => undefined);
           throw error;

@@ -13,8 +13,9 @@ import { parsePath, showPath } from "../../paths.ts";
 import { jobOf, type JobOptions } from "./job-options.ts";
 
 /**
- * @throws WeirError `InvalidArgument` without a mount, or if the program writes no file or changes
- *   an input; also the errors of `traceJob` and `adopt`
+ * Runs a program on the local mount, detects the files it reads and writes, and records the job.
+ * @throws WeirError `InvalidArgument` if nothing is mounted, or if the program writes no file or
+ *   changes an input; also the errors of `traceJob` and `adopt`
  */
 export async function runTraced(
   argv: readonly string[],
@@ -42,7 +43,8 @@ export async function runTraced(
   if (changed !== undefined) {
     throw recordError(`it changed its input "${changed}", so it cannot be run again`);
   }
-  // Programs such as databases open their inputs for writing. --in marks those as inputs.
+  // Programs such as databases open their inputs for writing, which makes them look like outputs.
+  // Files named with --in are therefore never counted as outputs.
   const written = touched.outputs.filter((path) => !named.includes(path));
   const outputs = await pathsOf(client, "file", written);
   if (outputs.length === 0) throw recordError(`it wrote no file under "${point}"`);

@@ -9,7 +9,8 @@ import { runProgram } from "./program.ts";
 let interrupted = false;
 // A closed pipe, as in `weir fs cat … | head`, is not an error.
 process.stdout.on("error", (error: NodeJS.ErrnoException) => {
-  // Ctrl-C also ends the `tee` of `weir start | tee`, and the shutdown must still finish.
+  // Ignore output errors after Ctrl-C. In `weir start | tee`, Ctrl-C also ends `tee` and breaks the
+  // pipe, but the cluster's shutdown must still finish.
   if (interrupted) return;
   process.exit(error.code === "EPIPE" ? 0 : 74);
 });
@@ -24,7 +25,8 @@ const context: CliContext = {
   interruption: (signals = ["SIGINT", "SIGTERM", "SIGHUP"]) => {
     const controller = new AbortController();
     for (const signal of signals) {
-      // Keep listening: npm forwards the terminal's signal, so it can arrive twice.
+      // Use `on`, not `once`: npm forwards the terminal's signal, so it can arrive twice, and
+      // without a handler the second one would kill the process.
       process.on(signal, () => {
         interrupted = true;
         controller.abort(new WeirError("Cancelled", "Cannot continue: interrupted"));
@@ -51,7 +53,8 @@ const context: CliContext = {
 };
 
 void runProgram(context, packageVersion(), process.argv.slice(2)).then(async (status) => {
-  // A master, worker or mount running in this process exits on its own.
+  // If the command started a master, worker or mount in this process, leave it running. That server
+  // ends the process when it stops.
   if (isServer && status === 0) return;
   // Exiting immediately would drop output that is still buffered for a pipe.
   await Promise.all([flushed(process.stdout), flushed(process.stderr)]);

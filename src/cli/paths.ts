@@ -53,7 +53,8 @@ export function lastPart(path: string): string {
 
 /** Decodes the namespace paths in an error message for display. */
 export function showMessage(message: string): string {
-  // A character above 0xff means that the message is already decoded.
+  // Undecoded paths hold one byte per character, so a message with a character above 0xff is
+  // already decoded and must not be decoded again.
   if (/[\u0100-\uffff]/.test(message)) return message;
   try {
     return strictUtf8.decode(Buffer.from(message, "latin1"));

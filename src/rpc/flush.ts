@@ -18,7 +18,10 @@ export interface FlushOptions {
   /** Persist the files with data on this worker; undefined: all files. */
   readonly worker: WorkerId | undefined;
   readonly timeoutMs: number;
-  /** Stop waiting if there is no leader, or write-back is idle and not advancing, for this long. */
+  /**
+   * The flush gives up after this many milliseconds without a leader, or with write-back neither
+   * running nor completing any operation.
+   */
   readonly stallMs: number;
   /** Ends the wait, like the timeout. */
   readonly signal: AbortSignal;
@@ -43,7 +46,8 @@ export async function flush(
   const limits = { deadlineMs: stallMs, idempotent: true };
   const progress = (lastOp?: number) => masters.call(masterApi.flushProgress, { lastOp }, limits);
   try {
-    // Start with a short call to detect a missing leader, as `beginFlush` has a long deadline.
+    // Make a call with a short deadline first, so that the flush fails quickly if there is no
+    // leader. `beginFlush` would wait for the whole flush timeout.
     let queue = await progress();
     for (let round = 0; round < maxRounds && !signal.aborted; round++) {
       const deadlineMs = Math.ceil(Math.max(stallMs, endMs - performance.now()));
@@ -96,8 +100,8 @@ async function drain(
 }
 
 /**
- * How long to wait for the next staging object to be deleted. Must exceed the time that the leader
- * needs to notice an obsolete one.
+ * How long to wait for the next obsolete staging object (a temporary upload in the UFS) to be
+ * deleted. This must exceed the time that the leader needs to notice such an object.
  */
 const cleanupStallMs = 10_000;
 

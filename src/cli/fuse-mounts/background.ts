@@ -7,11 +7,14 @@ import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { nodeArguments } from "../../lib/package.ts";
 
-/** Limits the wait for a hung mount process. One that cannot reach the cluster exits sooner. */
+/**
+ * How long to wait for the mount process to become ready. Only a hung process takes this long; a
+ * process that cannot reach the cluster exits sooner with its own error.
+ */
 const readyTimeoutMs = 180_000;
 const maxLogBytes = 256 * 1024;
 
-/** The content of a mount process's READY line. */
+/** The details that a mount process logs in its READY line once the file system is mounted. */
 export interface MountReady {
   readonly mountPoint: string;
   readonly transport: string;
@@ -87,7 +90,10 @@ function textFrom(log: number, offset: number): string {
   return buffer.toString("utf8", 0, readSync(log, buffer, 0, buffer.length, offset));
 }
 
-/** Finds the READY line of supervisor `pid`. Other processes may write to the same log. */
+/**
+ * Finds the READY line that belongs to the mount supervisor with this `pid`. The pid is compared
+ * because other mount processes may write to the same log.
+ */
 export function readinessIn(logText: string, pid: number | undefined): MountReady | undefined {
   for (const [, details] of logText.matchAll(/^READY (\{.*\})$/gm)) {
     const ready = JSON.parse(details!) as MountReady;

@@ -41,7 +41,8 @@ async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseM
   const { mountPoint: directory, source, device } = mounted;
   const cleaning = `weir fuse umount ${shellWord(directory)}`;
   if (pid === undefined) {
-    // The process may be alive but invisible to this user or pid namespace.
+    // No serving process was found, but it may be hidden from this user or pid namespace. Probe the
+    // mount itself before reporting it as dead.
     if (await isDeadMount(directory)) return { directory, source, state: "dead", hint: cleaning };
     // Look again: the supervisor may have started a new process while `isDeadMount` was waiting.
     const successor = (await servedMounts([mounted])).get(device);

@@ -26,7 +26,8 @@ export async function unmountAndWait(
 ): Promise<void> {
   const { directory, state, pid } = mount;
   const served = pid === undefined ? undefined : identify(pid);
-  // Pending requests would hang forever if another process inherited the FUSE descriptor.
+  // Abort the kernel's FUSE connection. If another process inherited the descriptor, the connection
+  // outlives the mount process and pending requests would hang forever.
   if (state === "dead" || (lazy && pid === undefined)) abortConnection(directory);
   const isLazy = lazy || state === "dead";
   const before = countAt(directory);
@@ -46,7 +47,8 @@ export async function unmountAndWait(
     await unmountAndWait(mount, { lazy });
   }
   if (mountTable().some((each) => isWeirMount(each) && each.device === device)) return;
-  // Open files would otherwise keep the mount process alive.
+  // After a lazy unmount, files that are still open keep the mount process running, so ask it to
+  // exit.
   if (lazy && served !== undefined) signalProcess(served, "SIGTERM");
   const endMs = performance.now() + exitTimeoutMs;
   while (served !== undefined && isAlive(served)) {

@@ -20,7 +20,10 @@ export interface ChildSpec {
   readonly program: string;
   readonly args: readonly string[];
   readonly environment: Readonly<Record<string, string>>;
-  /** Matches the log line that signals readiness. An optional group captures JSON with `port`. */
+  /**
+   * Matches the log line that the process prints when it is ready. If the pattern has a capture
+   * group, the group must match a JSON object that reports the listening `port`.
+   */
   readonly ready: RegExp;
   /** Runs before each start, to clean up after a crash. */
   readonly beforeStart?: (() => Promise<void>) | undefined;
@@ -147,7 +150,8 @@ export class SupervisedChild {
         cwd: this.#layout.home,
         env: { ...inheritedEnvironment(), ...this.spec.environment },
         stdio: ["ignore", log, log],
-        // Ctrl-C signals the whole process group, but the supervisor must control the stop order.
+        // Give the child its own process group, so that Ctrl-C reaches only the supervisor, which
+        // then stops the children in the right order.
         detached: true,
       });
       this.#process = child;

@@ -21,7 +21,8 @@ const graceMs = 3000;
 export async function clearLeftovers(layout: Layout): Promise<string[]> {
   const done: string[] = [];
   const left = readPidFiles(layout.run).filter(({ name }) => name !== supervisorName);
-  // Unmount first, so that a live daemon exits cleanly. Never access the mount: it may hang.
+  // Unmount before signalling the processes, so that a FUSE daemon that is still alive exits
+  // cleanly. Use only the kernel's mount table here, because accessing the mount may hang.
   if (isWeirMount(mountAt(layout.mountPoint))) {
     const served = left.some(({ name, identity }) => name === "fuse" && isAlive(identity));
     if (!served) abortConnection(layout.mountPoint);

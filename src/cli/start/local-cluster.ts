@@ -51,7 +51,10 @@ export interface LocalClusterOptions {
 }
 
 const readyTimeoutMs = 30_000;
-/** Free space required to restart. It is low so that data stays reachable on a full disk. */
+/**
+ * Free disk space required to restart an existing cluster. It is lower than for a new cluster, so
+ * that users can still reach their data when the disk is nearly full.
+ */
 const restartDiskBytes = 64 * 1024 ** 2;
 const graceMs = 4000;
 
@@ -217,7 +220,8 @@ async function prepare(from: {
         name: "nats-server",
         program: from.nats,
         args: ["-c", layout.natsConfig],
-        // Make nats-server collect garbage less often; its heap is small for its traffic.
+        // Make nats-server collect garbage less often. Its heap is small compared with the data
+        // that passes through it, so Go's default setting triggers frequent collections.
         environment: { GOGC: "400" },
         ready: /Server is ready/,
       },

@@ -52,7 +52,10 @@ export function sizesFor(space: Space, tiers?: readonly TierSetting[]): Sizes {
   };
 }
 
-/** Generates weir.yaml with the first worker's tiers. Each worker's environment overrides them. */
+/**
+ * Generates the shared weir.yaml. It lists worker 1's tiers as defaults; each worker gets its own
+ * through environment variables.
+ */
 export function localConfigText(
   layout: Layout,
   ports: ClusterPorts,
@@ -83,7 +86,8 @@ export function localConfigText(
       ...settings.worker,
       tiers,
       localRoots: [...(settings.worker?.localRoots ?? ["/"]), layout.tour],
-      // Each worker must also hide the files of the cluster's other processes.
+      // All processes of this cluster share one machine, so each worker must deny users access to
+      // the state, configuration and cache directories of the others too.
       hiddenPaths: [
         ...(settings.worker?.hiddenPaths ?? []),
         ...[".weir", "weir.yaml"].map((name) => join(layout.home, name)),

@@ -15,7 +15,8 @@ export function abortConnection(path: string): void {
   const minor = mountAt(path)?.device.split(":")[1];
   if (minor === undefined) return;
   if (writeAbort("/sys/fs/fuse/connections", minor) || process.getuid?.() !== 0) return;
-  // fusectl is not mounted, so mount it temporarily as root.
+  // The write failed, presumably because the FUSE control file system (fusectl) is not mounted.
+  // This process is root, so it can mount fusectl temporarily and try again.
   const control = mkdtempSync(join(tmpdir(), "weir-fusectl-"));
   try {
     const mounted = spawnSync("mount", ["-t", "fusectl", "none", control], { stdio: "ignore" });

@@ -9,7 +9,10 @@ export interface ClusterPorts {
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
-/** The port after each master's RPC port is reserved for its web server. */
+/**
+ * The default ports. The masters' RPC ports are two apart, because the port after each one is
+ * reserved for that master's web server.
+ */
 export const defaultClusterPorts: ClusterPorts = {
   nats: 4222,
   masters: [
@@ -105,7 +108,7 @@ function listenerOf(port: number): string | undefined {
         if (listening && fields[1]?.endsWith(hexPort)) inodes.add(`socket:[${fields[9] ?? ""}]`);
       }
     } catch {
-      // No such table on this machine.
+      // Skip a socket table that cannot be read, such as tcp6 on a machine without IPv6.
     }
   }
   if (inodes.size === 0) return undefined;

@@ -11,7 +11,10 @@ const mebibyte = 1024 ** 2;
 /** Space for the journals, the metadata and the tour's files. */
 const neededDiskBytes = 1024 * mebibyte;
 
-/** @throws WeirError `Unavailable` with the command that installs nats-server */
+/**
+ * Returns the path of the nats-server program.
+ * @throws WeirError `Unavailable`, with installation instructions, if it is missing
+ */
 export function requireNatsServer(): string {
   const directories = `${process.env["PATH"] ?? ""}:/usr/sbin`.split(":").filter(Boolean);
   const program = directories.map((each) => join(each, "nats-server")).find(existsSync);

@@ -3,14 +3,14 @@ import { spawnSync } from "node:child_process";
 import { WeirError } from "../../lib/errors.ts";
 
 /**
- * Uses rm(1), which walks by descriptor: Node walks by path and fails beyond PATH_MAX. A missing
- * path is fine.
- * @throws WeirError `Internal`
+ * Removes a tree if it exists. This runs rm(1), because Node's own removal builds full paths and
+ * fails when they exceed PATH_MAX.
+ * @throws WeirError `Internal` if the tree cannot be removed
  */
 export function removeTree(path: string): void {
   const remove = () => spawnSync("rm", ["-rf", "--", path], { encoding: "utf8" });
   if (remove().status === 0) return;
-  // The tree may contain read-only directories.
+  // Read-only directories may have blocked the removal, so make them writable and try again.
   spawnSync("chmod", ["-R", "u+rwX", "--", path], { stdio: "ignore" });
   const { status, stderr, error } = remove();
   if (status === 0) return;

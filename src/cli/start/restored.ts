@@ -63,7 +63,8 @@ export async function addMasters(
           await connection.call(masterApi.addMember, member, options);
           break;
         } catch (thrown) {
-          // The new master does not listen yet.
+          // `Unavailable` usually means that the new master is still starting, so retry until the
+          // deadline.
           if (!hasCode(thrown, "Unavailable") || performance.now() > endMs) throw thrown;
           await sleep(pollMs, signal);
         }

@@ -42,21 +42,25 @@ export function requireCompatible(saved: Config, next: Config): void {
   }
 }
 
-/** Records where the last shutdown left dirty data. An undefined `report` clears the record. */
+/**
+ * Records whether the shutdown persisted all data or left some on the workers' disks, so that the
+ * next start knows which tier directories it may delete. An undefined `report` clears the record.
+ */
 export function recordStop(layout: Layout, report: ShutdownReport | undefined): void {
   rmSync(lastStopPath(layout), { force: true });
   if (report?.isSafe !== true) return;
   try {
     writeFileSync(lastStopPath(layout), report.isPersisted ? "persisted" : "on disk");
   } catch {
-    // The disk is full. Without the record, the next start assumes that there is dirty data.
+    // Ignore the failure, such as a full disk. Without the record, the next start makes the safe
+    // assumption that unpersisted data remains.
   }
 }
 
 /**
- * Carries each worker's identity over to new tier directories, and deletes the cache in those that
- * are no longer used.
- * @throws WeirError `ConfigInvalid` if one of those may hold dirty data
+ * Applies a change of tier directories: copies each worker's identity file to its new directory,
+ * and deletes the directories that are no longer configured.
+ * @throws WeirError `ConfigInvalid` if a directory to be deleted may hold unpersisted data
  */
 export function changeTiers(layout: Layout, saved: Config, next: Config): void {
   const path = lastStopPath(layout);

@@ -42,8 +42,9 @@ export function inheritedEnvironment(): NodeJS.ProcessEnv {
 }
 
 /**
- * Drops the credentials from the settings, and turns security off only if `insecure` is set.
- * @throws WeirError `ConfigInvalid` if only the file asks to turn it off
+ * Removes the credential settings, which `weir start` chooses itself. Security is turned off only
+ * if `insecure` (the --insecure flag) is set.
+ * @throws WeirError `ConfigInvalid` if weir.yaml turns security off but the flag was not passed
  */
 export function withSecurity(settings: Settings, insecure: boolean): Settings {
   if (!insecure && settings.security?.insecure === true && settings.masters === undefined) {

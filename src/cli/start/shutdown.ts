@@ -63,7 +63,8 @@ export async function stopDataPath(
   const isDrained = leftText(left).length === 0;
   if (options !== undefined && !isDrained && !layout.ephemeral) {
     options.onProgress("Moving unpersisted data to disk …");
-    // A worker that has just crashed must run again to empty its memory tier.
+    // A worker moves its data from the memory tier to disk when it is asked to stop. Wait for any
+    // crashed worker to restart, so that it can do this too.
     await Promise.allSettled(workers.map((worker) => worker.ready(stallMs)));
   }
   const exits = await Promise.all(workers.map((worker) => worker.stop(workerGraceMs, "SIGUSR2")));
@@ -98,10 +99,11 @@ export async function stopDataPath(
 async function stopMount(mount: SupervisedChild, { layout, config }: Running): Promise<string[]> {
   const { mountPoint } = layout;
   const wasServing = mount.readiness() !== undefined;
-  // Remove the mount point as soon as it is unmounted, so that running programs cannot write to the
-  // local directory. Until then, each attempt fails harmlessly.
+  // Keep trying to remove the mount point, so that it disappears right after the unmount and
+  // running programs cannot write to the local directory by mistake. While it is still mounted, the
+  // removal fails harmlessly.
   const removing = setInterval(removeIfEmpty, 1, mountPoint);
-  // The grace period exceeds the mount's own flush timeout.
+  // Wait longer than the mount's own flush timeout, so that it is not killed while flushing.
   const isClean = await mount.stop(wasServing ? config.client.operationTimeoutMs + 15_000 : 3000);
   clearInterval(removing);
   if (mountAt(mountPoint) !== undefined) abortConnection(mountPoint);
@@ -145,7 +147,10 @@ async function persistAll({ config }: Running, options: ShutdownOptions): Promis
   }
 }
 
-/** Lists conflicts. The shutdown itself can cause them, for files that were being overwritten. */
+/**
+ * Returns one message per write-back conflict. They are shown at shutdown because stopping while a
+ * file is being overwritten can itself create a conflict.
+ */
 async function conflictsText(config: Config): Promise<string[]> {
   const masters = connectMasters(config);
   const { problems } = await masters

@@ -18,7 +18,10 @@ import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** Calls that change nothing, and that monitoring tools repeat. */
+/**
+ * Calls that are not logged as administrative actions, because they change nothing and monitoring
+ * tools repeat them often.
+ */
 const routine = new Set([
   "authenticate",
   "writeback",
@@ -38,12 +41,13 @@ const plainFields = [
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {
   const { method, principal, peer, result: response } = call;
   const error = response instanceof WeirError ? response : undefined;
-  // The client repeats this call on the leader.
+  // Do not record a redirect: the client repeats the call on the leader, which records it.
   if (error?.code === "NotLeader" && error.outcome !== "unknown") return;
   const request = (call.request ?? {}) as { caller?: Caller; commands?: ClientCommand[] };
   const record = (operation: string, fields: Fields, roles: Roles, result: string) => {
     let category: AuditCategory;
-    // Only admins can add to admin.log, so nobody else can rotate its records away.
+    // Only calls by admins go to admin.log, so that other users cannot flood that log until
+    // rotation deletes its older records.
     if (principal?.role === "admin" && isAdministration(operation, roles)) category = "admin";
     else if (isDenial(result)) category = "denied";
     else if (log.hasFileOperations && fileFields.some((key) => key in fields)) category = "files";
@@ -68,12 +72,19 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
   }
 }
 
-/** Also covers operations such as quotas and jobs, which users may run with fewer rights. */
+/**
+ * Returns whether an operation counts as administrative when an admin runs it. This includes
+ * operations that ordinary users may also run in a limited form, such as policy changes and jobs.
+ */
 function isAdministration(operation: string, roles: Roles): boolean {
   return roles.every((role) => role === "admin" || role === "user") && !routine.has(operation);
 }
 
-/** A failed revocation has no id, because the admin may have given the token itself by mistake. */
+/**
+ * Returns the token id to record for a successful token creation or revocation. The argument of a
+ * failed revocation is not recorded, because the admin may have passed the secret token instead of
+ * its id.
+ */
 function tokenIdOf(operation: string, fields: Fields, response: unknown, result: string): unknown {
   if (result !== "ok") return undefined;
   if (operation === "createToken") return (response as Fields)["id"];

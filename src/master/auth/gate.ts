@@ -1,10 +1,12 @@
 /**
- * Authorizes every call to a master by role (roles.ts), and sets the request's `caller`.
+ * Authorizes every call to a master by role (roles.ts), and sets the request's `caller`: the uid
+ * and groups used for file permission checks.
  *
  * Invariants
- * 1. Behind the gate, a request without a caller comes from a file superuser: an admin, a worker,
- *    or root on a trusted mount. That does not imply the right to administer the cluster.
- * 2. A token that is not an admin's acts as its own user, whichever caller the request claims.
+ * 1. After authorization, a request without a caller bypasses file permissions. It comes from an
+ *    admin, a worker, or root on a trusted mount. That does not imply the right to administer the
+ *    cluster.
+ * 2. A request with a non-admin token always runs as the token's user, whichever caller it claims.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
@@ -18,7 +20,10 @@ interface GatedFields {
   readonly commands?: readonly ClientCommand[];
 }
 
-/** Returns the request to execute. @throws WeirError `NotPermitted` */
+/**
+ * Checks that the principal's role allows the request, and returns the request with its effective
+ * caller. @throws WeirError `NotPermitted` if the role does not allow it
+ */
 export function authorize<Q>(
   identities: Identities,
   principal: Principal,

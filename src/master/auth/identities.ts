@@ -26,7 +26,9 @@ export class Identities {
   readonly #groupsOf: ((uid: number) => UserGroups | undefined) | undefined;
 
   /**
-   * @param options.ownUid The uid of this process, a superuser only with `security.insecure`.
+   * Creates the identity mapper for the configured source of group memberships.
+   * @param options.ownUid The uid of this process. It counts as a superuser only if
+   *   `security.insecure` is set.
    * @throws WeirError if system groups are configured and cannot be read
    */
   static async open(options: {
@@ -75,7 +77,10 @@ export class Identities {
     return squash === "all" ? { uid, gid, groups: [] } : caller;
   }
 
-  /** Maps a request's caller, and the owner of the files that the request creates. */
+  /**
+   * Returns the request with the caller that the client claimed replaced by its effective identity.
+   * Files that the request creates get that identity as their owner too.
+   */
   identified<Q>(request: Q): Q {
     const { caller: sent, commands } = request as Partial<Request>;
     if (sent === undefined) return request;

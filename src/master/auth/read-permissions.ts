@@ -1,4 +1,7 @@
-/** Permission checks for RPCs that bypass the log. They follow the same rules as commands. */
+/**
+ * Permission checks for RPCs that are not written to the Raft log, such as reads. They apply the
+ * same rules as the state machine does for logged commands.
+ */
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/posix/access.ts";
@@ -24,7 +27,8 @@ export function requireAccess(
 ): void {
   if (may(reader, caller, inode, wanted)) return;
   const lacking = names.filter(([bit]) => (wanted & bit) !== 0 && !may(reader, caller, inode, bit));
-  // An ACL may grant each bit through a different entry without granting them together.
+  // Name the missing permissions. If none is missing on its own, an ACL grants them only through
+  // separate entries, which is not enough, so name all that were requested.
   const what = (lacking.length > 0 ? lacking : names.filter(([bit]) => (wanted & bit) !== 0))
     .map(([, name]) => name)
     .join(" and ");
@@ -66,8 +70,9 @@ export function requireReadable(
 }
 
 /**
- * Throws unless the caller may search every directory on a path to the inode. `first` checks the
- * primary link, for responses that reveal its ancestors. `any` accepts any hard link.
+ * Throws unless the caller has search permission on every directory above the inode. With `any`,
+ * the path of any hard link suffices. With `first`, only the primary link's path counts; use that
+ * when the response reveals the directories on that path.
  */
 export function requireReachable(
   reader: PointReader,

@@ -1,6 +1,7 @@
 /**
- * The roles that may use each method and command of a master. A new one does not compile until it
- * has a row here. Handlers and the state machine check file permissions afterwards.
+ * Lists the roles that may use each RPC method and command of a master. Adding a method or command
+ * without listing it here is a compile error. Handlers and the state machine check file permissions
+ * after this role check.
  */
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -11,7 +12,10 @@ export type Roles = readonly Principal["role"][];
 const admins: Roles = ["admin"];
 const workers: Roles = ["worker"];
 const adminsAndWorkers: Roles = ["admin", "worker"];
-/** Excludes mounts and gateways, whose root could otherwise set quotas or run jobs as any user. */
+/**
+ * Roles for policy and job operations. Mounts and gateways are excluded: they may claim any uid, so
+ * root on such a host could otherwise set quotas or run jobs as any user.
+ */
 const users: Roles = ["admin", "user"];
 const viewers: Roles = [...users, "read-only"];
 const writers: Roles = [...users, "mount", "gateway"];

@@ -7,8 +7,9 @@ import { sessionOf } from "../state/core/queries.ts";
 import { userOwnerPrefix } from "../state/sessions/commands.ts";
 
 /**
- * Returns the owner to record in a session. It survives the renewal of a credential. Certificates
- * of one role have the same rights, so they count as one owner.
+ * Returns the owner name to record in a session. The name depends only on the user or role, so the
+ * session stays usable after a token or certificate is renewed. All certificates of one role have
+ * the same rights and count as one owner.
  */
 export function sessionOwnerOf(principal: Principal): string {
   return principal.kind === "token"
@@ -16,15 +17,19 @@ export function sessionOwnerOf(principal: Principal): string {
     : principal.role;
 }
 
-/** Checks the local state. True is final, because a session's owner never changes. */
+/**
+ * Returns whether this master's possibly stale state shows the principal as the session's owner. A
+ * true result needs no confirmation from the leader, because the owner never changes.
+ */
 export function isKnownOwner(parts: MasterParts, principal: Principal, id: SessionId): boolean {
   if (principal.kind === "insecure") return true;
   return sessionOf(parts.metastore, id)?.owner === sessionOwnerOf(principal);
 }
 
 /**
- * Returns whether the session exists and is the caller's. A missing session must be refused too:
- * ids are predictable, and it could be opened before the request is applied.
+ * Returns whether the session exists and belongs to the caller. A session that does not exist yet
+ * is refused too: ids are predictable, so another client could open that session before the request
+ * is applied.
  */
 export async function ownsSession(
   parts: MasterParts,

@@ -7,8 +7,9 @@ import { accountOf } from "../state/access/users.ts";
 import { hashOf, type TokenKeys } from "./token-keys.ts";
 
 /**
- * Returns the holder of a token.
- * @throws WeirError `Unauthenticated`; `Unavailable` if this master cannot decide without a leader
+ * Verifies a token and returns the user that it authenticates.
+ * @throws WeirError `Unauthenticated`; `Unavailable` if this master does not know the token and
+ *   cannot reach the leader to catch up
  */
 export async function verifyToken(
   parts: MasterParts,
@@ -18,7 +19,8 @@ export async function verifyToken(
   const name = await requireTokenKeys(parts).verify(token);
   const known = holderOf(parts.metastore, name, token);
   if (known !== undefined) return known;
-  // This master may not have applied the token's creation yet.
+  // The token may be so new that this master has not applied its creation yet. Catch up with the
+  // leader before rejecting it.
   await readBarrier(parts, "linearizable", { signal }).catch((cause: unknown) => {
     const { message } = toWeirError(cause, "Cannot check the token");
     throw new WeirError("Unavailable", message, { cause, outcome: "unknown" });

@@ -17,7 +17,10 @@ import {
 import { ancestorsOf, inodeOf, linksOf } from "../state/core/queries.ts";
 
 const maxAddressedInodes = 1000;
-/** A subscription that has to remember more directories than this reports a gap instead. */
+/**
+ * Limits the inaccessible directories that one change subscription tracks. Beyond this limit, it
+ * forgets them and sends a `gap` item, which makes the client drop its caches.
+ */
 const maxClosedDirectories = 10_000;
 
 /**
@@ -49,25 +52,31 @@ export function ifVisible<S>(
     try {
       return await run();
     } finally {
-      // While the handler waited, the inode may have been created or made private.
+      // Check again if the state changed while the handler ran, because the inode may have been
+      // created or made inaccessible in the meantime.
       if (metastore.appliedIndex !== appliedIndex) check();
     }
   };
   if (findHidden() === undefined) return runAndRecheck();
-  // This master may not have applied the change that gave the user access.
+  // This master may not yet have applied the change that gave the user access, so catch up with the
+  // leader before denying the request.
   return readBarrier(parts, "linearizable", call).then(check).then(runAndRecheck);
 }
 
 /**
- * Removes hidden inodes from a change feed. A client may have cached them before it lost access, so
- * when it regains access, it gets a gap, which empties its caches.
+ * Filters a change feed down to the inodes that the user may see. The client's cache entries for
+ * hidden inodes then go stale, so when the user regains access, the feed sends a `gap` item, which
+ * makes the client drop its caches.
  */
 export async function* visibleChanges(
   reader: PointReader,
   user: Caller,
   feed: AsyncIterable<FeedItem>,
 ): AsyncGenerator<FeedItem> {
-  /** Inaccessible directories below which a change was withheld. */
+  /**
+   * Directories that the user cannot enter and under which a change was filtered out. If one
+   * becomes accessible, the client must drop its caches.
+   */
   const closed = new Set<InodeId>();
   const isOpen = (directory: InodeId) => mayTraverse(reader, user, directory);
   const isShown = (id: InodeId) => {
@@ -93,7 +102,8 @@ export async function* visibleChanges(
       noteClosed(parent);
       return false;
     });
-    // These include inodes that were just deleted or moved out of sight.
+    // Inodes whose entry in an accessible directory changed. Report them even if they are now
+    // deleted or hidden, so that the client invalidates its cached copies.
     const relinked = new Set(links.map(([, child]) => child));
     const inodes = item.inodes.filter((id) => isShown(id) || relinked.has(id));
     const recalled = item.recalled?.filter(isShown);

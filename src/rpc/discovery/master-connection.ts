@@ -18,13 +18,19 @@ import type { Credentials } from "../../security/credentials.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;
-/** Limit on remembered masters; large enough to survive replacing every member. */
+/**
+ * The maximum number of master addresses to remember. It leaves space for the new addresses that a
+ * client learns even if every configured master is replaced.
+ */
 const maxKnown = 32;
 
 export interface CallOptions {
   readonly deadlineMs: number;
   readonly signal?: AbortSignal | undefined;
-  /** Safe to retry even if already applied: a read, or a command with session and sequence. */
+  /**
+   * Whether the call may be retried after it might have been applied. This holds for reads, and for
+   * commands that the masters deduplicate by session id and sequence number.
+   */
   readonly idempotent: boolean;
   /**
    * The master to try first. `any` spreads reads over the masters without weakening the requested
@@ -54,7 +60,10 @@ export class MasterConnection {
   readonly #targets: {
     /** The last known leader, or the next master to try. */
     current: number;
-    /** The master for `from: "any"` reads; always one of `each`. */
+    /**
+     * The master that serves `from: "any"` reads. It is always a configured master, never one
+     * learned from a redirect.
+     */
     reader: number;
   };
   /** Unresponsive masters for which a leader probe is running. */
@@ -136,7 +145,10 @@ export class MasterConnection {
     let thrown = firstThrown;
     /** The error that caused the latest retry. */
     let lastFailure: WeirError | undefined;
-    /** Failed authentications by master. A minority of masters may be misconfigured. */
+    /**
+     * The authentication error from each master. The call gives up only when a majority has failed,
+     * because individual masters may be misconfigured.
+     */
     const refusals = new Map<number, string>();
     const reasons = ({ message }: WeirError) =>
       [...new Set([message, ...refusals.values()])].join("; ");
@@ -158,7 +170,8 @@ export class MasterConnection {
           (failure.code === "Unavailable" && unknown)
         : failure.code === "Unavailable" || (isRefused && refusals.size <= this.each.length / 2);
       if (!isRetryable || (unknown && !idempotent)) {
-        // The previous error is more informative than the timeout, whichever side timed out.
+        // If a retry timed out, on the client or on the master, report the error that caused the
+        // retry, which explains more than the timeout does.
         if (failure.code === "DeadlineExceeded" && lastFailure !== undefined) {
           mayBeApplied ||= unknown;
           throw tooLate(lastFailure);

@@ -29,7 +29,8 @@ export function registerWriteback(program: Command, context: CliContext): void {
   );
   const below = commandsBelow(writeback, "ls");
   const command: AddCommand = (...args) => withActingAs(below(...args));
-  // Commander would pass a misspelled subcommand to the default one, as an excess argument.
+  // Reject a misspelled subcommand here. Commander would treat it as an extra argument of the
+  // default subcommand, `ls`, and report a misleading error.
   writeback.hook("preSubcommand", (_, chosen) => {
     const [word] = writeback.args;
     if (word === undefined || word.startsWith("-") || word === chosen.name()) return;
@@ -69,7 +70,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
   });
   registerRetryOrDiscard(command, context, {
     description:
-      "Discard failed operations; if the UFS rejected a rename's new name, weir-renamed-N is used instead",
+      "Discard failed operations; a file whose new name the UFS rejected is named weir-renamed-N instead",
     examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",

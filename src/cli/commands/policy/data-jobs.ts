@@ -14,7 +14,7 @@ import { followTreeOp } from "./tree.ts";
 
 interface JobOptions extends CommonOptions {
   readonly background?: true;
-  /** Bytes per second. */
+  /** Maximum transfer rate across all workers, in bytes per second. */
   readonly limit?: number;
 }
 
@@ -79,7 +79,11 @@ export function registerDataJobs(command: AddCommand, context: CliContext): void
     });
 }
 
-/** Runs a data job. `onFile` handles a single file and returns its JSON and text output. */
+/**
+ * Starts a background job that loads, replicates, frees or persists `path`, and shows its progress.
+ * If `path` is a single file and `onFile` is given, calls that instead; it returns the JSON and the
+ * text to print.
+ */
 function run(
   context: CliContext,
   path: string,
@@ -104,7 +108,10 @@ function run(
   });
 }
 
-/** Splits a path into a directory and a glob (`*`, `?`, `[`). An existing path is literal. */
+/**
+ * Splits a path at the first component that contains `*`, `?` or `[`, into a directory and a glob
+ * pattern. A path that exists exactly as written is not treated as a pattern.
+ */
 async function splitGlob(
   client: WeirClient,
   path: string,

@@ -1,4 +1,4 @@
-/** `weir path`: policies on paths. */
+/** `weir path`: shows and sets per-path policies, such as pinning, replication, quotas and TTLs. */
 import { Argument, type Command, InvalidArgumentError, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Medium } from "../../../rpc/protocol/namespace.ts";

@@ -28,7 +28,7 @@ interface SetOptions extends CommonOptions {
   readonly pattern?: string;
   readonly minSize?: number;
   readonly every?: number;
-  /** Bytes per second. */
+  /** Maximum migration rate, in bytes per second. */
   readonly limit?: number;
 }
 

@@ -107,7 +107,8 @@ function childAt({ cluster }: TourContext, { address, worker }: Location): Super
 
 function wipeTiers({ cluster }: TourContext, worker: string): void {
   for (const tier of workerTiers(cluster.config, worker)) {
-    // Keep the worker's identity, or the cluster would permanently list it as lost.
+    // Delete only the data and keep the worker's identity file. Otherwise it would restart as a new
+    // worker, and the cluster would list the old one as lost forever.
     for (const directory of tier.directories) removeTree(join(directory, "block-files"));
   }
 }

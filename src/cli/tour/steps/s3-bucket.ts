@@ -37,7 +37,8 @@ export const s3Bucket: Step = {
         });
       }
       for await (const { path } of filesBelow(sample)) {
-        // Send a buffer: the SDK cannot retry a stream if the server is still starting.
+        // Upload from a buffer, because the SDK cannot resend a stream, and a retry is needed if
+        // the server is still starting.
         const Body = await readFile(path);
         await s3.send(new PutObjectCommand({ Bucket: bucket, Key: relative(sample, path), Body }));
       }
@@ -69,7 +70,8 @@ export const s3Bucket: Step = {
         "equal",
         cluster.layout.logs,
       );
-      // The S3 server will not be there at the next start.
+      // Unmount the bucket if the cluster's state is kept, because the tour's S3 server will not be
+      // running at the next start.
       if (!cluster.layout.ephemeral) await runner.weir(["fs", "unmount", "/bucket"]);
       return [
         `${countText(size.files)} objects, ${bytesText(size.bytes)}: no difference, in ${durationText(readMs)}`,

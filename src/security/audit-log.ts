@@ -33,7 +33,10 @@ const denialWindowMs = 60_000;
 const maxDenialsPerSource = 600;
 const maxSources = 1000;
 const maxBufferedLength = 4 * 1024 ** 2;
-/** Limits on the strings and lists in a record, which the peer may have chosen. */
+/**
+ * Strings and lists in a record are truncated to these lengths, because they may come from an
+ * untrusted client.
+ */
 const maxTextLength = 1024;
 const maxListLength = 16;
 
@@ -148,7 +151,7 @@ class RotatingFile {
       const [lines, dropped] = [this.#buffer, this.#dropped];
       this.#buffer = "";
       try {
-        // A failed write may have left an incomplete line.
+        // A failed write may have left an incomplete line, so start the next record on a new line.
         const start = this.#isFailing ? "\n" : "";
         await this.#write(start + lines + (dropped === 0 ? "" : lineOf({ dropped })));
         this.#dropped -= dropped;

@@ -60,7 +60,10 @@ export interface CertificateRequest {
   readonly role: CertificateRole;
   /** The holder's name in logs. Default: the role. */
   readonly name?: string | undefined;
-  /** Host names and addresses, for clients other than Weir, which verify them. */
+  /**
+   * Host names and addresses to put in the certificate. Weir itself does not check them, but other
+   * TLS clients do.
+   */
   readonly hosts?: readonly string[] | undefined;
   /** Default: one year. */
   readonly lifetimeMs?: number | undefined;
@@ -163,7 +166,8 @@ export async function issueFiles(
   ]);
   if (request.role === "master" || request.role === "worker") {
     const secret = readAuthorityFile(from.secret);
-    // It may be the last copy of the key to a cluster's UFS credentials.
+    // Never overwrite a different secret. It may be the last copy of the key that decrypts another
+    // cluster's UFS credentials.
     if (existsSync(to.secret) && readFileSync(to.secret, "utf8") !== secret) {
       throw new WeirError(
         "AlreadyExists",
@@ -213,7 +217,8 @@ function ensureSecret(directory: string): string[] {
 async function addAuthority(directory: string, clusterName: string): Promise<string[]> {
   const { ca, caKey } = certsLayout(directory);
   const { certificate, signer } = await createAuthority(clusterName);
-  // In this order, a crash cannot leave a signer that is not trusted.
+  // Add the new CA to the trusted list before installing its key, so that a crash between the two
+  // writes cannot leave a signing key whose certificates are not trusted.
   replaceFile(ca, certificatesAt(ca).join("") + certificate);
   replaceFile(caKey, signer);
   return [ca, caKey];

@@ -30,7 +30,10 @@ import type { InodeId, MountId, WriteId } from "../lib/ids.ts";
 const grant = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
-  /** Committed bytes. A reader stays below this offset, and a writer starts at or after it. */
+  /**
+   * The number of committed bytes in the block file. A read token allows access only below this
+   * offset, and a write token only at or after it.
+   */
   size: unsigned(),
   /** The `locationDigest` of the UFS object from which the block file may be loaded. */
   ufs: optional(text),

@@ -44,7 +44,11 @@ function startWatch(credentials: Credentials): Map<TLSSocket, Watched> {
   return sockets;
 }
 
-/** A chain with an intermediate CA is left to OpenSSL: its holder has to reconnect. */
+/**
+ * Returns whether the current CA file still trusts the peer. After a CA is removed, only direct
+ * signatures are checked. A peer signed by an intermediate CA is therefore disconnected, and
+ * OpenSSL verifies its whole chain when it reconnects.
+ */
 function isStillTrusted(peer: Watched, ca: string): boolean {
   if (ca === peer.ca || ca.includes(peer.ca)) return true;
   return isSignedBy([new X509Certificate(peer.der)], ca);

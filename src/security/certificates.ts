@@ -16,7 +16,8 @@ export function identityIn(
   certificate: PeerCertificate,
   clusterName: string,
 ): Principal | undefined {
-  // Node escapes commas inside a name, so one name cannot pose as two.
+  // Splitting on ", " is safe because Node escapes commas inside a name, so a crafted name cannot
+  // inject a second one.
   for (const entry of certificate.subjectaltname?.split(", ") ?? []) {
     const [, cluster, claimed, name] = /^URI:weir:\/\/([^/]+)\/(\w+)\/([\w.-]+)$/.exec(entry) ?? [];
     const role = certificateRoles.find((each) => each === claimed);

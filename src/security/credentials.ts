@@ -92,7 +92,8 @@ export class Credentials {
       this.#tls = loadTls(this.#security, this.clusterName, this.role, this.#tls);
       this.#lastWarning = undefined;
     } catch (error) {
-      // A bad replacement must not take a running process down.
+      // If the files were replaced by unusable ones, warn and keep the previous settings, so that
+      // the running process continues to work.
       const warning = `Keeping the previous certificate. ${(error as Error).message}`;
       if (warning !== this.#lastWarning) process.emitWarning(warning);
       this.#lastWarning = warning;
@@ -125,7 +126,7 @@ function claimedUser(token: string | undefined): TokenUser | undefined {
       ? { name: sub, role, uid, gid, groups }
       : undefined;
   } catch {
-    // The first call fails with the master's explanation.
+    // Ignore a malformed token here. The master rejects it on the first call and explains why.
     return undefined;
   }
 }
@@ -144,7 +145,8 @@ function loadTls(
   const cert = certFile && read(certFile);
   if (known?.options.ca === ca && known.options.cert === cert) return known;
   const key = cert && (keyFile === undefined ? cert : read(keyFile));
-  // Given an empty text, Node would trust the public CAs instead.
+  // Reject a CA file without certificates, because Node treats an empty `ca` option as a request to
+  // trust the public CAs.
   check(caFile, () =>
     certificatesIn(ca).length > 0
       ? undefined

@@ -38,7 +38,7 @@ interface Pending {
 }
 
 export class Listener extends Server {
-  /** By `endpointsOf`, oldest first. */
+  /** Connections that have not authenticated yet, oldest first, keyed by `endpointsOf`. */
   readonly #pending = new Map<string, Pending>();
   #ticker: NodeJS.Timeout | undefined;
 
@@ -49,7 +49,8 @@ export class Listener extends Server {
     if (credentials !== undefined) this.#serveTls(credentials, onConnection);
     else {
       this.on("connection", (socket) => {
-        // Any plain text lets a TLS client tell this server from a broken connection.
+        // This server runs without TLS. If a client starts a TLS handshake, reply in plain text, so
+        // that the client reports a TLS mismatch rather than a network failure.
         socket.once("data", ([first]) => first === handshakeRecord && socket.write("no TLS\n"));
         onConnection(socket, insecurePrincipal);
       });
@@ -86,7 +87,8 @@ export class Listener extends Server {
         }
         const current = credentials.tls();
         if (current !== settings) {
-          // A resumed session would skip the verification of the certificate.
+          // Disable session tickets, because a resumed TLS session would skip the verification of
+          // the client's certificate.
           secure.setSecureContext({
             ...current.options,
             secureOptions: constants.SSL_OP_NO_TICKET,
@@ -116,8 +118,9 @@ export class Listener extends Server {
   }
 
   /**
-   * Picks the oldest connection of the host with the most. If that one is recent, picks the newest
-   * instead. Otherwise no handshake would finish while many clients reconnect at once.
+   * Chooses the unauthenticated connection to drop when there are too many: the oldest one from the
+   * host that has the most. If even that one is recent, chooses the host's newest instead, so that
+   * earlier handshakes can finish when many clients reconnect at once.
    */
   #victim(): string {
     const byHost = new Map<string, string[]>();
@@ -136,7 +139,10 @@ export class Listener extends Server {
   }
 }
 
-/** Returns the same text for a TLS socket and its TCP socket, which Node does not link. */
+/**
+ * Returns a key that is the same for a TLS socket and its underlying TCP socket. Node has no public
+ * way to get from one to the other, so they are matched by address.
+ */
 function endpointsOf(socket: Socket): string {
   return [socket.remoteAddress, socket.remotePort, socket.localAddress].join();
 }

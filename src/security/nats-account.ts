@@ -12,13 +12,16 @@ import { Codec } from "@nats-io/nkeys/lib/codec.js";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 
 export interface NatsLogin {
-  /** A random subject token. The holder's inboxes and streams are named after it. */
+  /** A random id that is part of the NATS subjects of this login's inboxes and streams. */
   readonly connectionId: string;
   /** A bearer JWT: send it only to a verified server. */
   readonly jwt: string;
 }
 
-/** A client needs one. Each further subscription would multiply the traffic to its inboxes. */
+/**
+ * The maximum number of NATS subscriptions per client. A client needs only one, and the limit is
+ * low because the server sends a copy of each message for every matching subscription.
+ */
 const clientSubscriptions = 2;
 const unlimited = -1;
 /** The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7). */
@@ -38,7 +41,8 @@ export class NatsAccount {
   /** Returns the public material with which nats-server verifies logins. */
   async trust(): Promise<{ operatorJwt: string; accountKey: string; accountJwt: string }> {
     const name = this.#clusterName;
-    // The server's configuration sets these limits. Omitted ones, such as leaf nodes, are zero.
+    // Leave these unlimited for the account, because the nats-server configuration file limits
+    // them. Limits that are omitted here, such as the one for leaf nodes, default to zero.
     const limits = { conn: unlimited, subs: unlimited, data: unlimited, payload: unlimited };
     return {
       operatorJwt: await encodeOperator(name, this.#operator),
@@ -72,7 +76,8 @@ export class NatsAccount {
     permissionsOf: (connectionId: string) => Partial<User>,
   ): Promise<NatsLogin> {
     const connectionId = randomBytes(16).toString("base64url");
-    // A bearer never signs, so its key needs no private half.
+    // A client with a bearer JWT is never asked to sign anything, so random bytes can serve as its
+    // public key and no private key is needed.
     const key = publicNkey(Prefix.User, randomBytes(32));
     const user = { ...permissionsOf(connectionId), bearer_token: true };
     return { connectionId, jwt: await encodeUser(name, key, this.#account, user, validity) };
@@ -83,7 +88,10 @@ function publicNkey(prefix: Prefix, key: Uint8Array): string {
   return Buffer.from(Codec.encode(prefix, key)).toString();
 }
 
-/** Signs with node:crypto, because the library's pure JavaScript would stall the event loop. */
+/**
+ * Derives a NATS signing key from the cluster secret. The key signs with node:crypto, because the
+ * NATS library's pure JavaScript implementation would stall the event loop.
+ */
 function deriveKey(secret: ClusterSecret, purpose: string, prefix: Prefix): KeyPair {
   const seed = Buffer.from(hkdfSync("sha256", secret, "", purpose, 32));
   const der = Buffer.concat([pkcs8Prefix, seed]);
@@ -91,7 +99,7 @@ function deriveKey(secret: ClusterSecret, purpose: string, prefix: Prefix): KeyP
   const publicKey = publicNkey(prefix, Buffer.from(key.export({ format: "jwk" }).x!, "base64url"));
   const signer: Partial<KeyPair> = {
     getPublicKey: () => publicKey,
-    // The JWT library calls this only to check that the key can sign.
+    // The JWT library calls this only to check that the key can sign, so an empty result is enough.
     getPrivateKey: () => new Uint8Array(),
     sign: (input) => sign(undefined, input, key),
   };

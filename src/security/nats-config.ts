@@ -53,8 +53,9 @@ export async function natsServerConfig(
       `  routes: [${cluster.routes.map((each) => quote(`nats://${each}`)).join(", ")}]`,
     );
     if (!security.insecure) {
-      // A route bypasses all permissions, and the CA signs for every role. `verify_and_map` admits
-      // only certificates that have `user` among their names.
+      // A route (a connection between NATS servers) bypasses all permissions, so it must not accept
+      // every certificate from the cluster's CA. `verify_and_map` admits only certificates that
+      // carry the NATS server identity given as `user`.
       lines.push(
         `  tls { ${tls}, ca_file: ${quote(layout.ca)}, verify_and_map: true }`,
         `  authorization { user: "weir://${clusterName}/nats/nats", timeout: ${handshakeSeconds} }`,

@@ -55,7 +55,10 @@ export function hasRole(principal: Principal, ...roles: Principal["role"][]): bo
   return principal.kind === "insecure" || roles.includes(principal.role);
 }
 
-/** Returns the principal if it is a user who is not an admin. Nothing that it claims is trusted. */
+/**
+ * Returns the principal if it is a token user without the admin role, otherwise undefined. Servers
+ * must not trust anything that such a user claims in a request.
+ */
 export function ordinaryUserOf(principal: Principal): TokenPrincipal | undefined {
   return principal.kind === "token" && principal.role !== "admin" ? principal : undefined;
 }

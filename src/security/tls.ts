@@ -47,7 +47,8 @@ export function handshakeProblem(socket: net.Socket, error: unknown): string | u
   if (!(socket instanceof tls.TLSSocket && error instanceof Error) || socket.authorized)
     return undefined;
   const { code, message } = error as NodeJS.ErrnoException;
-  // Node reports OpenSSL's errors as EPROTO if a write is pending.
+  // Both codes indicate a TLS protocol mismatch: Node reports OpenSSL's error as EPROTO if a write
+  // was pending.
   if (code === "ERR_SSL_WRONG_VERSION_NUMBER" || code === "EPROTO") {
     return "it does not use TLS 1.3. Hint: check the address, and set security.insecure on both sides or on neither";
   }

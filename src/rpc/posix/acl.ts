@@ -20,7 +20,10 @@ export interface AclEntry {
 }
 export type Acl = readonly AclEntry[];
 
-/** Limited because every access check scans the ACL. */
+/**
+ * The maximum number of entries in an ACL. It bounds the cost of an access check, which scans them
+ * all.
+ */
 export const maxAclEntries = 1024;
 
 /** Names of the extended attributes that hold an inode's access ACL and default ACL. */

@@ -112,7 +112,8 @@ function changedByClause(
   if (who === 7 && (permissions & 32) !== 0) bits |= 0o1000;
   if (operation === "add") return mode | bits;
   if (operation === "remove") return mode & ~bits;
-  // `=` preserves a directory's setuid and setgid, or group inheritance would silently stop.
+  // The `=` operator clears setuid and setgid only on files. Clearing a directory's setgid bit
+  // would silently stop new files from inheriting its group.
   const special = isDirectory ? 0 : ((who & 4) !== 0 ? 0o4000 : 0) | ((who & 2) !== 0 ? 0o2000 : 0);
   return (mode & ~(reached | special | (who === 7 ? 0o1000 : 0))) | bits;
 }

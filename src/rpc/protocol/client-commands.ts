@@ -59,19 +59,26 @@ export const clientCommands = {
     rdev: appended(unsigned()),
     /** Bits to clear from `mode`, unless the directory has a default ACL. */
     umask: appended(unsigned()),
-    /** `writeType` is only the client's default, so a path policy overrides it. */
+    /**
+     * If true, `writeType` is the client's default rather than an explicit choice, so a write type
+     * set by a path policy takes precedence.
+     */
     byDefault: appended(boolean),
     /** With `lease`, marks the new file as unfinished, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
   },
   link: { inode, parent: inode, name },
-  /** Removes a name. With `held`, the data survives until the client sends `release`. */
+  /**
+   * Removes a directory entry. The client sets `held` if it still has the file open; the data is
+   * then kept until the client sends `release`.
+   */
   unlink: { parent: inode, name, held: boolean },
   rmdir: { parent: inode, name },
   /**
-   * Moves a subtree to the trash for background deletion. If permissions must be checked inside it,
-   * starts a tree operation (with `inSteps`) or fails with `NotEmpty`. Result: `id` is the tree
-   * operation, or absent if the subtree is already removed.
+   * Moves a subtree to the trash, where it is deleted in the background. If the caller's
+   * permissions must first be checked inside the subtree, the command fails with `NotEmpty` or,
+   * with `inSteps`, starts a background tree operation that removes the entries one by one. Result:
+   * `id` is that operation, or absent if none was needed.
    */
   deleteTree: { parent: inode, name, inSteps: appended(boolean) },
   /** rename(2) within one mount. `noReplace` and `exchange` are the renameat2(2) flags. */
@@ -123,8 +130,9 @@ export const clientCommands = {
   clearPathPolicy: { inode, keys: list(policyKey) },
 
   /**
-   * Anchors the TTL clock to the current wall time and cluster time. Fails if the two have drifted
-   * far apart, unless the superuser sets `accept`. The leader also proposes this itself.
+   * Records the current wall time and cluster time as the reference from which clock drift is
+   * measured before files expire by TTL. Fails if the two clocks have drifted far apart since the
+   * last reference, unless the superuser sets `accept`. The leader also proposes this itself.
    */
   setTtlClock: { accept: boolean },
 
@@ -148,8 +156,9 @@ export const clientCommands = {
     append: appended(boolean),
   },
   /**
-   * Publishes the writes under a lease as the next version. `extents` replace the ranges that they
-   * overlap. `holders` retain the block file (inode, writeId) until the version is persisted.
+   * Makes the data written under a lease visible as the file's next version. `extents` replace the
+   * ranges that they overlap. `holders` are the workers that must keep the new data, which is in
+   * the block file (inode, writeId), until this version is persisted.
    */
   commit: {
     inode,
@@ -161,9 +170,15 @@ export const clientCommands = {
     mtime: optional(timestamp),
     /** Releases the lease and, depending on the write type, queues write-back. */
     release: boolean,
-    /** Target number of holders. The leader re-replicates if there are fewer. */
+    /**
+     * The number of workers that should hold the unpersisted data. If `holders` lists fewer, the
+     * leader creates more replicas.
+     */
     wanted: appended(unsigned()),
-    /** Time of the last write, if already shown to a program; the file keeps this timestamp. */
+    /**
+     * The time of the last write, if the client has already reported it to a program. The commit
+     * keeps this timestamp, so that the file does not appear to change again.
+     */
     seenAt: appended(timestamp),
   },
   releaseLease: {
@@ -179,18 +194,23 @@ export const clientCommands = {
    */
   endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
   /**
-   * Holds a version of an open file after the client learns that it was overwritten, truncated or
-   * unlinked. Until this command arrives, `retiredGraceMs` protects the data.
+   * Keeps the data of an old file version for a client that still has it open. The client sends
+   * this when it learns that the file was overwritten, truncated or unlinked. Until then, only the
+   * grace period `retiredGraceMs` prevents the data from being deleted.
    */
   retain: { inode, version: unsigned() },
-  /** Releases the session's holds on a file, or only its hold on `version`. */
+  /**
+   * Stops keeping a file's old or unlinked data for this session (see `retain` and `unlink`). With
+   * `version`, releases only that version.
+   */
   release: { inode, version: appended(unsigned()) },
   /** Queues an upload of the current version. Fails with `Busy` during an unfinished overwrite. */
   persist: { inode },
   /**
    * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
-   * fails with `Locked` or, with `waits`, queues the request (`Deadlock` on a cycle). Result: the
-   * inode's status; if queued, `id` is the position that the change feed will report.
+   * it fails with `Locked`. With `waits`, it queues the request instead, or fails with `Deadlock`.
+   * Result: the inode's status and, if queued, an `id` that the change feed reports when the wait
+   * ends.
    */
   lock: { inode, ...requestedLock, waits: boolean },
   /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
@@ -217,8 +237,9 @@ export const clientCommands = {
    */
   drainWorker: { worker: workerId, end: boolean, bytesPerSecond: appended(unsigned()) },
   /**
-   * Stops waiting for a lost worker, so data that only it held is lost. If it returns, it registers
-   * as a new worker and its remaining data is used. Superuser only.
+   * Removes a lost worker from the cluster, which accepts the loss of data that only this worker
+   * held. If the worker comes back, it registers under a new id and its remaining data is used
+   * again. Superuser only.
    */
   forgetWorker: { worker: workerId },
 
@@ -278,8 +299,9 @@ export const clientCommands = {
   runDataPolicy: { name: text, isDryRun: boolean, bytesPerSecond: appended(unsigned()) },
 
   /**
-   * Recomputes a directory's subtree height. Fails with `Stale` unless `below` lists all its
-   * subdirectories. Result: `id` is 1 if the height decreased.
+   * Recomputes the stored height of a directory (the depth of the tree below it) from its
+   * subdirectories. Fails with `Stale` unless `below` lists all of them. Result: `id` is 1 if the
+   * height decreased.
    */
   lowerHeight: { directory: inode, below: list(inode) },
 
@@ -289,7 +311,10 @@ export const clientCommands = {
     inputs: list(lineageInput),
     outputs: list(struct({ path: name, parent: inode, name })),
     job,
-    /** The owner of an admin's outputs. Ignored for other callers, who own theirs. */
+    /**
+     * The uid and gid that own the output files if the caller is an admin. For any other caller
+     * they are ignored, and the caller owns the outputs.
+     */
     uid: unsigned(),
     gid: unsigned(),
   },
@@ -305,9 +330,10 @@ export const clientCommands = {
   },
 
   /**
-   * Lets a new process take over the session. Ends the old process's write leases, whose write ids
-   * must not be reused, and abandons its drafts except `keptDrafts`. Locks and holds remain.
-   * Result: `id` is 1 if the command must be sent again to finish.
+   * Lets a new process take over the session. Ends the old process's write leases, so that their
+   * write ids are not reused, and abandons its unfinished creates and overwrites, except
+   * `keptDrafts`. Locks and the data retained for open files remain. Result: `id` is 1 if the
+   * command must be sent again to finish.
    */
   resumeSession: { keptDrafts: list(inode) },
   /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */

@@ -13,13 +13,19 @@ export type CommandResult =
       readonly ok: true;
       readonly status?: Infer<typeof fileStatus> | undefined;
       readonly writeId?: WriteId | undefined;
-      /** The token for `writeId`. It is not stored: the client adds it from `writeTokens`. */
+      /**
+       * The block token that authorizes writing under `writeId`. Masters do not store it with the
+       * result; the client copies it here from the `writeTokens` of the `mutate` response.
+       */
       readonly token?: BlockToken | undefined;
       readonly id?: number | undefined;
     }
   | {
       readonly ok: false;
-      /** An `ErrorCode`, stored verbatim so that masters of different versions agree. */
+      /**
+       * An `ErrorCode`. It is kept as a plain string, so that a master whose version does not know
+       * the code still stores the same result as the others.
+       */
       readonly code: string;
       readonly detail: string;
     };

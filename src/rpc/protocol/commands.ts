@@ -19,7 +19,10 @@ export type Command = Infer<typeof command>;
 
 /** One client request: all its commands in order, under one sequence number. */
 export const request = struct({
-  /** 0 for the leader's own commands, which are inherently idempotent. */
+  /**
+   * The client session, used with `sequence` to detect retries. It is 0 for the leader's own
+   * commands, which are idempotent and need no such detection.
+   */
   session: unsigned<SessionId>(),
   sequence: unsigned(),
   /** The client has received the responses for all lower sequence numbers. */
@@ -29,9 +32,15 @@ export const request = struct({
   commands: list(command),
   /** The calling user; absent for the superuser. */
   caller: appended(caller),
-  /** Names in unloaded directories that the leader looked up in the UFS and did not find. */
+  /**
+   * Names that the leader looked up in the UFS and did not find. The state machine cannot query the
+   * UFS, so this tells it that they do not exist in directories that are not fully loaded.
+   */
   absent: appended(list(struct({ directory: unsigned<InodeId>(), name }))),
-  /** Set by the leader for an ordinary user, who may address only inodes that it can reach. */
+  /**
+   * Set by the leader if the request comes from a non-admin user's token. Such a request may use
+   * only inodes whose path the user has permission to search.
+   */
   isUntrusted: appended(boolean),
 });
 export type Request = Infer<typeof request>;

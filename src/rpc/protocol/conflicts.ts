@@ -28,9 +28,12 @@ export type ObjectVersion = Infer<typeof objectVersion>;
  */
 export const baseVersion = struct({
   object: optional(objectVersion),
-  /** A symbolic link is identified by its target. */
+  /** The link target, if the path is a symbolic link. It is compared to detect a changed link. */
   target: optional(name),
-  /** Unacknowledged upload attempts, oldest first. Any of them may have reached the UFS. */
+  /**
+   * Upload attempts whose success was never confirmed, oldest first. Any of them may have reached
+   * the UFS, so an object that matches one is not treated as an external change.
+   */
   uploads: list(struct({ size: unsigned(), mtime: timestamp })),
   /** If the object was written for an additional hard link: the file version that it holds. */
   copyOf: appended(unsigned()),
@@ -39,7 +42,10 @@ export type BaseVersion = Infer<typeof baseVersion>;
 
 /** Errors by which a UFS may refuse a name. */
 export const refusedNameCodes = ["NameTooLong", "InvalidArgument"] as const;
-/** Prefix of the numbered name that replaces a rejected one. Simple enough for any UFS. */
+/**
+ * If the UFS rejects the target name of a rename, the file gets this prefix and a number as its
+ * name instead. The prefix uses only characters that every UFS accepts.
+ */
 export const substitutePrefix = "weir-renamed-";
 
 /** Why a worker did not carry out an operation. */

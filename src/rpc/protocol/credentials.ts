@@ -48,8 +48,9 @@ export function payloadWithoutCredentials(payload: Uint8Array): Uint8Array {
 }
 
 /**
- * Rejects credentials in addresses, which are stored and displayed in plaintext. This cannot be
- * left to the state machine, because the journal also keeps the commands that fail.
+ * Rejects a mount command with credentials inside a URI, because URIs are stored and displayed in
+ * plaintext. This must run before the command is logged: the journal also keeps commands that the
+ * state machine rejects.
  * @throws WeirError `InvalidArgument`
  */
 export function rejectInlineCredentials(command: Command): void {

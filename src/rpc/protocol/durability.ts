@@ -16,7 +16,10 @@ import type { FileStatus } from "./namespace.ts";
 export const toDisk = word("preferred", "required");
 export type ToDisk = Infer<typeof toDisk>;
 
-/** Whether the user chose MUST_CACHE. Excludes job outputs, which are MUST_CACHE by default. */
+/**
+ * Returns whether the user chose not to persist the file, by writing it as MUST_CACHE. Job outputs
+ * do not count, because they get that write type by default rather than by choice.
+ */
 export function isMemoryOnly(file: Pick<FileStatus, "writeType" | "lineageId">): boolean {
   return file.writeType === "MUST_CACHE" && file.lineageId === undefined;
 }

@@ -3,7 +3,10 @@ import type { Job } from "./namespace.ts";
 
 const maxLabels = 64;
 const maxAttempts = 100;
-/** Lower limits cannot be enforced by the kernel, or would keep the job from starting. */
+/**
+ * The smallest CPU and memory limits that a job may request. Smaller values cannot be enforced by
+ * the kernel, or would keep the job from starting.
+ */
 const minCpuMillis = 10;
 const minMemoryBytes = 1024 * 1024;
 
@@ -18,7 +21,8 @@ export function validateJob({
   cpuMillis = minCpuMillis,
   memoryBytes = minMemoryBytes,
 }: Job): string | undefined {
-  // `${in}` is a shell variable, not a placeholder.
+  // Shell commands may not contain the `{in}` and `{out}` placeholders. The lookbehind exempts
+  // `${in}`, which is an ordinary shell variable.
   const placeholder = shell === true ? /(?<!\$)\{(in|out)(?::(\d+))?\}/.exec(argv[0] ?? "") : null;
   if (placeholder !== null) {
     const [found, side = "in", place = "0"] = placeholder;

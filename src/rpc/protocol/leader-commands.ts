@@ -70,8 +70,9 @@ export const filesDone = struct({
   /** Details of the first `maxFailures` failures. */
   failures: list(struct({ inode, code: text, detail: text })),
   /**
-   * Bytes counted in `matchedBytes` for large files that are still in flight, before (`was`) and
-   * after (`is`) this step. The step is rejected if `was` differs from the directory's record.
+   * Partial progress on large files that are still being processed: the bytes of them already
+   * counted in `matchedBytes`, before (`was`) and after (`is`) this step. The step is rejected if
+   * `was` differs from the value stored for the directory.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
 });
@@ -79,7 +80,7 @@ export type FilesDone = Infer<typeof filesDone>;
 
 export const leaderCommands = {
   // Sessions
-  /** The result's `id` is the session. */
+  /** Opens a client session. The result's `id` is the new session's id. */
   openSession: { clientName: text, timeoutMs: unsigned(), owner: appended(text) },
   /** Extends the named sessions to now + their timeout (cluster time). Batched. */
   touchSessions: { sessions: list(unsigned<SessionId>()) },
@@ -112,11 +113,17 @@ export const leaderCommands = {
   },
 
   // Staging
-  /** A sealed block file is about to be uploaded to `path`, a new staging path of its mount. */
+  /**
+   * Records that a fully written block file is about to be uploaded to `path`, a hidden temporary
+   * location in its mount's UFS (a staging object).
+   */
   startStaging: { inode, writeId, path: name },
-  /** The staging object is durable: the block file needs no holders any more. */
+  /**
+   * Records that the upload of a staging object has finished. The data is now durable in the UFS,
+   * so workers no longer have to keep the block file.
+   */
   finishStaging: { inode, writeId, path: name, fingerprint: text },
-  /** The staging object, which no block file uses, has been deleted. */
+  /** Removes the record of an unused staging object after it has been deleted from the UFS. */
   forgetStaging: { inode, writeId, path: name },
 
   // UFS
@@ -149,15 +156,24 @@ export const leaderCommands = {
     op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
     error: optional(text),
-    /** The removed or replaced object was moved aside instead of being deleted. */
+    /**
+     * The removed or replaced object was moved to a hidden UFS path instead of being deleted,
+     * because clients may still be reading it.
+     */
     aside: appended(boolean),
     /** The version and size that were persisted, if newer than the queued version. */
     written: appended(struct({ version: unsigned(), size: unsigned() })),
-    /** Copied from the worker's task result. */
+    /**
+     * The object version that was written, and whether the operation was skipped because of an
+     * external change. Both come from the worker's task result.
+     */
     stored: appended(objectVersion),
     skipped: appended(boolean),
   },
-  /** An upload of an object with this size and mtime is about to start. */
+  /**
+   * Records the size and mtime of an upload before it starts, so that a retry can recognize the
+   * object as Weir's own rather than as an external change.
+   */
   ufsAttempt: { op: unsigned<WritebackOpId>(), size: unsigned(), mtime: timestamp },
   /**
    * Reports that a write-back operation conflicts with an external change. `affected` lists the
@@ -185,7 +201,10 @@ export const leaderCommands = {
   },
 
   // Lineage
-  /** Starts an attempt if none is in flight; the result's `writeId` is its epoch. */
+  /**
+   * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
+   * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
+   */
   startAttempt: { lineage: lineageId, worker: workerId },
   commitAttempt: {
     lineage: lineageId,
@@ -214,17 +233,21 @@ export const leaderCommands = {
 
   // Mounts
   /**
-   * Replaces a client's mount or rename that the UFS cannot accept. It keeps the request's sequence
-   * number, so every retry gets the same error. The code is stored verbatim.
+   * A command that always fails with this error. The leader logs it in place of a client's mount or
+   * rename that the UFS cannot accept, under the same sequence number, so that every retry of the
+   * request gets the same error.
    */
   refuseCommand: { code: text, detail: text },
 
   // Leases
-  /** Revokes a recalled lease that its owner did not release in time. */
+  /** Revokes a write lease whose owner was asked to release it and did not do so in time. */
   fenceLease: { inode, writeId },
 
   // Background
-  /** Deletes the given retired content once its grace period has expired. */
+  /**
+   * Deletes the data of overwritten or removed files, once the grace period for clients that may
+   * still be reading it has expired.
+   */
   reapGarbage: {
     keys: list(name),
     /** Inodes whose data must stay because recorded jobs may need it for recomputation. */
@@ -293,8 +316,9 @@ export const leaderCommands = {
 
   // Users
   /**
-   * Adds a user's token and deletes those that expired before `nowMs`. The state's own wall time is
-   * unsuitable, because it never recovers from a clock that jumped ahead.
+   * Adds a user's token and deletes those that expired before `nowMs`. The leader supplies the time
+   * because the state machine's own wall time never decreases: after a clock jumped ahead, it would
+   * keep deleting valid tokens.
    */
   addToken: { name: text, token: storedToken, nowMs: unsigned() },
 

@@ -217,20 +217,25 @@ export const masterApi = {
       appliedIndex,
       entries: list(struct({ name, status: fileStatus })),
       more: boolean,
-      /** The first extents of readable files. Call `layout` for any that are missing. */
+      /**
+       * The data locations of the listed files that the caller may read, limited to their first
+       * extents. The client calls `layout` for any file or range that is not included.
+       */
       layouts: appended(list(fileLayout)),
-      /** Allows reading all of `layouts`. */
+      /** A block token that authorizes reading all the data in `layouts` from the workers. */
       token: appended(blockToken),
     }),
   ),
   /**
    * Returns the locations of a file's bytes [offset, offset + length), up to `max` extents.
    *
-   * If all holders are lost, waits for lineage recovery or fails with `Lost`. After
-   * `attemptTimeoutMs` the response has `waitsFor` and an unusable layout; call again.
+   * If every worker with the data is lost, the call waits for the file to be recomputed or fails
+   * with `Lost`. If it is still waiting after `attemptTimeoutMs`, the response sets `waitsFor`; the
+   * client must then ignore the layout and call again.
    *
-   * A non-empty range needs read permission, except for an owner who already `opened` the file.
-   * `changed` is a fingerprint that a worker failed to find in the UFS; it forces revalidation.
+   * A non-empty range needs read permission, except for an owner who already `opened` the file. If
+   * a worker no longer found the expected object version in the UFS, the client passes that
+   * fingerprint as `changed`, and the master checks the file against the UFS again.
    */
   layout: method(
     "layout",
@@ -245,12 +250,18 @@ export const masterApi = {
       max: appended(unsigned()),
       /** Permission bits to check, as in `getStatus`. Saves a round trip when opening a file. */
       access: appended(unsigned()),
-      /** Default: wait until the call's deadline. */
+      /**
+       * How long to wait for lost data to be recovered before responding with `waitsFor`. By
+       * default, the call waits until its deadline.
+       */
       attemptTimeoutMs: appended(unsigned()),
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
   ),
-  /** Renews the client's own block token, even after expiry. A write token needs its lease. */
+  /**
+   * Renews a block token that was issued to this client, even if it has expired. A write token is
+   * renewed only while its write lease still exists.
+   */
   renewBlockToken: method(
     "renewBlockToken",
     struct({ token: blockToken }),
@@ -309,7 +320,10 @@ export const masterApi = {
       status: fileStatus,
       /** The latest persisted version, or 0 if there is none. */
       storedVersion: unsigned(),
-      /** The last error in this leader term, or the permanent one. Absent during an attempt. */
+      /**
+       * The file's last write-back error under the current leader, or the error that made
+       * write-back fail permanently. Absent while an attempt is running.
+       */
       error: optional(text),
       /** How long the UFS has had no successful operation while this file was waiting. */
       quietMs: unsigned(),
@@ -352,7 +366,10 @@ export const masterApi = {
     struct({ parent: inode, name, caller: optionalCaller }),
     struct(syncCounts),
   ),
-  /** Lists only the loaded subdirectories of a directory, which may have millions of files. */
+  /**
+   * Lists the subdirectories that the master has loaded for a directory. Unlike `list`, it does not
+   * return the files, of which there may be millions.
+   */
   subdirectories: method(
     "subdirectories",
     struct({ directory: inode, after: optional(name), limit: unsigned(), caller: optionalCaller }),
@@ -596,7 +613,10 @@ export const masterApi = {
       hashIndex: unsigned(),
       /** Longest event loop stall in the last two to three seconds. */
       longestPauseMs: appended(unsigned()),
-      /** Like `longestPauseMs`, excluding run queue wait and steal time. */
+      /**
+       * Like `longestPauseMs`, but without the time that the process spent waiting for a CPU (in
+       * the kernel's run queue, or stolen by the hypervisor).
+       */
       longestTurnMs: appended(unsigned()),
     }),
   ),
@@ -688,7 +708,10 @@ export const masterApi = {
       tiers: list(struct({ medium, quotaBytes: unsigned() })),
       /** The worker's block size. A mismatch fails with `ConfigInvalid` and assigns no id. */
       blockSizeBytes: optional(unsigned()),
-      /** Detects a worker that was given the wrong secret. It does not authenticate the worker. */
+      /**
+       * A fingerprint of the worker's cluster secret, which lets the master detect a worker
+       * configured with the wrong secret. It does not authenticate the worker.
+       */
       secretFingerprint: appended(text),
     }),
     struct({
@@ -713,7 +736,10 @@ export const masterApi = {
     struct({ inode, writeId: unsigned<WriteId>(), path: name }),
     struct({ mount: mountTarget }),
   ),
-  /** Finds the staging object of a block file; for workers. */
+  /**
+   * Returns the temporary UFS object (staging object) to which a block file was uploaded, if any.
+   * Only workers may call this.
+   */
   stagedObject: method(
     "stagedObject",
     struct({ inode, writeId: unsigned<WriteId>() }),
@@ -739,6 +765,6 @@ export const masterApi = {
     struct({ worker: unsigned<WorkerId>() }),
     struct({ copied: unsigned(), failed: unsigned() }),
   ),
-  /** Mounts with credentials; for workers. */
+  /** Returns all mounts including their UFS credentials. Only workers may call this. */
   mountTargets: method("mountTargets", nothing, struct({ mounts: list(mountTarget) })),
 } as const;

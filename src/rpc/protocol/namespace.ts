@@ -69,7 +69,7 @@ export type TreeChange = Infer<typeof treeChange>;
 
 /** Selects files to move between the layers of a union mount. Absent filters match all files. */
 export const migration = struct({
-  /** Names of layers. */
+  /** The names of the source layer and the target layer. */
   from: text,
   to: text,
   /** Copy instead of moving. */
@@ -112,7 +112,10 @@ export const treeWork = union({
     /** Optional mtime window (after, before], fixed when the run starts. */
     after: optional(timestamp),
     before: optional(timestamp),
-    /** Inodes from this id on are new since the last complete run, and ignore the `after` limit. */
+    /**
+     * Inodes with this id or higher were created since the last complete run. No run has examined
+     * them yet, so they are considered even if their mtime is earlier than `after`.
+     */
     newInodesFrom: appended(inodeId),
     /** The `newInodesFrom` for the next run, if this run completes. */
     nextMadeFrom: appended(inodeId),
@@ -237,8 +240,8 @@ export const fileStatus = struct({
   /** Bytes in known holes (unwritten or punched ranges). Default: 0. */
   holes: appended(unsigned()),
   /**
-   * Increases when data moves to other block files within a version, which invalidates cached
-   * layouts. Default: 0.
+   * A counter that increases when the file's data moves to other block files while its content and
+   * version stay the same, as in compaction. A change invalidates cached layouts. Default: 0.
    */
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
@@ -248,7 +251,8 @@ export const fileStatus = struct({
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
   /**
-   * A writer has created (`new`) or emptied (`overwrite`) the file, and write-back waits for it.
+   * Set while a writer that created (`new`) or truncated (`overwrite`) the file has not finished
+   * writing. Write-back waits until then, so that the UFS does not get a partial file.
    */
   draft: appended(word("new", "overwrite")),
 });
@@ -259,12 +263,18 @@ export const postOpAttributes = struct({
   appliedIndex: unsigned(),
   /** The inodes that were created or changed, and the affected parent directories. */
   statuses: list(fileStatus),
-  /** Indexes of the commands whose name still resolves to the inode in their result. */
+  /**
+   * Indexes of the request's commands whose directory entry still points to the inode in their
+   * result, so that the client may cache that entry.
+   */
   named: list(unsigned()),
 });
 export type PostOpAttributes = Infer<typeof postOpAttributes>;
 
-/** Byte totals carry into a separate field at this value, since numbers are exact below 2^53. */
+/**
+ * Byte totals are split at this value into a low and a high field, because JavaScript numbers are
+ * exact only below 2^53.
+ */
 export const usageCarryBytes = 2 ** 52;
 
 /**
@@ -346,14 +356,17 @@ export const ufsObject = struct({
   /** Identifies the version: an object's ETag, or a local file's size, mtime and inode. */
   fingerprint: text,
   /**
-   * The block file that this object backs, at equal offsets. Blocks with other write ids are newer
-   * and must not be read from the object.
+   * The write id of the block file that has the same bytes as this object, at the same offsets.
+   * Blocks with other write ids are newer and must not be read from the object.
    */
   writeId,
 });
 export type UfsObject = Infer<typeof ufsObject>;
 
-/** A hidden UFS object with the bytes of one unpersisted block file, at equal offsets. */
+/**
+ * A staging object: a hidden, temporary UFS object that holds a byte-for-byte copy of one
+ * unpersisted block file.
+ */
 export const stagedObject = struct({ mountId, path: name, fingerprint: text });
 export type StagedObject = Infer<typeof stagedObject>;
 
@@ -383,7 +396,10 @@ export const segment = struct({
       staged: appended(stagedObject),
     }),
   ),
-  /** Holders, and workers known to have a cached replica. */
+  /**
+   * The workers that have this range: those that must keep it until it is persisted, and those
+   * known to have it cached.
+   */
   locations: list(workerId),
 });
 export type Segment = Infer<typeof segment>;
@@ -396,7 +412,10 @@ export const fileLayout = struct({
   status: fileStatus,
   blockSizeBytes: unsigned(),
   segments: list(segment),
-  /** The UFS object from which any worker can load missing blocks of its write id. */
+  /**
+   * The file's object in the UFS. Any worker can load an uncached block from it, provided that the
+   * block has the same write id as the object.
+   */
   ufs: optional(ufsObject),
   /** Whether to cache data read from the UFS. If absent, the client's setting applies. */
   cache: appended(boolean),
@@ -404,19 +423,23 @@ export const fileLayout = struct({
   end: appended(unsigned()),
   /** Whether reads promote data to the fastest tier. If absent, the client's setting applies. */
   promote: appended(boolean),
-  /** Together, these allow reading all segments. Absent in an insecure cluster and for workers. */
+  /**
+   * Block tokens that together authorize reading all segments. Absent if security is off or the
+   * caller is a worker, because no tokens are needed then.
+   */
   tokens: appended(list(blockToken)),
 });
 export type FileLayout = Infer<typeof fileLayout>;
 
 /**
- * Returns the fingerprint of the object at `path` if persisting the file both reads and replaces
- * that object. Until the persist is committed, a retry needs the replaced object.
+ * Returns the fingerprint of the UFS object at `path` if persisting the file would overwrite that
+ * object while also reading unchanged data from it. The old object must then be kept until the
+ * persist is committed, because a retry has to read it again.
  */
 export function replacedSource(layout: FileLayout, path: string): string | undefined {
   const { ufs, segments } = layout;
   if (ufs === undefined || ufs.path !== path) return undefined;
-  // The remaining pages of a partial layout may refer to the object.
+  // A partial layout does not list all segments, so assume that the others read from the object.
   const isRead =
     layout.end !== undefined || segments.some(({ block }) => block?.writeId === ufs.writeId);
   return isRead ? ufs.fingerprint : undefined;
@@ -434,7 +457,10 @@ export type TierUsage = Infer<typeof tierUsage>;
  */
 export const workerState = word("live", "lost", "gone");
 
-/** Pinned data outside its required medium, because that tier is missing or full of pins. */
+/**
+ * Pinned data that a worker stores outside the requested medium, because it has no such tier or
+ * that tier is already full of pinned data.
+ */
 export const misplacedPins = struct({ medium, bytes: unsigned(), hasTier: boolean });
 export type MisplacedPins = Infer<typeof misplacedPins>;
 
@@ -461,7 +487,7 @@ export const workerInfo = struct({
   id: workerId,
   /** Generated at the worker's first start and stored in its first tier. */
   uuid: text,
-  /** For display only. */
+  /** The worker's host name, for display only. Connections use `address`. */
   host: text,
   /** Address of the worker's control RPC, `host:port`. */
   address: text,
@@ -569,8 +595,9 @@ export const job = struct({
           listed: list(text),
           made: list(text),
           /**
-           * Entries of the listed directories that are not job files, as of the last invalidation.
-           * Directory names end in "/". A rerun sees them as empty and fails if it uses one.
+           * Files and directories that appear in the job's directory listings but are not its
+           * inputs or outputs, as of the last invalidation. Directory names end in "/". A rerun
+           * gets empty stand-ins for them, and fails if it uses one.
            */
           placeholders: optional(list(text)),
         }),
@@ -585,12 +612,18 @@ export const jobOwner = struct({
   uid: unsigned(),
   gid: unsigned(),
   groups: list(unsigned()),
-  /** An admin's job runs as the worker or as `worker.jobUser`. Its ids only own the outputs. */
+  /**
+   * Whether an admin recorded the job. Such a job runs as the worker's own user or as
+   * `worker.jobUser`, and `uid` and `gid` only determine who owns its outputs.
+   */
   isAdmin: boolean,
 });
 export type JobOwner = Infer<typeof jobOwner>;
 
-/** Returns whether a job belongs to an ordinary user. Sharing an admin's uid is not enough. */
+/**
+ * Returns whether this non-admin user recorded the job. A job recorded by an admin never matches,
+ * even if the uids are equal.
+ */
 export function ownsJob(user: Caller, owner: JobOwner): boolean {
   return !owner.isAdmin && owner.uid === user.uid;
 }

@@ -60,7 +60,10 @@ export const pathPolicy = struct({
 });
 export type PathPolicy = Infer<typeof pathPolicy>;
 
-/** The order defines each key's bit in the inode, so append new keys. */
+/**
+ * All policy keys. Inodes store a bit mask in which each key's bit is its index in this list, so
+ * add new keys only at the end.
+ */
 export const policyKeys = [
   "pin",
   "ttl",

@@ -13,7 +13,10 @@ import {
 } from "../../lib/codec/schema.ts";
 import { mountId, workerId } from "./ids.ts";
 
-/** Clients detect `noQuorum`, `deadMount` and `expiringCertificate`; the leader the other kinds. */
+/**
+ * The kinds of problem. `noQuorum`, `deadMount` and `expiringCertificate` are detected by the
+ * client itself; all others are reported by the leader.
+ */
 const problemKind = word(
   "noQuorum",
   "noWorkers",

@@ -66,8 +66,9 @@ const aside = struct({
 export const writebackLeasePart = 0.5;
 
 /**
- * A write-back action. Paths are relative to the mount's root. `base` is the only version that may
- * be replaced, moved or deleted; directories and hidden names have none.
+ * A change that write-back applies to the UFS. Paths are relative to the mount's root. `base` is
+ * the object version that Weir expects at the path. Any other version is an external change and
+ * must not be replaced, moved or deleted. Directories and Weir's hidden files have no `base`.
  */
 export const ufsAction = union({
   /**
@@ -187,7 +188,10 @@ export const task = union({
   dropBlockFiles: {
     taskId: unsigned(),
     blockFiles: list(blockFileId),
-    /** Also delete dirty replicas, which the committed state shows to be garbage. */
+    /**
+     * If true, unpersisted replicas are deleted too, because the committed metadata shows that no
+     * file needs them.
+     */
     kept: boolean,
   },
   /**
@@ -246,7 +250,10 @@ export const taskResult = union({
     taskId: unsigned(),
     op: unsigned<WritebackOpId>(),
     fingerprint: optional(text),
-    /** The removed or replaced object was moved aside instead of being deleted. */
+    /**
+     * The removed or replaced object was moved to a hidden UFS path instead of being deleted,
+     * because clients may still be reading it.
+     */
     aside: appended(boolean),
     /** Per-operation outcomes of `deleteFiles`. Files not listed here were deleted. */
     files: appended(
@@ -281,13 +288,19 @@ export const taskResult = union({
   dropped: { taskId: unsigned() },
   /** The worker now has the replica, and retains it if it is dirty. */
   copied: { taskId: unsigned() },
-  /** `holders` have the complete block file and retain it. */
+  /**
+   * The compaction succeeded. `holders` are the workers that have the complete new block file and
+   * must keep it.
+   */
   compacted: { taskId: unsigned(), holders: list(workerId) },
   failed: {
     taskId: unsigned(),
     code: text,
     message: text,
-    /** The UFS call is hung and may still take effect. Heartbeats list it in `ending`. */
+    /**
+     * The task failed, but its UFS call is hung and may still take effect. The worker lists the
+     * operation in the `ending` field of its heartbeats until the call returns.
+     */
     isStillRunning: appended(boolean),
   },
 });
@@ -332,9 +345,15 @@ export const heartbeat = struct({
   worker: workerId,
   /** Random id, generated each time the worker starts. */
   incarnation: text,
-  /** Report number per incarnation and master, from 0. A gap triggers a full report. */
+  /**
+   * Counts the reports sent to this master since the worker started, from 0. If the master sees a
+   * gap, it asks for a full report.
+   */
   sequence: unsigned(),
-  /** The first report of an incarnation is full, in as many pages as needed. */
+  /**
+   * Whether this is a full report of all block files, rather than only the changes. The first
+   * report after the worker starts is full, and may span several heartbeats.
+   */
   full: boolean,
   /** The full current state of each block file that changed since the previous report. */
   changed: list(blockFileReport),
@@ -353,7 +372,10 @@ export const heartbeat = struct({
   unhealthy: appended(list(unhealthyMount)),
   /** The highest leader term that the worker has seen. */
   term: appended(unsigned()),
-  /** Write-back operations that are still running although hung or from an earlier term. */
+  /**
+   * Write-back operations that may still change the UFS: their call is hung, or an earlier leader
+   * started them and they have not finished.
+   */
   ending: appended(list(unsigned<WritebackOpId>())),
   misplaced: appended(list(misplacedPins)),
   /** Absent if there are no known disk problems. */
@@ -365,8 +387,9 @@ export const heartbeat = struct({
   /** Tasks that are running or whose results no leader has acknowledged. */
   taskIds: appended(list(unsigned())),
   /**
-   * Admission control for multi-page full reports. `wanted` requests a slot and reports no block
-   * files. `held` marks a page that more pages will follow.
+   * A master limits how many workers send multi-page full reports at once, by granting slots.
+   * `wanted` asks for a slot and reports no block files. `held` keeps the slot, because more pages
+   * follow.
    */
   slot: appended(word("wanted", "held")),
   /** Block ranges that copy tasks from earlier terms may still be loading from the UFS. */
@@ -404,7 +427,9 @@ export const heartbeatReply = struct({
   writebackLeaseMs: appended(unsigned()),
   /** Tasks to cancel. Repeated until their results arrive. */
   cancelled: appended(list(unsigned())),
-  /** Whether a requested report slot was granted. */
+  /**
+   * Whether the worker, which asked with `slot: "wanted"`, may now send its multi-page full report.
+   */
   slot: appended(boolean),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;

@@ -43,8 +43,9 @@ export const workerApi = {
    */
   tiers: method("tiers", struct({}), struct({ directories: list(text) })),
   /**
-   * Enables short-circuit I/O on this connection. Takes each tier directory's nonce (empty if
-   * unreadable) and returns which directories are shared. Host names are never used for this.
+   * Enables short-circuit I/O (direct access to the worker's files) on this connection. The client
+   * proves that it can access a tier directory by sending the content of its `nonce` file, or "" if
+   * it cannot read it. Returns which directories matched. Host names are never used for this.
    */
   proveLocal: method(
     "proveLocal",
@@ -102,7 +103,10 @@ export const workerApi = {
     "beginBlockFile",
     struct({
       blockFile,
-      /** The client's `currentBootId`. */
+      /**
+       * The client's `currentBootId`. If it equals the worker's, both run on the same kernel and
+       * share the page cache.
+       */
       bootId: unsigned(),
     }),
     struct({
@@ -143,16 +147,22 @@ export const workerApi = {
   endBlockFile: method("endBlockFile", struct({ writer, keep: boolean }), struct({})),
   /**
    * Syncs block files in disk tiers, and returns the indexes of those that are missing or failed.
-   * With `ends`, a replica also fails if it is shorter than its entry or is only cached.
+   * `ends` gives the minimum length of each block file. If it is set, a replica also fails if it is
+   * shorter than that, or is only a cached copy that may be evicted.
    */
   syncBlockFiles: method(
     "syncBlockFiles",
     struct({
       blockFiles: list(blockFile),
       ends: appended(list(unsigned())),
-      /** Move them out of memory tiers first, and fail those that cannot be moved. */
+      /**
+       * First move block files from memory tiers to disk, and report those that cannot be moved as
+       * failed.
+       */
       toDisk: appended(boolean),
-      /** Ordinary users need a token for each block file. It may have expired. */
+      /**
+       * Non-admin users must send a block token for each block file. Expired tokens are accepted.
+       */
       tokens: appended(list(blockToken)),
     }),
     struct({ failed: list(unsigned()) }),

@@ -35,7 +35,8 @@ const probeEveryMs = 500;
 const silenceProbes = 5;
 /**
  * Unanswered pings allowed before the peer's first frame. The limit is high because after a
- * failover all clients wait in the new leader's accept queue, and reconnecting loses the place.
+ * failover all clients wait in the new leader's accept queue, and a client that reconnected would
+ * go to the back of that queue.
  */
 const firstFrameProbes = 60;
 const authenticateTimeoutMs = firstFrameProbes * probeEveryMs;
@@ -47,12 +48,15 @@ const silentChecks = 3;
 interface Pending {
   /** Deadline on the `performance.now` clock; infinite for streams. */
   endMs: number;
-  /** A short silence during this call triggers `onSilent`. */
+  /** Whether `onSilent` is called if the peer sends nothing for about 300 ms during this call. */
   readonly isWatched: boolean;
-  /** The call is part of the handshake. */
+  /**
+   * Whether this is an `authenticate` call, which is sent at once while other calls wait for
+   * authentication to finish.
+   */
   readonly isFirst: boolean;
   reply(body: Body | undefined): void;
-  /** Only for streams. */
+  /** Receives each item of a streaming call. Absent for ordinary calls. */
   item?(body: Body): void;
   fail(error: WeirError): void;
   late(): void;
@@ -330,7 +334,8 @@ class Link {
     const socket = connectTo(to, credentials, serverRole, () => {
       this.#connected = true;
     });
-    // The TLS handshake waits in the server's accept queue, so `firstFrameProbes` limits it.
+    // The connect timeout covers only TCP. The TLS handshake can wait a long time in a busy
+    // server's accept queue, so it gets the longer `firstFrameProbes` limit instead.
     socket.once("connect", () => clearTimeout(connecting));
     socket.once("error", (cause) => {
       const problem = handshakeProblem(socket, cause);
@@ -370,8 +375,9 @@ class Link {
   }
 
   /**
-   * Presents a replaced token, so that the connection and its open block files outlive the old one.
-   * If that fails, the client reconnects when the old token lapses, and reports any error then.
+   * Checks periodically whether the user's token was replaced, and sends the new one to the server,
+   * so that the connection and its open block files survive the old token's expiry. A failure is
+   * ignored here: the client reconnects when the old token expires, and reports any error then.
    */
   #renewFrom(credentials: Credentials, first: string): void {
     let presented = first;
@@ -405,7 +411,10 @@ class Link {
     );
   }
 
-  /** Fails all calls as not applied. Any reason other than bad credentials is worth a retry. */
+  /**
+   * Handles a refused connection by failing all calls as not applied. Every cause except bad
+   * credentials is reported as `Unavailable`, so that callers retry.
+   */
   #refused(cause: WeirError): void {
     this.#connected = false;
     const code = cause.code === "Unauthenticated" ? cause.code : "Unavailable";

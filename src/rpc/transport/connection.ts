@@ -47,7 +47,10 @@ export class FrameConnection {
     socket: Socket,
     options: {
       peer: string;
-      /** Limits decoding, and stops reading while the peer does not read its responses. */
+      /**
+       * Protects against a hostile peer: limits the number of values decoded from a frame, and
+       * stops reading requests while the peer is not reading its responses.
+       */
       isUntrusted?: boolean;
       onFrame: (frame: Frame) => void;
       /** Called with the number of bytes buffered for an incomplete frame. */
@@ -151,7 +154,8 @@ export class FrameConnection {
   close(error: WeirError): void {
     if (this.#closed) return;
     this.#closed = true;
-    // A running handler may keep this object alive.
+    // Free the receive buffer now, because a running handler may keep this object alive long after
+    // the connection has closed.
     this.#reader = new FrameReader();
     this.#socket.destroy();
     this.#onClose(error);

@@ -31,5 +31,8 @@ export function streamMethod<Request, Item>(
   return { name, request, item };
 }
 
-/** Presents a user's token. A connection without a certificate starts with it, and may renew. */
+/**
+ * Authenticates with a user's token. It must be the first call on a connection without a client
+ * certificate, and can be repeated later to switch to a newer token.
+ */
 export const authenticate = method("authenticate", struct({ token: text }), struct({}));

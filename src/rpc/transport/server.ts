@@ -65,7 +65,10 @@ const maxFirstFrameBytes = 4 * maxMessageBytes;
 /** Timeout for the first frame. It restarts after each `firstFrameProgressBytes` received. */
 const firstFrameTimeoutMs = 5000;
 const firstFrameProgressBytes = 64 * 1024;
-/** Leaves room for the pings of a client that waits for the check of its token. */
+/**
+ * The number of frames that a client may send before it is authenticated. The limit allows for the
+ * pings that a client sends while the server is still verifying its token.
+ */
 const maxUnauthenticatedFrames = 256;
 const tokenCheckMs = 1000;
 
@@ -189,7 +192,8 @@ export class RpcServer {
       );
       served.onOutcome = onOutcome;
       this.#connections.add(served);
-      // The listener already limits unauthenticated connections.
+      // Track only authenticated connections here, because `Listener` already limits the number and
+      // lifetime of unauthenticated ones.
       if (!(identity instanceof WeirError)) this.#newConnections.set(served, 0);
       served.start(socket, peer, {
         onPart: (bytes) => {
@@ -203,7 +207,8 @@ export class RpcServer {
         },
       });
       if (!(identity instanceof WeirError)) this.#server.admit(socket);
-      // The only handler so far is `authenticate`.
+      // If only the built-in `authenticate` handler is registered, the server is still starting.
+      // Refuse the connection with an error that makes the client retry.
       if (this.#handlers.size === 1) {
         served.reject(new WeirError("Unavailable", "Cannot accept calls: the server is starting"));
       }
@@ -234,7 +239,7 @@ export class RpcServer {
   }
 
   #drop(connection: ServedConnection, reason: string): void {
-    connection.drop(new WeirError("Busy", `Cannot wait for a first frame: ${reason}`));
+    connection.drop(new WeirError("Busy", `Stopped waiting for a first frame: ${reason}`));
     if (!this.#isCrowded) this.#logger.warn({ error: reason }, "closed a connection");
     this.#isCrowded = true;
   }
@@ -286,7 +291,7 @@ class ServedCall implements CallContext {
   readonly endMs: number;
   /** Stream flow control: the number of items that may still be sent. */
   credit = streamWindow;
-  /** The part of the user's budget that the call holds until its handler ends. */
+  /** The bytes reserved for this call in its user's memory limit, until the handler ends. */
   reservedBytes = 0;
   request: unknown;
   wake: (() => void) | undefined;
@@ -429,7 +434,10 @@ class ServedConnection {
     });
   }
 
-  /** Ends the connection when its token expires or is revoked, even if it only streams. */
+  /**
+   * Starts a timer that ends the connection once its token expires or is revoked. Checking on each
+   * request is not enough, because a client that only receives a stream sends no requests.
+   */
   watchToken(isRevoked: RpcServerOptions["isRevoked"]): void {
     if (this.#tokenTimer !== undefined) return;
     this.#isRevoked = isRevoked;
@@ -438,8 +446,9 @@ class ServedConnection {
   }
 
   /**
-   * Calls fail as in a failover, so the client reconnects and retries. It then either presents a
-   * renewed token or certificate, or gets `Unauthenticated`.
+   * Ends the connection and returns true if its token or certificate has expired or was revoked.
+   * Running calls fail with `Unavailable`, so the client reconnects and retries. It then either
+   * presents a renewed credential or gets `Unauthenticated`.
    */
   #endIfLapsed(): boolean {
     const { identity } = this;

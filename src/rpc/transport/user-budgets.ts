@@ -9,14 +9,20 @@ import { type Body, maxUntrustedValues } from "./wire.ts";
 
 export const maxConnectionsPerUser = 4096;
 const maxConnectionsOfAllUsers = 16_384;
-/** Limit on a user's running calls, and separately on incomplete requests and unsent responses. */
+/**
+ * The memory limit per user. It applies once to the user's running calls, and once more to the
+ * buffers for partly received requests and unsent responses.
+ */
 const maxBytes = 64 * 1024 * 1024;
 /** Estimated heap sizes of a running call and of one decoded value. */
 const callBytes = 2048;
 const valueBytes = 64;
 
 export class UserBudgets {
-  /** Entries are kept, because handlers can outlive their connections. Only admins add users. */
+  /**
+   * Each user's budget. Entries are never removed, because a handler can still hold memory after
+   * its connection has closed. The map stays small, since only admins can add users.
+   */
   readonly #byUser = new Map<string, UserBudget>();
   #connections = 0;
 

@@ -15,7 +15,10 @@ import { shortened } from "../../lib/truncate-text.ts";
 export const maxMessageBytes = 16 * 1024 * 1024;
 /** Maximum number of values in a message from a peer without a certificate. */
 export const maxUntrustedValues = 2 ** 19;
-/** An error with this id refuses the connection. None of its calls was executed. */
+/**
+ * The call id of an error frame that refuses the whole connection. It tells the client that none of
+ * its calls on that connection was executed.
+ */
 export const refusalId = 0;
 /** Error messages are truncated to this length, because they may quote untrusted input. */
 const longestMessage = 1024;

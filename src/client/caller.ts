@@ -13,7 +13,10 @@ export function processCaller(): Caller {
   return { uid, gid, groups };
 }
 
-/** Returns the caller of a client that names none. An admin has none, and so is a superuser. */
+/**
+ * Returns the identity to use when the client's options specify none. For an admin credential this
+ * is undefined, which stands for the superuser.
+ */
 export function defaultCaller(credentials: Credentials | undefined): Caller | undefined {
   const user = credentials?.user;
   if ((user ?? credentials)?.role === "admin") return undefined;
@@ -25,8 +28,8 @@ export function callerOfUser({ uid, gid, groups }: TokenUser): Caller {
 }
 
 /**
- * Returns the caller of a client that asks to act as `wanted`.
- * @throws WeirError `NotPermitted` if the masters would ignore the request and use the token's user
+ * Checks that the credential allows acting as the user `wanted`, and returns the identity to use.
+ * @throws WeirError `NotPermitted` if the token belongs to a different user who is not an admin
  */
 export function permittedCaller(
   credentials: Credentials | undefined,

@@ -56,7 +56,10 @@ export interface HandleState {
 }
 
 export interface OpenOptions {
-  /** Continues a handle of the process whose session this client has resumed. */
+  /**
+   * The saved state of a handle to restore. Set when this client has taken over the session of an
+   * exited process that had the file open.
+   */
   readonly resumed?: (HandleState & { readonly hasLocked: boolean }) | undefined;
   readonly read: boolean;
   readonly write: boolean;
@@ -114,7 +117,7 @@ export type XattrMode = "set" | "create" | "replace";
 /** A file on this machine that contains exactly one version of a Weir file. */
 export interface LocalFile {
   readonly version: number;
-  /** Open for reading until `release`. Duplicates opened before then stay valid. */
+  /** A read-only file descriptor, valid until `release`. Duplicates of it stay valid after that. */
   readonly descriptor: number;
   /** Allows the worker to evict the file. */
   release(): void;
@@ -154,8 +157,8 @@ export interface FileHandle {
   /** Attributes of the version being read, including this client's uncommitted writes. */
   readonly status: FileStatus;
   /**
-   * The file size. Prefer it to `status.size`: reading `status` exposes the timestamps of
-   * uncommitted writes, which the next commit must then keep.
+   * The file size. Prefer this to `status.size`, because reading `status` has a side effect: once a
+   * caller has seen the timestamps of uncommitted writes, the next commit must store exactly those.
    */
   readonly size: number;
   /** Set while this handle is creating or overwriting the file. Write-back waits until it ends. */
@@ -225,7 +228,7 @@ export interface ReadBytes {
 }
 
 export interface FileSystem {
-  /** Totals for all callers. */
+  /** Bytes read so far by this client, summed over all users that it acts for. */
   readonly readBytes: ReadBytes;
   /** Returns a view that acts as `caller` (undefined: the superuser). */
   as(caller: Caller | undefined): FileSystem;
@@ -255,7 +258,9 @@ export interface FileSystem {
   /** Names of all extended attributes, in byte order. */
   listXattrs(inode: InodeId): Promise<readonly string[]>;
   /**
-   * @throws WeirError `AlreadyExists` or `NoData`, per `how`; `NotSupported` for a bad namespace
+   * Sets an extended attribute.
+   * @throws WeirError `AlreadyExists` if `how` is "create" and the attribute exists; `NoData` if
+   *   `how` is "replace" and it does not; `NotSupported` for an unsupported namespace
    */
   setXattr(inode: InodeId, name: string, value: Uint8Array, how?: XattrMode): Promise<FileStatus>;
   removeXattr(inode: InodeId, name: string): Promise<FileStatus>;
@@ -289,8 +294,9 @@ export interface Capacity {
 
 export interface ListOptions {
   /**
-   * Make no UFS request for each name. Entries of a bucket may then have `attributesPending`: their
-   * kind and size are real, but mode, owner and mtime are placeholders.
+   * Skips the UFS request that fetches each entry's attributes. Entries of an object store may then
+   * have `attributesPending`: their kind and size are real, but mode, owner and mtime are
+   * placeholders.
    */
   readonly namesOnly?: boolean;
 }

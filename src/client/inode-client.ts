@@ -247,7 +247,7 @@ export class InodeClient implements FileSystem {
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     await this.#files.close();
-    // Access times alone do not justify opening a session.
+    // Send buffered access times only if a session is open. They are not worth opening one for.
     if (this.#options.session.current !== undefined) await atimes.flush();
     atimes.close();
     awakeClock.close();

@@ -163,7 +163,10 @@ export async function viewThrough(
   };
 }
 
-/** Keeps a credential that either side refused from being reported as an outage. */
+/**
+ * Throws if the response is an authentication error. Otherwise a rejected credential would be
+ * reported as a cluster outage.
+ */
 function throwIfAuthenticationFailed(response: unknown): void {
   if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
 }

@@ -19,7 +19,10 @@ interface Server {
   readonly address: string;
 }
 
-/** Checks the servers that respond within `deadlineMs`, the CAs and this client's certificate. */
+/**
+ * Reports certificates that have expired or will soon. Checks the trusted CAs, this client's own
+ * certificate, and every server that responds within `deadlineMs`.
+ */
 export async function findExpiringCertificates(
   masters: MasterConnection,
   config: Config,
@@ -70,7 +73,8 @@ async function servedCertificate({ role, address }: Server, signal: AbortSignal)
   try {
     // NATS sends a line of plain text before TLS starts.
     await once(socket, role === "nats" ? "data" : "connect", { signal });
-    // Verification would hide an expired certificate. Nothing is sent over this connection.
+    // Skip verification, because it would abort the handshake before an expired certificate can be
+    // read. That is safe because no data is sent over this connection.
     const secure = tls.connect({ socket, rejectUnauthorized: false }).on("error", () => undefined);
     await once(secure, "secureConnect", { signal });
     const certificate = secure.getPeerX509Certificate();

@@ -110,7 +110,10 @@ export class PathPolicies {
     }
   }
 
-  /** Returns the TTL clock's drift from cluster time and whether it is trusted. */
+  /**
+   * Returns the state of the clock by which TTLs expire: its drift from cluster time, and whether
+   * the masters trust it enough to expire files.
+   */
   async clock(): Promise<TtlClock> {
     return await this.#paths.read(masterApi.ttlClock, {});
   }

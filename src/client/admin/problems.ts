@@ -53,7 +53,8 @@ async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[
   const report = (state: string, hint: string) => [
     newProblem({ kind: "deadMount", message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
   ];
-  // Ask the process first, since a call on the mount would also wait for the masters.
+  // Query the FUSE process directly if possible. A system call on the mount also waits for the
+  // masters, so a master outage would make a healthy mount look dead.
   const pid = (await servedMounts([mounted])).get(mounted.device);
   if (pid !== undefined) {
     if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];

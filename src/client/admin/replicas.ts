@@ -9,7 +9,10 @@ import { inPages } from "../read/layouts.ts";
 import type { Paths } from "../paths.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 
-/** How long to retry a file that appears open: FUSE reports a close after close(2) returns. */
+/**
+ * How long to retry persisting a file that still appears to be open. FUSE reports a close only
+ * after close(2) has returned, so a file that was just closed can be `Busy` for a moment.
+ */
 const lastCloseWaitMs = 2000;
 
 export interface FileLocations {

@@ -5,7 +5,10 @@ import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
 import { fromText, toText } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 
-/** Placeholders are limited because they are stored in the job's record. */
+/**
+ * A placeholder is a directory entry that a job lists but does not read. Their number is limited
+ * because all of them are stored in the job's lineage record.
+ */
 const maxPlaceholders = 5000;
 
 /**

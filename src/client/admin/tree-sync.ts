@@ -76,7 +76,7 @@ export class TreeSync {
     failed: 0,
   };
   readonly #failures: { path: string; message: string }[] = [];
-  /** Entry counts so far of the directories being synced. */
+  /** For each directory whose sync is still running, the number of entries listed so far. */
   readonly #partial = new Map<InodeId, number>();
   #since: number | undefined;
   #inFlight = 0;
@@ -217,7 +217,7 @@ export class TreeSync {
 
   #fail(path: string, thrown: unknown): void {
     if (this.#options.signal?.aborted === true) throw thrown;
-    // The directory was removed during the walk.
+    // `NotFound` means that the directory was removed during the walk, which is not a failure.
     if (hasCode(thrown, "NotFound")) return;
     this.#counts.failed++;
     if (this.#failures.length < maxReportedFailures) {

@@ -32,7 +32,7 @@ export function makeFileHost(
   const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
     const status = await metadata.freshStatus(inode);
     if (isMemoryOnly(status)) throw diskError;
-    // An unlinked file does not survive a power loss anyway.
+    // Do not persist an unlinked file, since nobody could open it after a power loss.
     if (status.nlink === 0) return status.version;
     const operation = `Cannot sync inode ${inode}`;
     try {

@@ -62,7 +62,7 @@ export class FileLocks {
       const id = await session.ensure();
       const lock = { session: id, ...requested };
       const status = await this.#request(inode, lock, { waits, signal });
-      // If the session has expired, so has the lock.
+      // If the session expired during the request, the lock was released with it, so try again.
       if (status === undefined || session.current !== id) continue;
       const before = lockOwners.heldIn(inode, lock);
       lockOwners.hold(inode, lock);
@@ -101,11 +101,13 @@ export class FileLocks {
     const { session } = this.#options;
     const id = lockOwners.sessionOf(inode, range);
     if (id === undefined) return;
-    // A pending rollback could re-acquire the locks being released.
+    // Wait until any failed lock request of this owner has been rolled back. Otherwise the rollback
+    // could re-acquire the locks that are released below.
     await this.#awaitRollback(inode, range).catch(() => undefined);
     await this.#publish(inode);
     const before = lockOwners.heldIn(inode, { session: id, ...range });
-    // Update before sending, so that a concurrently acquired lock stays recorded.
+    // Update the local record before sending the unlock. Updating it afterwards could erase a lock
+    // that the same owner acquires while the request is in flight.
     if (isWhole(range)) lockOwners.remove(inode, range);
     else lockOwners.drop(inode, range);
     const { family, owner, from, to } = range;
@@ -243,7 +245,7 @@ export class FileLocks {
   }
 
   async #publish(inode: InodeId): Promise<void> {
-    // A failed commit is reported to the writers on their next call.
+    // Ignore a commit error here. The handles that wrote the data report it on their next call.
     await this.#shared.files
       .get(inode)
       ?.writer?.publish()

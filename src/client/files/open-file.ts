@@ -55,7 +55,10 @@ export class SharedFile {
   writer: InodeWriter | undefined;
   /** The last link is gone. The masters retain the inode until this client releases it. */
   unlinked = false;
-  /** An earlier process of this session had the file open and may have retained versions. */
+  /**
+   * Set if the file was open in the process whose session this client took over. The masters may
+   * then still retain versions for the session that `held` does not list.
+   */
   mayBeHeld = false;
   /** Versions that the masters retain for this client. */
   readonly held = new Set<number>();
@@ -116,7 +119,10 @@ export class SharedFile {
 export class OpenFile implements FileHandle {
   readonly #host: FileHost;
   readonly #file: SharedFile;
-  /** Unique to this handle, so the object also identifies the handle in `draft.holders`. */
+  /**
+   * The open options. Each handle has its own options object, so the object also serves as the
+   * handle's key in `draft.holders`, the set of handles that take part in a create or overwrite.
+   */
   readonly #options: OpenOptions;
   readonly #reader: FileReader;
   #failure: WeirError | undefined;
@@ -143,7 +149,8 @@ export class OpenFile implements FileHandle {
     const joins = options.write && options.resumed === undefined;
     if (joins && holders !== undefined && holders.size > 0) holders.add(options);
     if (options.resumed !== undefined) this.#resume(options.resumed);
-    // Opening already fetched the whole layout of a small file.
+    // Prefetch the block locations of a large file. For a small file, the open request has already
+    // returned all of them.
     if (options.read && status.size > layoutWindowBytes) {
       this.#reader.locateAll().catch((error: unknown) => {
         const { logger } = host.writes;
@@ -201,15 +208,17 @@ export class OpenFile implements FileHandle {
       if (draft !== undefined && current !== undefined) {
         this.#writer().draft.begin(this.#host.writes.session.current!, current, this.#options);
       }
-      // With a write-through type, closing must still wait for the UFS.
+      // Treat the previous process's writes as this client's own commit, so that closing a
+      // write-through file still waits until they are in the UFS.
       file.committed(this.#writer().base);
     }
   }
 
   async read(offset: number, length: number): Promise<Uint8Array> {
     for (;;) {
-      // Limit the allocation: callers may request far more than the file holds. If the spare bytes
-      // get filled, the file has grown. Start over then, so that all bytes are of one version.
+      // Allocate only the known file size plus some spare bytes, since callers may request far
+      // more. If the read fills the spare bytes, the file has grown. The loop then repeats the
+      // whole read, so that all returned bytes come from one version.
       const limit = Math.max(this.status.size - offset, 0) + 4096;
       const target = Buffer.allocUnsafeSlow(Math.min(length, limit));
       const count = await this.readInto(target, offset);
@@ -330,7 +339,7 @@ export class OpenFile implements FileHandle {
 
   async #latest(): Promise<FileStatus> {
     const fresh = await this.#host.freshStatus(this.#file.inode).catch(undefinedOn("NotFound"));
-    // A deleted file is visible only through its open handles.
+    // If the masters no longer have the file, fall back to the status that this handle last saw.
     return fresh ?? this.#reader.status;
   }
 
@@ -348,7 +357,8 @@ export class OpenFile implements FileHandle {
     if (this.#failure !== undefined && this.draft !== undefined) writer?.lose(this.#failure);
     const wasHolder = writer?.draft.holders.delete(this.#options) === true;
     const isLast = wasHolder && writer.draft.holders.size === 0;
-    // If other handles still write to the draft, mark it as interrupted instead of discarding it.
+    // If this handle is abandoned while others still write to the file, mark the unfinished create
+    // or overwrite as interrupted. Discarding it would also discard their data.
     const otherwise = wasHolder && outcome !== "complete" ? "interrupted" : undefined;
     try {
       await this.#publish({ release: true, sync: false, endDraft: isLast ? outcome : otherwise });
@@ -370,7 +380,10 @@ export class OpenFile implements FileHandle {
     return this.#reader.relocate(now);
   }
 
-  /** Fails the handle permanently if it took part in the lost write. */
+  /**
+   * Called when uncommitted writes are lost. Fails this handle permanently if it has written to the
+   * file or is overwriting it.
+   */
   failIfWritten(error: WeirError): void {
     if (this.#wrote || this.draft === "overwrite") this.lose(error);
   }
@@ -380,7 +393,10 @@ export class OpenFile implements FileHandle {
     this.#failure ??= error;
   }
 
-  /** Moves to a newer, shorter version, to avoid mixing old content with the new size. */
+  /**
+   * Switches to the newest version if another client has shrunk the file. Otherwise the caller
+   * would read the old content cut off at the new size.
+   */
   #followCut(): void {
     const { shown } = this.#file;
     const { version, size } = this.#reader.status;
@@ -425,7 +441,8 @@ export class OpenFile implements FileHandle {
   }
 
   async #publish(options: FlushOptions): Promise<void> {
-    // fsync(2) covers the whole file, even on a read-only handle.
+    // A read-only handle has nothing to flush, except on fsync(2), which also covers the writes
+    // made through other handles.
     if (!this.#options.write && !options.sync) return;
     this.#throwFailure();
     const { writer } = this.#file;
@@ -455,7 +472,7 @@ export class OpenFile implements FileHandle {
       if (this.#file.unpersistedVersion === unpersistedVersion) this.#file.unpersistedVersion = 0;
       if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {
-      // The data is committed despite the error.
+      // The data is already committed, so the error must not claim that the write had no effect.
       throw error instanceof WeirError ? withOutcomeUnknown(error) : error;
     }
   }
@@ -469,7 +486,8 @@ export class OpenFile implements FileHandle {
 
   /** Reads uncommitted bytes from the writer and the rest from the base version. */
   async #readThrough(writer: InodeWriter, target: Uint8Array, offset: number): Promise<number> {
-    // The writer's base version may be newer than this handle's.
+    // Switch to the version that the uncommitted writes apply to, which may be newer than the
+    // version that this handle has been reading.
     this.follow(writer.base);
     const length = Math.max(0, Math.min(target.length, writer.size - offset));
     const range = target.subarray(0, length);

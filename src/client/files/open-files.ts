@@ -56,7 +56,8 @@ export class OpenFiles {
       { options, shared, metadata, layouts },
       {
         ...callbacks,
-        // The lease proves that a non-superuser opened the file for writing.
+        // ftruncate(2) depends on how the file was opened, not on its current mode. An ordinary
+        // user therefore truncates under the write lease, which is the proof of write access.
         truncate: (inode, size, holder) =>
           this.#truncate(inode, size, { lease: metadata.caller !== undefined, holder }),
         onClosed: (file) => this.#onClosed(file),
@@ -104,7 +105,9 @@ export class OpenFiles {
     if (options.truncate === true) {
       return this.#pinned(inode, async (file) => {
         const { writeReplicas } = options;
-        // An empty file has no content to protect: it only gets a new mtime.
+        // Truncating for a write starts a draft: an overwrite that is rolled back if the writer
+        // dies. An empty file has no content to restore, so it needs no draft and only gets a new
+        // mtime.
         const isDraft = options.write && needsEmptying(status);
         const writer = (file.writer ??= new InodeWriter(this.#host.writes, status, {
           writeReplicas,
@@ -120,7 +123,8 @@ export class OpenFiles {
     }
     const file = this.#file(inode);
     const handle = new OpenFile(this.#host, file, status, options);
-    // The file is already unlinked, so no change event will come. Ask to retain it now.
+    // Normally the unlink event makes this client ask the masters to retain an open file. This file
+    // is already unlinked, so no such event will come and the request is made now.
     if (status.nlink === 0) this.#held.changed(file);
     return handle;
   }
@@ -189,7 +193,8 @@ export class OpenFiles {
     if (writer !== undefined && writer.busy) {
       const fresh = await this.#metadata.freshStatus(inode, asks);
       const own = writer.show();
-      // The writer may not know yet that its lease was revoked and the file has changed.
+      // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
+      // was revoked and that another client has changed the file.
       return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
     }
     if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);

@@ -13,7 +13,7 @@ export class OwnVersions {
     if (to === from) return;
     const run = this.#runs.get(inode);
     this.#runs.delete(inode);
-    // Other clients created the versions in between.
+    // A skipped version was created by another client, so the range of own versions ends here.
     if (to !== from + 1) return;
     this.#runs.set(inode, { from: run?.to === from ? run.from : from, to });
   }

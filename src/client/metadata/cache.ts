@@ -23,7 +23,7 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
-/** The freshness of a response. */
+/** Describes how recent a master's response is, so that the cache can reject outdated ones. */
 export interface ResponseFreshness {
   /**
    * Log index of the response. A read reflects the whole log entry at this index. A command result
@@ -71,7 +71,7 @@ export class MetadataCache implements ChangeListener {
   readonly #relisted: LastChanges<InodeId>;
   #changeCount = 0;
   #live = false;
-  /** The feed was complete up to this time. */
+  /** The change feed has delivered every change made before this monotonic time. */
   #confirmedMs = Number.NEGATIVE_INFINITY;
 
   constructor(clock: Clock, capacity = 100_000) {
@@ -157,7 +157,7 @@ export class MetadataCache implements ChangeListener {
     this.#names.set(key, { value: inode, index, requestedAtMs });
   }
 
-  /** Caches a negative entry, unless the name has changed since the mark. */
+  /** Caches that a name does not exist, unless the name has changed since the lookup was sent. */
   putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs }: Mark): void {
     const key = nameKey(parent, name);
     if (this.#live && this.#changed.get(key).changeCount <= changeCount) {
@@ -265,7 +265,7 @@ interface ChangeTime {
 /** Tracks when keys last changed: exactly for recent changes, as an upper bound for the rest. */
 class LastChanges<K extends string | number> {
   readonly #known: Lru<K, ChangeTime>;
-  /** Changes up to this time may have been evicted. */
+  /** The latest change time among evicted entries. It is assumed for every key not in `#known`. */
   #floor: ChangeTime = { index: 0, changeCount: 0 };
 
   constructor(capacity: number) {

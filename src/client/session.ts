@@ -105,9 +105,10 @@ export class Session {
   }
 
   /**
-   * Continues the session of a process that has exited, unless it has expired. Call it before any
-   * command. Skipping ahead in the sequence fences that process's requests that are still in
-   * flight. `keptDrafts`: the unfinished files that this process will go on writing.
+   * Takes over the session of a process that has exited, unless the session has expired. Call this
+   * before any command. The sequence number jumps ahead, so that the masters reject requests of the
+   * old process that are still in flight.
+   * @param keptDrafts The unfinished files that this process will continue to write.
    */
   async resume(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
     const { session, firstSequence } = ticket;
@@ -266,8 +267,9 @@ export class Session {
       if (lowest !== undefined && open.nextSequence - lowest >= maxOutstanding) {
         await new Promise<void>((resolve) => this.#shared.waiters.push(resolve));
       } else if (this.#clock.monotonicMs() - open.lastHeardMs > open.timeoutMs / 2) {
-        // The session may have expired during the silence. Check before sending a command, whose
-        // outcome could otherwise be unknown.
+        // The masters have not responded for half the session timeout, so the session may have
+        // expired. Check that first, since a command sent under an expired session can have an
+        // unknown outcome.
         await this.#keepAlive(open);
       } else if (open === this.#shared.open) {
         return open;
@@ -286,7 +288,8 @@ export class Session {
     const { session, timeoutMs } = await this.#options.masters.call(
       masterApi.openSession,
       { clientName: this.#options.clientName },
-      // Retrying is safe: an orphaned session expires.
+      // Retrying is safe: if a lost response leaves an unused session behind, that session just
+      // expires.
       { deadlineMs: this.#timeoutMs, idempotent: true },
     );
     return this.#begin({ session, timeoutMs, firstSequence: 1 });

@@ -11,7 +11,8 @@ export function withTokenRenewal(
   client: BlockClient,
   renew: (token: BlockToken) => Promise<BlockToken>,
 ): BlockClient {
-  // Both maps are keyed by the original token, which stays in its layout or lease.
+  // Both maps are keyed by the original token, because callers keep passing that one: the token
+  // stored in a layout or lease is never updated.
   const renewed = new WeakMap<BlockToken, BlockToken>();
   const renewing = new WeakMap<BlockToken, Promise<BlockToken>>();
   const latest = (token: BlockToken | undefined) => token && (renewed.get(token) ?? token);

@@ -84,7 +84,8 @@ export class ChangeFeed {
         const requestedAtMs = this.#clock.monotonicMs();
         const { appliedIndex } = await fetchIndexes(master, firstAnswerMs, over.signal);
         const items = master.stream(masterApi.subscribe, { after: appliedIndex }, over);
-        // From now on every later change arrives, or the stream fails.
+        // Report the feed as live: the stream either delivers every change after `appliedIndex` or
+        // fails.
         this.#listener.onLive(true, appliedIndex);
         progress = new FeedProgress({
           index: appliedIndex,
@@ -112,7 +113,10 @@ export class ChangeFeed {
     }
   }
 
-  /** Periodically fetches the index that the feed must reach to be confirmed. */
+  /**
+   * Periodically asks the master for the log index of its latest change. Once the feed has
+   * delivered that index, it is known to be up to date as of the time of the request.
+   */
   async #confirmLoop(
     master: Pick<RpcClient, "call">,
     progress: FeedProgress,
@@ -165,7 +169,10 @@ class FeedProgress {
     }
   }
 
-  /** Confirms the feed up to the given time once it reaches `index`. */
+  /**
+   * Records that the feed is up to date as of `requestedAtMs` once it has delivered log index
+   * `index`.
+   */
   confirm(index: number, requestedAtMs: number): void {
     this.#ahead.push({ index, requestedAtMs });
     this.reaches(this.index);

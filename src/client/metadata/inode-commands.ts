@@ -90,7 +90,8 @@ export class InodeCommands {
   }
 
   async unlink(parent: InodeId, name: string): Promise<void> {
-    // Look up the inode only if it could be open here and need retaining.
+    // The masters must retain the inode if this client has it open. Skip the lookup if no files are
+    // open at all.
     const file =
       this.#files.size === 0
         ? undefined
@@ -139,8 +140,9 @@ export class InodeCommands {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
         if (!mayBeTooDeep || !mayRetry || attempt === maxRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
-        // Recompute the subtree heights. Retry once even if they were right, because another client
-        // may just have corrected them.
+        // The masters check the depth limit against stored subtree heights, which may be too high,
+        // so recompute them. Retry once even if they were right, because another client may just
+        // have corrected them.
         mayRetry = await this.#wereTooHigh(moved).catch(() => false);
       }
     }

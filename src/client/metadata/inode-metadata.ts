@@ -194,7 +194,8 @@ export class InodeMetadata {
 
   #mayPass(status: FileStatus): boolean {
     if (this.caller === "unknown") return false;
-    // Only the masters can evaluate an ACL.
+    // Only the masters can evaluate an ACL, so return false for a directory that has one. The
+    // lookup then goes to the masters.
     return status.hasAcl !== true && mayAccess(this.caller, status, permission.execute);
   }
 }

@@ -69,12 +69,18 @@ export class FileReader {
   readonly #sources: ReadSources;
   readonly #readAhead: ReadAhead;
   readonly #run = new ReadRun();
-  /** Length of the prefix read so far; infinite once `#cacheLocally` has run. */
+  /**
+   * How many bytes from the start of the file have been read without a gap. Set to infinity once
+   * `#cacheLocally` has run, so that it runs only once.
+   */
   #readUpTo = 0;
   /** File offsets of the blocks being prefetched. */
   #loadedAhead: readonly number[] = [];
   #status: FileStatus;
-  /** This version's layout by window, retained even after the file changes. */
+  /**
+   * The block locations of this version, keyed by window (a fixed-size range of the file). They are
+   * kept after the file changes, so that this version stays readable.
+   */
   readonly #windows = new Map<number, FileLayout>();
   /** The running `locateAll`, shared by concurrent callers. */
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
@@ -147,7 +153,8 @@ export class FileReader {
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    // An open is waiting, so check the first block before fetching the whole layout.
+    // This call delays open(2), so give up early if the first block is not on this machine, before
+    // fetching the locations of all blocks.
     if (size > maxWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
     await this.locateAll();
     let end = 0;
@@ -186,7 +193,7 @@ export class FileReader {
     const leasing = local.open(blockFile, near, end, { promote: layout.promote });
     await new Promise<void>((resolve) => {
       const cancel = clock.after(firstLeaseMs, resolve);
-      // The read itself will report any error.
+      // Ignore a failure to lease the block here, since the first read will try again.
       void leasing.then(cancel, cancel).then(resolve);
     });
   }
@@ -322,7 +329,8 @@ export class FileReader {
     const end = start + target.length;
     const open = local.opened(blockFile);
     if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
-    // No worker had this block at open. If it is small, skip the lease request, which would fail.
+    // If no worker had this block when the file was opened, a lease request would almost certainly
+    // fail. For a small block, save that round trip and read through a worker instead.
     const isNew = segment.locations.length === 0 && !this.#hasRead;
     if (isNew && block.length < runBytes) return false;
     const { promote } = layout;
@@ -400,7 +408,8 @@ export class FileReader {
     const layout = this.#known(0);
     for (const segment of layout?.segments ?? []) {
       const block = storedBlock(layout!, segment);
-      // The read itself has already loaded uncached blocks on the nearest worker.
+      // Skip a block that no worker had cached: reading it has already loaded it on the nearest
+      // worker.
       if (block === undefined || block.locations.length === 0) continue;
       void this.#loaderOf(layout!, block)
         .then(async (near) => {

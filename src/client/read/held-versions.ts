@@ -89,7 +89,8 @@ export class HeldVersions {
       // If the file is closed, `closed` has released every version.
       if (this.#isOpen(file)) this.#release({ kind: "release", inode: file.inode, version });
     }
-    // The inode is released separately from its versions, on last close.
+    // Mark the file as unlinked, so that its last close tells the masters to release the inode.
+    // Releasing its versions does not do that.
     if (status.nlink === 0) file.unlinked = true;
     for (const handle of file.handles) await handle.relocate(status);
   }
@@ -103,7 +104,8 @@ export class HeldVersions {
       file.held.add(version);
       return;
     }
-    // The file was closed during the request and may have been reopened.
+    // The file was closed during the request. Release the retained version, unless the file has
+    // been reopened, in which case the new `SharedFile` takes it over.
     const again = files.get(inode);
     if (again === undefined) this.#release({ kind: "release", inode });
     else again.held.add(version);

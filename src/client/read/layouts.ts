@@ -48,7 +48,7 @@ interface LayoutsOptions {
 export interface DirtyBlockFile {
   /** The workers that have a replica of it, whether dirty or only cached. */
   readonly holders: ReadonlySet<WorkerId>;
-  /** End offset of the last byte that the file references in it. */
+  /** The offset in the block file at which the data used by the file ends. */
   readonly end: number;
   readonly token?: BlockToken | undefined;
 }
@@ -116,7 +116,8 @@ export class Layouts {
         this.#keep(inode, window, layout);
         return layout;
       } catch (error) {
-        // Recovery may outlast one request; the next request joins it.
+        // Recomputing a lost file may take longer than one request. After a timeout, ask again
+        // until the overall deadline; the new request waits for the same recovery.
         const isOver = clock.monotonicMs() >= endMs;
         if (isOver || !hasCode(error, "DeadlineExceeded")) throw error;
       }
@@ -256,7 +257,8 @@ export async function inPages(
       for (const segment of last.segments) segments.push(segment);
       tokens?.push(...(last.tokens ?? []));
     }
-    // Data may have moved between pages, so the layout is only as fresh as its first page.
+    // Data may have moved to other block files while the pages were fetched. Keep the first page's
+    // `placement` counter, so that such a move marks the whole layout as outdated.
     const status = { ...last.status, placement: first.status.placement };
     if (isSame(first, last)) return { ...last, status, segments, ...(tokens && { tokens }) };
   }

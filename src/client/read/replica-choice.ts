@@ -37,7 +37,7 @@ export class ReplicaChoice implements Replicas {
   readonly #options: ReplicaChoiceOptions;
   readonly #inFlight = new Map<WorkerId, number>();
   readonly #avoidedUntilMs = new Map<WorkerId, number>();
-  /** Milliseconds to the first byte, the latest last. */
+  /** Recent times to first byte, in milliseconds, oldest first. */
   readonly #samples: number[] = [];
   #sampled = 0;
   #hedgeDelayMs = firstTimeoutMs;
@@ -94,7 +94,8 @@ export class ReplicaChoice implements Replicas {
         if (others === 0) this.#inFlight.delete(worker);
         else this.#inFlight.set(worker, others);
         if (outcome === "done") return;
-        // The read was cancelled, so this is a lower bound on its latency.
+        // A read that was cancelled for being slow never got its first byte. Record the time waited
+        // so far as a lower bound on its latency.
         if (outcome === "late") this.#sample(clock.monotonicMs() - beganMs);
         this.#avoidedUntilMs.set(worker, clock.monotonicMs() + avoidMs);
       },

@@ -44,7 +44,9 @@ export class ColocatedWorker {
   readonly leased = new Set<string>();
   /** After a failure, short-circuit writes are disabled until this time. */
   writesDisabledUntilMs = Number.NEGATIVE_INFINITY;
-  /** Leases on files that are open. */
+  /**
+   * Number of this worker's files that are open here. Leases are renewed while it is above zero.
+   */
   leases = 0;
   stopRenewing: (() => void) | undefined;
 
@@ -62,7 +64,10 @@ export class ColocatedWorker {
 interface Proof {
   readonly proof: Promise<ColocatedWorker | undefined>;
   untilMs: number;
-  /** The connection on which the proof succeeded. */
+  /**
+   * The connection on which the worker accepted this client as co-located. After a reconnect the
+   * check must be repeated.
+   */
   link: object | undefined;
 }
 
@@ -82,7 +87,10 @@ export class ColocatedWorkers {
   readonly #options: ColocatedWorkersOptions;
   /** Keyed by worker address. */
   readonly #proofs = new Map<string, Proof>();
-  /** I/O guards by directory. They survive reconnects, so that hung disk calls stay counted. */
+  /**
+   * The timeout and concurrency limiter of each tier directory. Limiters are kept across
+   * reconnects, so that calls stuck on a hung disk still count toward the limit.
+   */
   readonly #disks = new Map<string, DiskCalls>();
   #closed = false;
 
@@ -90,7 +98,10 @@ export class ColocatedWorkers {
     this.#options = options;
   }
 
-  /** Proves co-location. Returns undefined if nothing is shared or short-circuit is disabled. */
+  /**
+   * Checks whether this process can access the worker's tier directories, by reading their nonce
+   * files. Returns undefined if it cannot, or if short-circuit access is disabled.
+   */
   async prove(id: WorkerId): Promise<ColocatedWorker | undefined> {
     const { workers, clock, logger, enabled } = this.#options;
     if (!enabled || this.#closed) return undefined;

@@ -420,7 +420,8 @@ async function openIn(
   { inMemory, calls }: SharedDirectory,
   { path, length, fileId }: Address,
 ): Promise<LocalFileHandle> {
-  // A single-block lease (one with `fileId`) does not reveal the size of the file.
+  // A lease with a `fileId` covers one block, so its `length` is not the size of the file. Such a
+  // file is never treated as small.
   const isSmall = fileId === undefined && length <= smallFileBytes;
   return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }

@@ -109,7 +109,8 @@ export class LocalWriter implements BlockFileWriter {
   async close({ keep }: { keep: boolean }): Promise<void> {
     if (this.#isOver) return;
     try {
-      // Downstream writers flush by themselves on close.
+      // Flush only the local file. The writer for the other replicas flushes when it is closed
+      // below.
       if (keep) await this.#both(() => this.#flush({ sync: false }), nothing);
     } finally {
       await Promise.all([this.#end({ keep }), this.#withNext((next) => next.close({ keep }))]);
@@ -128,7 +129,8 @@ export class LocalWriter implements BlockFileWriter {
   }
 
   /**
-   * Runs a step locally and downstream concurrently. A downstream failure only shortens the chain.
+   * Runs a step on the local file and on the other replicas concurrently. If the other replicas
+   * fail, they are dropped and the write continues locally.
    */
   async #both(
     here: () => Promise<void>,
@@ -169,7 +171,7 @@ export class LocalWriter implements BlockFileWriter {
         return;
       }
       this.#check();
-      // The tier was full, so the worker moved the file.
+      // The worker moved the file because its tier was full, so reopen it at the new path.
       const former = this.#file;
       this.#file = await WritableTierFile.open(shared, place);
       await former.close();

@@ -70,7 +70,7 @@ export class BlockFileOpener {
     options: OpeningOptions,
   ): Promise<BlockFileWriter> {
     const { blocks } = this.#parts;
-    // An existing block file can only be resumed through the worker.
+    // Short-circuit writes work only for a new block file. Resuming an existing one goes over NATS.
     const local =
       options.resumeAt === 0
         ? ((await this.#writeWhole(chain, blockFile, options)) ??
@@ -259,7 +259,8 @@ class WholeBlockFile implements BlockFileWriter {
   }
 
   async close(): Promise<void> {
-    // The leader's orphan sweep removes the block file if no commit references it.
+    // Nothing to do: the worker has already closed the block file. If no commit ever references it,
+    // the leader removes it as an orphan.
   }
 
   async abort(): Promise<void> {

@@ -29,7 +29,10 @@ const othersPauseMs = 200;
 const wholeBytes = 64 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
-/** A mostly overwritten block file is not sealed below this size, to limit metadata overhead. */
+/**
+ * A block file whose data is mostly overwritten is sealed (closed for good) so that its space can
+ * be reclaimed, but not below this size, because each new block file adds metadata.
+ */
 const minSealBytes = 64 * 1024 * 1024;
 /** A randomly written block file is sealed at this size, because much of it may be obsolete. */
 const maxScatteredBytes = 256 * 1024 * 1024;
@@ -88,7 +91,10 @@ export class BlockFileUpload {
   /** The current write id's block file is sealed; the next block file needs a new id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
-  /** True until a block file with committed data hits the tier size limit or runs out of space. */
+  /**
+   * Whether the larger size limit of a file's first block file still applies. Cleared once a block
+   * file with committed data reaches that limit or runs out of space.
+   */
   #isFirst = true;
 
   constructor({ inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly }: UploadParts) {
@@ -311,8 +317,8 @@ export class BlockFileUpload {
     if (blockFile === undefined) return;
     this.#hasUnsyncedSealed ||= blockFile.unsynced;
     const closed = blockFile.writer.close({ keep: true }).catch((error: unknown) => {
-      // Its bytes were flushed before the commit; the worker notices the end of the write by
-      // itself.
+      // A failed close is harmless: the data was flushed before the commit, and the worker detects
+      // the end of the write by itself.
       const { logger } = this.#targets;
       logger.debug({ inode: this.#inode, error: String(error) }, "block file not closed");
     });
@@ -381,7 +387,7 @@ export class BlockFileUpload {
         { resumeAt, token, signal: abort.signal, whole },
       );
     } catch (error) {
-      // A call aborted at the deadline reports only `Cancelled`.
+      // An aborted call reports only `Cancelled`, so check the signal to tell whether it timed out.
       const isLate = abort.signal.aborted;
       await this.#targets.examine(chain);
       // Avoid the chain's first worker even if it passed the RPC probe: it may be cut off from
@@ -409,26 +415,31 @@ export class BlockFileUpload {
     if (!isRetryable(failure) || clock.monotonicMs() >= endMs) throw failure;
     const old = this.#blockFile;
     this.#blockFile = undefined;
-    // Discard it before the backoff, since other writers may need the space.
+    // Discard the failed block file before the backoff, since other writers may need its space.
     if (old !== undefined) discard(old);
     logger.warn(
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
     await sleep(backoffMs(attempt, 20, 1000));
-    // A block file that never opened is empty, so its write id can be reused if its token works.
+    // If the block file was never opened, no data exists under its write id, so the retry can reuse
+    // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;
     if (old !== undefined) {
       this.#hasUnsyncedSealed ||= old.unsynced;
       await this.#targets.examine(old.chain);
-      // After a timeout, avoid the first worker anyway: the probe does not detect a hung disk.
+      // After a timeout, avoid the chain's first worker even if it passed the health probe, because
+      // the probe does not detect a hung disk.
       if (failure.code === "DeadlineExceeded") this.#targets.avoid(old.chain.slice(0, 1));
     }
     await this.#lease.renew();
     this.#sent = this.#published;
   }
 
-  /** Seals the block file, so that its committed bytes can be spilled, and pauses. */
+  /**
+   * Waits for workers to free space. Closes the current block file first, because workers cannot
+   * move its committed data to the UFS while it is open.
+   */
   async #waitForSpace(wait: SpaceWait, error: WeirError): Promise<void> {
     const old = this.#blockFile;
     this.#blockFile = undefined;

@@ -15,7 +15,10 @@ const maxStreamedBlockFileBytes = 1024 ** 3;
 export class WriteBudget {
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
-  /** This limit and the next are derived from the worker with the least space. */
+  /**
+   * The capacity of a worker's largest tier and, below, the limit on all uncommitted data. Both are
+   * derived from the worker with the least space, so that a write fits on any worker.
+   */
   #tierBytes = Number.POSITIVE_INFINITY;
   #uncommittedBytes: number;
 
@@ -38,8 +41,9 @@ export class WriteBudget {
   }
 
   /**
-   * Returns the length at which a writer seals its block file. The first one is long, because only
-   * a file in a single block file stays cached after write-back.
+   * Returns the length at which a writer closes its block file and starts another. The limit is
+   * higher for the first one, because a file stays cached after write-back only if it fits in a
+   * single block file.
    */
   blockFileBytes({ isFirst }: { readonly isFirst: boolean }): number {
     return isFirst ? this.#tierBytes / 2 : Math.min(this.#tierBytes / 8, maxStreamedBlockFileBytes);

@@ -36,8 +36,9 @@ export class Draft {
   }
 
   /**
-   * The only session that may continue an overwrite. The masters restore the old content when it
-   * ends, so a write under a later session would land in the middle of the old file.
+   * The session that started the overwrite, which is the only one that may continue it. When that
+   * session ends, the masters restore the old content, so a write under a later session would land
+   * in the middle of the old file.
    */
   get requiredSession(): SessionId | undefined {
     return this.#open?.kind === "overwrite" ? this.#open.session : undefined;
@@ -94,7 +95,8 @@ export class Draft {
 }
 
 function isTransient(error: unknown): boolean {
-  // A lapsed token may be renewed while the session lives.
+  // Treat an authentication failure as temporary, because the user's expired token may be replaced
+  // before the session ends.
   if (hasCode(error, "Unauthenticated")) return true;
   return hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy", "NoSpace");
 }

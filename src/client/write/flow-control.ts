@@ -6,7 +6,10 @@
 import type { Clock } from "../../lib/clock.ts";
 
 const minBytes = 8 * 1024 * 1024;
-/** A hard limit, because workers may slow down at any time. */
+/**
+ * Maximum unsent data per writer. It applies however fast the workers have been, because they may
+ * slow down at any time.
+ */
 export const maxUnsentBytes = 32 * 1024 * 1024;
 const windowMs = 100;
 

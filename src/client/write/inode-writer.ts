@@ -87,7 +87,10 @@ export class InodeWriter {
   /** Wall time of the last write. Once `stat` has reported it, the commit preserves it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
   #isSeen = false;
-  /** Data from before this writer may not be on disk. */
+  /**
+   * Set if the content that the file had before this writer started may not be on disk yet. An
+   * fsync must then sync that content too.
+   */
   #isBaseUnsynced: boolean;
   /** Monotonic time of the last actual or suspected lease recall. */
   #recalledMs = Number.NEGATIVE_INFINITY;
@@ -114,7 +117,8 @@ export class InodeWriter {
         this.#checkBaseSynced(taken);
         this.#status = taken;
         this.#size = taken.size;
-        // Move readers to the base version before any write overlays it.
+        // Switch open handles to the version just leased, so that their reads combine uncommitted
+        // writes with the version that those writes apply to.
         targets.onLeased(taken);
       },
       onIdle: () => this.recall(),
@@ -316,7 +320,8 @@ export class InodeWriter {
     this.#throwFailure();
     if (this.#lease.held !== undefined && !this.#ending && size <= this.#size) return;
     await this.#change(async () => {
-      // The lease prevents concurrent appends.
+      // Take the write lease before checking the size. Otherwise another client could append in
+      // between, and the truncation would cut off its data.
       if (this.#lease.held === undefined) await this.#lease.take();
       return this.#size < size ? this.#sendTruncate(size) : undefined;
     });
@@ -327,7 +332,8 @@ export class InodeWriter {
     const command = { kind: "punch", inode: this.#inode, from, to } as const;
     const operation = `Cannot punch a hole in inode ${this.#inode}`;
     await this.#change(async () => {
-      // Lease separately: an atomic batch would roll back a partly completed punch.
+      // Take the lease in a separate request. A large punch is applied in steps, and in an atomic
+      // batch with the lease each unfinished step would be rolled back.
       if (this.#lease.held === undefined) await this.#lease.take();
       return this.#targets.session.execute(command, operation);
     });
@@ -348,13 +354,16 @@ export class InodeWriter {
       if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
-      // Without the lease, other clients may have written before this command.
+      // If we did not hold the lease, other clients may have written before this command, so check
+      // again whether the file's existing data is on disk.
       if (!wasHeld) this.#checkBaseSynced(fresh);
       this.#status = fresh;
-      // Concurrent writes are ordered after the truncation.
+      // Writes buffered while the command was in flight apply after it, so they can extend the new
+      // size.
       this.#size = Math.max(fresh.size, this.#pending.end);
       if (fresh.size === 0) this.synced(fresh.version);
-      // Do not record this version as ours: the command may have changed nothing.
+      // Pass `fresh.version` as the previous version, so that it is not recorded as created by this
+      // client. If the command changed nothing, another client may have created it.
       this.#targets.onCommitted(fresh, at, fresh.version);
     });
   }
@@ -398,7 +407,8 @@ export class InodeWriter {
   }
 
   get #writeReplicas(): number {
-    // Write-through files need replicas too, to protect early commits until write-back.
+    // The write type does not matter here. Even a write-through file needs replicas, because data
+    // committed before the close exists only on workers until it is written back.
     return (
       this.#requestedReplicas ?? this.#policy.writeReplicas ?? this.#targets.defaultWriteReplicas
     );
@@ -436,7 +446,8 @@ export class InodeWriter {
         await task();
       } catch (error) {
         this.#fail(toWeirError(error, `Cannot write inode ${this.#inode}`));
-        // Restore the old content before the caller sees the error.
+        // When out of space, wait for the failed overwrite to be rolled back, so that the file has
+        // its old content again by the time the caller sees the error.
         if (isOutOfSpace(error)) await this.#abortingDraft;
       }
     });
@@ -571,7 +582,9 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      // Keep the write time that `stat` has reported, or may report during a background commit.
+      // Send the local write time if `stat` has reported it, or may do so during a background
+      // commit. The masters then store that time, so programs do not see the mtime change without a
+      // write.
       seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
     const operation = `Cannot commit inode ${this.#inode}`;
@@ -580,7 +593,8 @@ export class InodeWriter {
       try {
         return await this.#targets.session.execute(command, operation, { session });
       } catch (error) {
-        // A commit over many extents is applied in parts, returning `Busy` after each.
+        // The masters apply a large commit in parts and return `Busy` after each. If a later
+        // attempt fails, some of the data may therefore already be committed.
         mayBePartial ||= hasCode(error, "Busy") && changes.extents.length > 0;
         throw error;
       }

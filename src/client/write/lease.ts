@@ -132,8 +132,9 @@ export class WriteLease {
   }
 
   /**
-   * Releases the lease after a failure, which fences any commit with an unknown outcome. The write
-   * id is marked spent until the release is confirmed, because the masters could return it again.
+   * Releases the lease after a failure, so that a commit still in flight can no longer be applied.
+   * Until the release is confirmed, a new lease request could return the same write id, so the id
+   * is added to `spent` to prevent its reuse.
    */
   abort(): void {
     const held = this.#held;
@@ -143,7 +144,8 @@ export class WriteLease {
     const { writeId, session: id } = held;
     spent.add(writeId);
     session.mutate([{ kind: "releaseLease", inode: this.#inode, writeId }], { session: id }).then(
-      // Even a rejection means that this client no longer has the lease.
+      // Even if the masters reject the release, this client no longer has the lease. They cannot
+      // return this write id again, so it need not be tracked.
       () => spent.delete(writeId),
       () => undefined,
     );

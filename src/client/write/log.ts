@@ -17,7 +17,7 @@ const minLentBytes = chunkBytes / 2;
 const firstAllocationBytes = 16 * 1024;
 /** A pool of chunk buffers shared by all logs, to reduce allocation and garbage collection. */
 const spares: Uint8Array[] = [];
-/** Enough for the uncommitted data of one file. */
+/** Maximum number of pooled buffers: enough for the uncommitted data of one file. */
 const maxSpares = 64;
 /** The pool is emptied after this time. */
 const sparesMs = 10_000;
@@ -125,7 +125,7 @@ export class WriteLog {
       giveBack?.();
       const isSpare =
         giveBack === undefined && bytes.length === chunkBytes && spares.length < maxSpares;
-      // A hung disk write may still be reading this buffer.
+      // Return the buffer to the pool only if no hung disk write is still reading from it.
       if (isSpare && untilFree(bytes) === undefined) keepSpare(bytes);
       dropped++;
     }

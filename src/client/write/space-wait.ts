@@ -15,7 +15,10 @@ export class SpaceWait {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
   #pauses = 0;
-  /** When the leader last reported that space will be freed, and that it might be. */
+  /**
+   * The last times at which the leader reported that space will be freed (`#comingAtMs`), and that
+   * it at least might be (`#possibleAtMs`).
+   */
   #comingAtMs: number | undefined;
   #possibleAtMs: number | undefined;
 
@@ -45,7 +48,8 @@ export class SpaceWait {
       const message = `Cannot write inode ${this.#inode}: the tiers are full, and ${reason}`;
       throw new WeirError("NoSpace", message, { cause });
     }
-    // Without jitter, competing writers would each get a part of the space, and none enough.
+    // Randomize the pause. If competing writers retried together, they would split the freed space
+    // and none would get enough.
     await sleep((0.5 + Math.random()) * backoffMs(this.#pauses++, firstPauseMs, maxPauseMs));
   }
 }

@@ -57,7 +57,8 @@ export async function untilPersisted(
       await sleepOn(clock, pauseMs, never);
       continue;
     }
-    // "none" means rejected only for the target version; a later one may not be queued yet.
+    // Persistence "none" on the awaited version means that the UFS rejected the file. On a later
+    // version it may only mean that write-back has not been queued yet.
     if (status.persistence === "none" && status.version === target) {
       const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
       throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });

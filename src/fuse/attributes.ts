@@ -73,7 +73,7 @@ export function blocksOf({
   holes = 0,
 }: Pick<FileStatus, "kind" | "size" | "holes">): number {
   if (kind === "symlink" && size < inlineTargetBytes) return 0;
-  // The size of a directory is the number of its entries.
+  // Weir reports a directory's size as its number of entries, so convert that to estimated bytes.
   const bytes = kind === "directory" ? (size + 1) * directoryEntryBytes : Math.max(0, size - holes);
   return Math.ceil(bytes / diskBlockBytes) * (diskBlockBytes / 512);
 }
@@ -104,6 +104,6 @@ export function deviceOf(kernel: number): number {
 }
 
 function milliseconds({ sec, nsec }: Timestamp): number {
-  // The transport uses unsigned numbers, so earlier times are clamped to 1970.
+  // fuse-native passes times as unsigned numbers, so a time before 1970 is reported as 1970.
   return Math.max(0, sec * 1000 + Math.floor(nsec / 1_000_000));
 }

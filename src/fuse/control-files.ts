@@ -25,7 +25,10 @@ const inodes = {
   stats: (Number.MAX_SAFE_INTEGER - 1) as InodeId,
   accesslog: Number.MAX_SAFE_INTEGER as InodeId,
 };
-/** Reported size of `.weir/stats`. It is generous, because reads stop there under libfuse 2. */
+/**
+ * The file size reported for `.weir/stats`. It must exceed the real content, because under libfuse
+ * 2 the kernel does not read beyond the reported size.
+ */
 const statsBytes = 64 * 1024;
 
 /** Returns whether the inode is a control file. Their content must not be cached. */
@@ -121,7 +124,10 @@ export class ControlFiles extends DerivedFiles {
     return this.below.statFs(isControlFile(inode) ? rootInodeId : inode);
   }
 
-  /** Rejects control files: all operations not overridden above modify or lock the inode. */
+  /**
+   * Throws `ReadOnly` for a control file. Only operations that are not overridden above get here,
+   * and all of those would modify or lock the inode.
+   */
   protected override inward(inode: InodeId): InodeId {
     if (isControlFile(inode)) throw readOnlyError();
     return inode;

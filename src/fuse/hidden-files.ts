@@ -17,7 +17,10 @@ import type { PathPlace } from "../client/path-names.ts";
 
 /** Matches libfuse's node id followed by its counter of hidden names. */
 const pattern = /^\.fuse_hidden[0-9a-f]{8}([0-9a-f]{8})$/;
-/** How far a name's counter may differ from the highest seen, since renames arrive out of order. */
+/**
+ * libfuse numbers its hidden names consecutively, but its renames can arrive out of order. A name
+ * counts as libfuse's if its number is within this distance of the highest one seen.
+ */
 const maxAtOnce = 64;
 
 interface Hidden {

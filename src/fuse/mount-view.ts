@@ -53,12 +53,15 @@ export async function viewOf(
     );
   }
   const mounter = user ?? (self.uid === 0 ? undefined : self);
-  // The directory may have been renamed since an earlier serving process mounted it.
+  // After a restart, reuse the saved root inode instead of resolving `subdirectory` again, because
+  // the directory may have been renamed since it was mounted.
   const saved = state.value<InodeId>("root");
   const root = saved.inherited ?? (await rootOf(mounter ? files.as(mounter) : files, subdirectory));
   saved.set(root);
   if (user !== undefined) {
-    // The kernel checks the local uid against the displayed owner, and would lock another uid out.
+    // If the local user's uid differs from the token's, show the local user as the owner of all
+    // files. The kernel checks permissions against the displayed owner and would otherwise deny
+    // access.
     const shownUid = uid ?? (self.uid === 0 || self.uid === user.uid ? undefined : self.uid);
     return new MountView(files, { root, uid: shownUid, gid, rootAs: undefined, user }).as(user);
   }
@@ -124,7 +127,8 @@ export class MountView extends DerivedFiles {
   }
 
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
-    // A chown to the displayed owner is a no-op.
+    // With the `uid` or `gid` mount option, every file already appears to have that owner. Ignore a
+    // chown to that id, so that the real owner stays unchanged.
     const { uid, gid } = this.#view;
     const left = {
       ...changes,

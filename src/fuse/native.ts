@@ -98,9 +98,10 @@ export async function mountNative(
     defaultPermissions: true,
     autoCache: true,
     allowOther: options.allowOther,
-    // The binding separates options with commas.
+    // Replace commas in the source name, because they would be parsed as option separators.
     fsname: options.source.replaceAll(",", ";"),
-    // The binding accepts no other libfuse options, so they are appended to this one.
+    // fuse-native cannot pass arbitrary options to libfuse, so they are appended to `subtype`,
+    // separated by commas.
     subtype: ["weir", ...libfuseOptions(options)].join(","),
   });
   repairUtimens(fuse);
@@ -124,7 +125,8 @@ export function isConnected(): boolean {
     try {
       return readlinkSync(`${open}/${name}`) === "/dev/fuse";
     } catch {
-      // Closed since the listing, like the descriptor used for the listing itself.
+      // The descriptor was closed after the directory was listed. That always happens to the one
+      // that `readdirSync` itself used.
       return false;
     }
   });
@@ -132,15 +134,17 @@ export function isConnected(): boolean {
 
 function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions): string[] {
   return [
-    // Without it every write is 4 KiB.
+    // Without `big_writes`, the kernel splits every write into 4 KiB requests.
     "big_writes",
     "max_write=131072",
     "max_readahead=1048576",
-    // libfuse ends idle threads beyond ten, and the binding leaks memory for each new thread.
+    // Limit concurrent requests to the ten idle threads that libfuse keeps. With more, it would
+    // keep creating threads, and fuse-native leaks memory for each new one.
     "max_background=10",
     "atomic_o_trunc",
     "use_ino",
-    // An open does not refresh the file size, so a cached size would cut reads short.
+    // Disable attribute caching. An open does not refresh the file size, so a stale cached size
+    // would cut reads short.
     "attr_timeout=0",
     `entry_timeout=${kernelCacheMs / 1000}`,
     "negative_timeout=0",
@@ -172,7 +176,8 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
 
   return {
     getattr: async (path: string) => [0, attributesOf(await statusAt(path))],
-    // Called before a read past the cached size. The path may now name another file.
+    // The kernel calls this before reading past the size that it has cached. Use the handle,
+    // because the path may refer to another file by now.
     fgetattr: async (_path: string, handle: number) => {
       const status = await operations.statusOfOpen(operations.opened(handle).inode);
       return [0, attributesOf(status)];
@@ -207,7 +212,8 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
       try {
         return [await order.read({ file: path, from: offset, to: offset + length }, read)];
       } finally {
-        // libfuse frees the buffer on reply.
+        // libfuse frees the buffer when we reply, so first wait for any disk read that still writes
+        // to it.
         await untilFree(buffer);
       }
     },
@@ -230,7 +236,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     mknod: async (path: string, mode: number, device: number) =>
       operations.makeNode(await placeAt(path), { mode, device }),
     setxattr: async (path: string, name: string, value: Buffer, _at: number, flags: number) => {
-      // The buffer is only valid until the reply.
+      // Copy the value, because libfuse frees its buffer when we reply.
       const copy = Uint8Array.from(value);
       await operations.setXattr(await inodeAt(path), nameOf(name), copy, flags);
     },
@@ -365,8 +371,9 @@ function firstLine(thrown: unknown): string {
 }
 
 /**
- * `create` does not get O_EXCL, O_APPEND or O_TRUNC, and `open` does not get O_CREAT. If the name
- * has appeared or gone since the lookup, ESTALE makes the kernel look again and apply these flags.
+ * Returns an error handler that turns `code` into ESTALE, for a name that another client created or
+ * removed after the kernel's lookup. The binding does not pass the open flags needed to handle that
+ * here. ESTALE makes the kernel repeat the lookup and apply the flags itself.
  */
 function retryOpenOn(code: "AlreadyExists" | "NotFound"): (error: unknown) => never {
   return (error) => {

@@ -116,7 +116,8 @@ export class PosixOperations {
     if (write || truncate) this.#refuseReadOnly("open a file for writing");
     return this.#enter(
       await this.#fileSystem.open(inode, {
-        // The kernel itself rejects reads on write-only descriptors.
+        // Opening for reading is always safe, since the kernel rejects reads on write-only
+        // descriptors.
         ...{ read: true, followsCuts: true },
         write,
         append: (flags & flagBits.append) !== 0,
@@ -471,7 +472,7 @@ export class PosixOperations {
   async statFs(inode: InodeId): Promise<BlockCapacity> {
     const space = await this.#fileSystem.statFs(inode);
     const { capacityBytes, usedBytes } = space;
-    // The binding stores block counts in 32 bits.
+    // fuse-native stores block counts in 32 bits, so double the block size until the capacity fits.
     let blockBytes = 4096;
     while (capacityBytes / blockBytes >= 2 ** 32) blockBytes *= 2;
     const blocks = Math.floor(capacityBytes / blockBytes);

@@ -50,7 +50,8 @@ export class ReadOrder {
       for (let repeats = 0; ; repeats++) {
         read.isOvertaken = false;
         const earlier = this.#writesTo(range);
-        // Write errors are reported to the writers.
+        // Wait for earlier overlapping writes. Ignore their errors, which their own callers
+        // receive.
         if (earlier.length > 0) await Promise.allSettled(earlier);
         const result = await work();
         if (!(read.isOvertaken as boolean) || repeats === maxRepeats) return result;

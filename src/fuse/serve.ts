@@ -154,7 +154,7 @@ async function handOver({ connection }: RunningMount, client: WeirClient): Promi
   process.exit(0);
 }
 
-// Without the supervisor, nothing would stop or replace this process.
+// Exit at once if the supervisor dies, because nothing else would stop or replace this process.
 process.on("disconnect", crash);
 main().catch(async (thrown: unknown) => {
   await notifySupervisor({ kind: "failed", message: toWeirError(thrown, operation).message });

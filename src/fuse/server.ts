@@ -72,7 +72,8 @@ export async function startFuse(
   logger: Logger,
   start: StartOptions = { descriptor: undefined, state: new SavedState(), backlog: emptyBacklog() },
 ): Promise<RunningMount> {
-  // Mount options last as long as the mount, even if the configuration file changes.
+  // A restarted serving process uses the options saved at mount time, even if the configuration
+  // file has changed since.
   const options = start.state.value<Config["fuse"]>("options");
   const config = { ...configured, fuse: { ...configured.fuse, ...options.inherited } };
   const { mountPoint, readOnly } = config.fuse;

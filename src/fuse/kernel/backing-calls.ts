@@ -23,7 +23,8 @@ export interface BackingCalls {
 }
 
 export function backingCallsOf(library: CLibrary): BackingCalls {
-  // A lease break sends SIGIO, which terminates the process by default.
+  // Ignore SIGIO, which would otherwise terminate the process. The kernel sends it if another
+  // process opens a file for writing while `mayBeWritten` holds a read lease on that file.
   process.on("SIGIO", () => undefined);
   const ioctl = library.declare("int ioctl(int descriptor, unsigned long request, ...)");
   const fcntl = library.declare("int fcntl(int descriptor, int command, ...)");

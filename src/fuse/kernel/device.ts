@@ -38,7 +38,7 @@ export interface DeviceListener {
 }
 
 export class Device {
-  /** Inherited by mount(8), which passes it to the kernel. */
+  /** The open descriptor of /dev/fuse. mount(8) inherits it and passes it to the kernel. */
   readonly descriptor: number;
   readonly #buffers: Buffers;
   readonly #splicer: Splicer | undefined;
@@ -81,7 +81,8 @@ export class Device {
       },
     });
     this.#stream = stream;
-    // ENODEV (unmounted) and ECONNABORTED (aborted) are both followed by "close".
+    // Ignore read errors. ENODEV (unmounted) and ECONNABORTED (connection aborted) are both
+    // followed by the "close" event, which is handled below.
     stream.on("error", () => undefined);
     stream.on("close", () => {
       listener.onGone();

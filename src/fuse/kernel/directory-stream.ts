@@ -76,7 +76,8 @@ export class DirectoryStream {
       const next = await this.#source.next();
       if (next.done !== true) return next.value;
     } catch (error) {
-      // A retry resumes after the last name.
+      // Discard the failed iterator, so that a retry starts a new listing after the last name
+      // returned.
       this.#source = undefined;
       throw error;
     }
@@ -87,7 +88,8 @@ export class DirectoryStream {
   #goTo(position: number): void {
     const nearest = Math.min(Math.floor(position / markEvery), this.#marks.length);
     this.#before = this.#marks[nearest - 1];
-    // An inherited stream has no marks before the position where it resumed.
+    // A listing taken over from the previous serving process has no saved names (`#marks`) for
+    // earlier positions. Seeking back to one of those restarts from the beginning.
     const mark = this.#before === undefined ? 0 : nearest;
     this.#marks.length = mark;
     this.#start = mark * markEvery;

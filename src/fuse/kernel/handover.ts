@@ -9,7 +9,9 @@ export interface Backlog {
   requests: string[];
   /** FLUSH and RELEASE requests that the supervisor answered without executing them. */
   readonly closes: string[];
-  /** Handles on which the supervisor failed a write. */
+  /**
+   * Handles with a write that the supervisor answered with EIO while no process served the mount.
+   */
   readonly failedHandles: number[];
 }
 
@@ -37,7 +39,10 @@ export function isIdempotent(body: Body): boolean {
   return !notIdempotent.has(body.kind);
 }
 
-/** The current request id is saved whenever it has grown by this much. Ids grow in steps of 2. */
+/**
+ * The current request id is saved each time it has grown by this much, so that after a crash the
+ * supervisor knows which range of ids may be unanswered. The kernel increments ids by 2.
+ */
 const markDistance = 4096;
 
 interface Mark {

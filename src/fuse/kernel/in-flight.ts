@@ -48,7 +48,10 @@ export class PendingRequests {
     return this.#waiting.delete(unique);
   }
 
-  /** Handles FUSE_INTERRUPT. The kernel sends it only once, so this polls for fatal signals. */
+  /**
+   * Handles FUSE_INTERRUPT. The kernel sends it only for the first signal that the caller receives,
+   * so from then on this polls to notice if the caller is killed.
+   */
   interrupt(unique: number): void {
     const waiting = this.#waiting.get(unique);
     if (waiting === undefined) return;

@@ -6,7 +6,10 @@
 import { readdir, readFile } from "node:fs/promises";
 import type { InodeId } from "../../lib/ids.ts";
 
-/** Reading /proc can block on a process in execve(2), which in turn waits for our FLUSH. */
+/**
+ * Time limit for searching /proc, which breaks a possible deadlock: reading /proc can block on a
+ * process in execve(2), while that process waits for our reply to FLUSH.
+ */
 const timeoutMs = 2000;
 
 /**
@@ -40,7 +43,10 @@ async function parentOf(pid: number): Promise<number> {
   return Number(field(await procFile(pid, "status"), "PPid"));
 }
 
-/** Uses fdinfo, because stat(2) of a descriptor would call into its file system. */
+/**
+ * Returns whether a process has the file open for writing. Reads /proc/PID/fdinfo, because stat(2)
+ * on a descriptor would call into its file system, which may be this mount.
+ */
 async function isOpenIn(pid: number, inode: InodeId): Promise<boolean> {
   for (const descriptor of await readdir(`/proc/${pid}/fdinfo`).catch(() => [])) {
     const info = await procFile(pid, `fdinfo/${descriptor}`);

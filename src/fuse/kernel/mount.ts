@@ -90,7 +90,8 @@ export async function mountKernel(
     device.close();
     throw error;
   }
-  // The kernel lets root search any directory, so root squash must check every lookup here.
+  // With root squash, disable the kernel's name cache. The kernel lets root search any directory,
+  // so a cached name would bypass the permission check for the squashed user.
   const nameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
@@ -133,7 +134,8 @@ export async function mountKernel(
     device.listen(server);
     logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
-  // Install the caller's `onGone` only after success: a failed mount may try another transport.
+  // Report a closed connection to the caller only from now on. If mounting had failed, the caller
+  // might try the other transport, and must not take the failure for an unmount.
   onGone = options.onGone;
   const save = () => service.saved.refreshAll();
   const saving = setInterval(save, saveEveryMs).unref();

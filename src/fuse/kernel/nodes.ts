@@ -9,7 +9,10 @@ export interface Node {
   readonly generation: number;
 }
 
-/** Inode bits in the upper half of a node id. With the lower 32, they fill a safe integer. */
+/**
+ * Number of bits of the inode id that are stored in the upper 32 bits of a node id. Together with
+ * the lower 32 bits, that makes the 53 bits of a JavaScript safe integer.
+ */
 const inodeBits = 21;
 export const generations = 2 ** (32 - inodeBits);
 

@@ -8,7 +8,10 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
-/** Timeout for a retry. None arrives if the kernel denies the open or the program is killed. */
+/**
+ * How long to expect the kernel's retry of an open. The retry never comes if the kernel itself
+ * denies the open or the program is killed.
+ */
 const awaitedMs = 30_000;
 
 interface Try {

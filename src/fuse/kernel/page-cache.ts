@@ -92,8 +92,10 @@ export class PageCache {
       this.forget(inode);
       return openFlag.directIo;
     }
-    // The kernel drops pages even for a direct open. That helps sendfile(2), which always uses the
-    // page cache, but must not happen during a cached write (read-order.ts).
+    // Without `keepCache`, the kernel drops the file's cached pages even on a direct I/O open. That
+    // keeps sendfile(2), which always uses the page cache, from reading stale data. But keep the
+    // pages if another handle writes through the cache, since a drop can race with a write
+    // (read-order.ts).
     const isWritten = others.some((each) => each.writes === "cached");
     if (isDivergent) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
     const keepsPages = isPageless || this.has(status);
@@ -112,7 +114,8 @@ export class PageCache {
   async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
     const { inode, version } = status;
     if (!this.has(status)) {
-      // A concurrent open must drop the pages too.
+      // Mark the pages as invalid first, so that an open that arrives during the drop does not keep
+      // them.
       this.#cached.delete(inode);
       await drop();
     }

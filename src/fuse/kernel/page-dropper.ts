@@ -39,7 +39,8 @@ export class PageDropper {
   /** @throws WeirError `Unavailable` if the shell cannot open the file */
   async drop(inode: InodeId): Promise<void> {
     const shell = (this.#shell ??= this.#start());
-    // The original mount point may be gone while a bind mount remains.
+    // Look up the mount's current path by its device number, because the original mount point may
+    // have been unmounted while a bind mount remains.
     const mounted = mountTable().find(({ device }) => device === this.#device);
     const path = join(mounted?.mountPoint ?? "/", `${prefix}${inode}`);
     const isDone = await new Promise<boolean>((resolve) => {

@@ -21,9 +21,15 @@ import { SavedState, type SavedTable } from "../saved-state.ts";
 import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";
 
-/** For smaller files, the page cache is as fast and cheaper to set up. */
+/**
+ * Minimum file size for passthrough. For smaller files, the page cache is as fast and cheaper to
+ * set up.
+ */
 const minBytes = 256 * 1024;
-/** Passthrough pauses this long after a generation change, so that the retried open succeeds. */
+/**
+ * After an inode gets a new node id, it is opened without passthrough for this long. Otherwise the
+ * open that the kernel retries after ESTALE could conflict with a new reader and fail again.
+ */
 const settleMs = 1000;
 /** Maximum number of inodes whose generation or lock use is remembered. */
 const maxInodes = 100_000;

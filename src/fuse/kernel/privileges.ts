@@ -15,7 +15,10 @@ export const capabilities = "security.capability";
 interface Writer {
   /** The check for the previous write, which the next write waits for. */
   turn: Promise<unknown>;
-  /** Value of `#sets` when the file last had no capabilities. Saves a round trip per write. */
+  /**
+   * The value of the counter `#sets` when this file was last found to have no capabilities. While
+   * the counter is unchanged, writes skip the check, which saves a request to the masters.
+   */
   cleanAt: number | undefined;
 }
 

@@ -18,7 +18,7 @@ import type { Body } from "./protocol/requests.ts";
 const reopenConcurrency = 64;
 
 export interface SavedHandle {
-  /** Id of the request that opened it. */
+  /** Id of the FUSE request that opened this handle. */
   readonly request: number;
   readonly node: Node;
   readonly caller: Caller | undefined;
@@ -28,10 +28,12 @@ export interface SavedHandle {
   readonly version: number;
   /** Whether its I/O bypasses the page cache. */
   readonly isDirect: boolean;
-  /** The kernel's id of its passthrough file. */
+  /**
+   * The id under which the kernel knows the handle's backing file, if the handle uses passthrough.
+   */
   readonly backing: number | undefined;
   readonly state: HandleState;
-  /** Whether a lock was ever requested through it. */
+  /** Whether a lock was ever requested through this handle. */
   readonly hasLocked?: boolean;
 }
 
@@ -62,7 +64,10 @@ export class SavedHandles {
     }
   }
 
-  /** Reopens the inherited handles. `failed`: those on which the supervisor failed a write. */
+  /**
+   * Reopens the handles of the previous serving process. Those in `failed` lost a write while no
+   * process served the mount, so every later call on them fails.
+   */
   async reopenAll(
     failed: readonly number[],
     onReopened: (handle: number, saved: SavedHandle) => void,
@@ -85,7 +90,9 @@ export class SavedHandles {
     const refresh = () => this.#refresh(handle);
     if (body.kind === "write" && !body.isSynchronous) return this.#writing(handle, serve);
     if (kind === "write" || kind === "fallocate" || kind === "setattr") {
-      // Mark it clean only after the reply. Otherwise a crash in between would repeat an append.
+      // Save the handle as clean only after the reply is sent. If this process crashed before
+      // replying, the kernel would resend the request, and on a clean handle an append would be
+      // applied twice.
       return this.#writing(handle, serve).finally(() => setImmediate(refresh));
     }
     if (kind === "flush" || kind === "fsync") return serve().finally(refresh);

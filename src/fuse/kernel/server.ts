@@ -36,7 +36,10 @@ const interrupted = -4;
 const drainTimeoutMs = 30_000;
 
 interface InFlight {
-  /** The request in base64, if it may wait indefinitely. */
+  /**
+   * A base64 copy of the request, kept if it may wait indefinitely (such as for a lock), so that it
+   * can be passed to the next serving process on a restart.
+   */
   readonly copy: string | undefined;
   readonly kind: Served["kind"];
   readonly waiting: AbortController | undefined;
@@ -194,7 +197,8 @@ export class KernelServer implements DeviceListener {
     try {
       response = await service.serve(header, body, waiting?.signal);
     } catch (error) {
-      // The message buffer may still be in use, so it is not returned to the pool.
+      // A failed write may still be using its request buffer, so this path does not return the
+      // buffer to the pool.
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
       if (isInterrupted && isAwaited && !request.isInterrupted) {
@@ -245,7 +249,8 @@ export class KernelServer implements DeviceListener {
       return device.send(reply);
     } catch (error) {
       if (!hasCode(error, "InvalidArgument")) throw error;
-      // An encoding bug must not leave the caller hanging.
+      // The kernel rejected the reply as malformed. Send an error reply instead, so that the
+      // calling program does not hang.
       logger.error({ error: error.message }, "the kernel rejected a reply");
       seal(emptyReply, unique, errnoOf.Internal);
       device.send(emptyReply);

@@ -57,7 +57,9 @@ const writeOnly = 1;
 const truncates = 0o1000;
 const accessLists = "system.posix_acl_";
 
-/** ERANGE, ENXIO. */
+/**
+ * Negative errnos: ERANGE (an xattr buffer is too small) and ENXIO (lseek found no data or hole).
+ */
 const notEnoughSpace = -34;
 const notInFile = -6;
 
@@ -216,7 +218,8 @@ export class Service {
         return done;
       case "fsyncdir":
       case "access":
-        // Namespace changes are already durable, and the kernel has checked modes and ACLs.
+        // Nothing to do for either request. FSYNCDIR: directory changes are durable once they
+        // return. ACCESS: the kernel has already checked modes and ACLs.
         return done;
       case "mkdir": {
         const place = { parent: node, name: body.name };
@@ -328,12 +331,14 @@ export class Service {
     const { handle, offset, isAppended, data, killsSetId, loan } = body;
     await this.#privileges.beforeWrite(handle, killsSetId);
     await this.#own.write(handle, data, isAppended ? undefined : offset, loan);
-    // After a write through the page cache, the kernel sends FSYNC itself.
+    // Sync an O_SYNC write here only if it used direct I/O. After a write through the page cache,
+    // the kernel sends a separate FSYNC.
     if (body.isSynchronous && this.#direct.has(handle)) await this.#own.sync(handle);
     const reply = sizeReply(data.length);
     const isAtKernelOffset = !isAppended || this.#own.sizeOf(handle) === offset + data.length;
-    // If another client appended first, the kernel has cached this data at the wrong offset. The
-    // page is locked until the reply, so it is dropped afterwards.
+    // If another client appended first, the kernel has cached this data at the wrong offset, so the
+    // cached pages must be dropped. That is done after the reply, because they are locked until
+    // then.
     return isAtKernelOffset ? { reply } : { reply, onDone: () => this.#dropPages(node) };
   }
 
@@ -434,7 +439,8 @@ export class Service {
     if (typeof backing !== "number") {
       const open = this.#openFlags(handle, flags);
       if (backing === "cached") return openReply(handle, open);
-      // Opening an old node does not refresh the current node's pages.
+      // This open used an outdated node id, so it does not refresh the pages cached under the
+      // inode's current node id. Mark those as invalid, so that the next open drops them.
       this.#pages.forget(node);
       this.#direct.add(handle);
       return openReply(handle, open | openFlag.directIo);
@@ -449,12 +455,14 @@ export class Service {
    */
   async #openNamed(header: Header, flags: number): Promise<number> {
     const { node, pid } = header;
-    // An open file may be reopened even after it was unlinked.
+    // If the file is already open on this mount, allow the open even if the file is unlinked, as
+    // when a program opens /proc/PID/fd/N.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
     // A retried open has just looked the file up, so it may succeed even if it is now unlinked.
     const wasNamed = this.#openRetries.isRetry(pid, node);
     try {
-      // O_APPEND is decided per write: fcntl(2) can change it, and mmap writes share the handle.
+      // Open without O_APPEND and let each WRITE request say whether it appends. fcntl(2) can
+      // change the flag later, and mmap writes through the same handle must never append.
       return await this.#asCaller(header).open(node, flags & ~appends, {
         named: !isOpen && !wasNamed,
       });
@@ -468,7 +476,8 @@ export class Service {
     const place = { parent: header.node, name: body.name };
     const flags = body.flags & ~appends;
     const handle = await this.#asCaller(header).createOrOpen(place, { ...body, flags });
-    // The file may already exist and have a passthrough reader.
+    // The file may already exist and be open with passthrough. The kernel does not allow a writer
+    // on the same node, so give the inode a new node id in that case.
     this.#passthrough?.retireBackedNode(this.#own.opened(handle).inode);
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     this.#save(header, handle, body.flags);
@@ -480,7 +489,8 @@ export class Service {
 
   #save(header: Header, handle: number, flags: number): void {
     const request = Math.abs(header.unique);
-    // A crashed process may have opened the file for this request without telling the kernel.
+    // If the kernel resent this request after a crash, the previous process may already have opened
+    // a handle for it. The kernel never learned of that handle, so it is closed below.
     const orphan = header.unique < 0 ? this.saved.openedBy(request) : undefined;
     const { inode, version } = this.#own.opened(handle);
     this.saved.opened(handle, {
@@ -553,7 +563,8 @@ export class Service {
   }
 
   async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<KernelResponse> {
-    // The kernel queries these for writes and permission checks, and they rarely exist.
+    // The kernel itself reads capabilities and ACLs during writes and permission checks. Few files
+    // have them, so use the cached status to answer without a request where possible.
     const isForKernel = name === capabilities || name.startsWith(accessLists);
     if (!isForKernel) return sized(await this.#asCaller(header).getXattr(header.node, name), size);
     const { hasXattrs, hasAcl } = await this.#own.getStatus(header.node);
@@ -562,7 +573,7 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
-    // If the directory is already removed, READDIR reports that.
+    // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.getStatus(header.node).catch(undefinedOn("NotFound"));
     const handle = this.#directories.open(header.node, this.#asCaller(header), status);
     return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
@@ -585,7 +596,8 @@ export class Service {
     while (position >= 2) {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
-      // Stale attributes would overwrite newer ones in the kernel's cache.
+      // Omit attributes that may be stale, since they would overwrite newer ones in the kernel's
+      // cache.
       const attributes = entry.isDated === true ? undefined : entry.status;
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;

@@ -24,7 +24,10 @@ export class HeldDevice {
     this.descriptor = descriptor;
   }
 
-  /** Returns undefined on failure; the serving process checks the device and explains why. */
+  /**
+   * Opens /dev/fuse, or returns undefined on failure. The serving process checks the device too,
+   * and reports the error to the user.
+   */
   static open(): HeldDevice | undefined {
     try {
       return new HeldDevice(openSync("/dev/fuse", constants.O_RDWR | constants.O_NONBLOCK));
@@ -59,7 +62,8 @@ export class HeldDevice {
       }
       const body = decodeBody(message);
       if (body.kind === "forget" || body.kind === "interrupt") continue;
-      // The kernel closes the descriptor whatever the reply, so its locks must still be released.
+      // Save close requests for the next serving process. The kernel closes the descriptor even
+      // though the request fails here, so its handle and locks must still be released.
       if (body.kind === "flush" || body.kind === "release" || body.kind === "releasedir") {
         backlog.closes.push(message.toString("base64"));
       } else if (body.kind === "write" && !backlog.failedHandles.includes(body.handle)) {

@@ -9,8 +9,9 @@ import {
 } from "./protocol.ts";
 
 /**
- * Ends this process at once without unmounting, which would let programs write to the local
- * directory below. `process.exit` could wait for libfuse's threads.
+ * Kills this process without unmounting, since an unmount would let programs write to the local
+ * directory under the mount point. Uses SIGKILL because `process.exit` could block on libfuse's
+ * threads.
  */
 export function crash(): void {
   process.kill(process.pid, "SIGKILL");

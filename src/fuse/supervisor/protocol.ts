@@ -2,7 +2,10 @@
 import type { Backlog } from "../kernel/handover.ts";
 import type { SavedEntries } from "../saved-state.ts";
 
-/** Format version of the messages and saved state. An old supervisor may start upgraded code. */
+/**
+ * Format version of the messages and saved state. After an upgrade, a running supervisor starts
+ * serving processes of the new release, and rejects them if this version differs.
+ */
 export const handoverVersion = 1;
 
 /** Descriptors that a serving process inherits. */

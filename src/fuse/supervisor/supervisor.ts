@@ -30,7 +30,10 @@ import {
 
 /** Pause after a successor failed to start. Calls fail with EIO until one succeeds. */
 const retryDelayMs = 1000;
-/** This failure rate suggests a request that crashes every process it is resent to. */
+/**
+ * This many crashes within this time count as a crash loop, probably caused by a request that the
+ * kernel resends to each new process. The supervisor then fails the queued requests.
+ */
 const crashLoop = { count: 3, withinMs: 30_000 };
 const refuseEveryMs = 10;
 const watchEveryMs = 200;
@@ -99,7 +102,8 @@ export class Supervisor {
     child.on("error", (error) => {
       server.failure ??= error.message;
     });
-    // Unlike "exit", "close" comes after the last message and the last line of saved state.
+    // Wait for "close" rather than "exit": only "close" guarantees that all of the child's messages
+    // and saved state have been received.
     child.on("close", (status, signal) => this.#onExit(server, status, signal));
   }
 
@@ -257,6 +261,6 @@ export class Supervisor {
 }
 
 function send({ process }: Server, message: ToServer): void {
-  // A failure means that the process died, which its "close" event reports.
+  // Ignore send errors. They mean that the process has died, which its "close" event reports.
   process.send(message, () => undefined);
 }

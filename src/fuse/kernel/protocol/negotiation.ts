@@ -8,19 +8,21 @@ const features =
   initFlag.asyncRead |
   initFlag.atomicTruncate |
   initFlag.bigWrites |
-  // The umask does not apply in a directory with a default ACL.
+  // Stop the kernel from applying the umask, which must be ignored in a directory with a default
+  // ACL.
   initFlag.dontMask |
   initFlag.readdirplus |
   initFlag.readdirplusAuto |
   initFlag.asyncDirect |
   initFlag.parallelDirectories |
-  // The kernel enforces ACLs as the masters do.
+  // Make the kernel enforce POSIX ACLs, so that its permission checks agree with the masters'.
   initFlag.posixAcl |
   initFlag.abortError |
   initFlag.maxPages |
-  // The target of a link never changes.
+  // The kernel may cache symbolic links, because the target of a link never changes.
   initFlag.cacheSymlinks |
-  // Without this flag, the kernel sends GETXATTR before every write.
+  // Weir clears setuid bits and file capabilities on write itself. Without this flag, the kernel
+  // would send GETXATTR before every write to check for capabilities.
   initFlag.handleKillPrivileges |
   initFlag.initExtended;
 

@@ -133,7 +133,7 @@ export function lockReply(lock: FileLock | undefined): Buffer {
   reply.writeUInt32LE(lockTypes.indexOf(type), at(output.lock.type));
   if (lock === undefined) return reply;
   writeU64(reply, at(output.lock.start), lock.from);
-  // The kernel's maximum offset, 2^63 - 1, is not a safe integer.
+  // A lock to the end of the file ends at 2^63 - 1 for the kernel. That value needs a BigInt.
   if (lock.to === endless) reply.writeBigInt64LE(2n ** 63n - 1n, at(output.lock.end));
   else writeU64(reply, at(output.lock.end), lock.to - 1);
   reply.writeUInt32LE(lock.process, at(output.lock.process));

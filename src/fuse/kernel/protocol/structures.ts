@@ -77,7 +77,7 @@ export const input = {
   link: { oldNode: 0, bytes: 8 },
   open: { flags: 0, openFlags: 4, bytes: 8 },
   create: { flags: 0, mode: 4, umask: 8, openFlags: 12, bytes: 16 },
-  /** Used for both files and directories. */
+  /** struct fuse_read_in, the body of READ, READDIR and READDIRPLUS. */
   read: { handle: 0, offset: 8, size: 16, bytes: 40 },
   write: { handle: 0, offset: 8, size: 16, writeFlags: 20, flags: 32, bytes: 40 },
   /** Common prefix of release, releasedir, flush, fsync and fsyncdir. */
@@ -95,7 +95,7 @@ export const input = {
     lockFlags: 40,
     bytes: 48,
   },
-  /** Without the part that FUSE_SETXATTR_EXT adds. */
+  /** struct fuse_setxattr_in in its short form, since FUSE_SETXATTR_EXT is not negotiated. */
   setxattr: { size: 0, flags: 4, bytes: 8 },
   getxattr: { size: 0, bytes: 8 },
   access: { mask: 0, bytes: 8 },
@@ -137,14 +137,14 @@ export const output = {
     ...{ maxWrite: 20, timeGranularityNs: 24, maxPages: 28, flags2: 32, stackDepth: 36 },
     bytes: 64,
   },
-  /** Followed by the name, and padded to a multiple of 8 bytes. */
+  /** struct fuse_dirent. The entry's name follows, padded to a multiple of 8 bytes. */
   dirent: { inode: 0, next: 8, nameBytes: 16, type: 20, bytes: 24 },
 } as const;
 
 /** FUSE_… flags of INIT: those from bit 32 on are in `flags2`. */
 export const initFlag = {
   asyncRead: 1 << 0,
-  /** Covers fcntl(2) locks only. */
+  /** Makes the kernel forward fcntl(2) locks. flock(2) locks have their own flag, `flockLocks`. */
   posixLocks: 1 << 1,
   atomicTruncate: 1 << 3,
   bigWrites: 1 << 5,
@@ -183,7 +183,10 @@ export const writeIsOfPages = 1 << 0;
 export const writeKillsSetId = 1 << 2;
 export const openKillsSetId = 1 << 0;
 
-/** FUSE_RELEASE_FLOCK_UNLOCK, FUSE_LK_FLOCK. */
+/**
+ * Request flags. FUSE_RELEASE_FLOCK_UNLOCK: this RELEASE also drops a flock(2) lock. FUSE_LK_FLOCK:
+ * this lock request comes from flock(2), not fcntl(2).
+ */
 export const releaseUnlocks = 1 << 1;
 export const isFlock = 1 << 0;
 

@@ -190,8 +190,8 @@ function timestampOf(milliseconds: number): { sec: number; nsec: number } {
 const concurrency = 8;
 
 /**
- * Awaits `inOrder` for each item sequentially, then runs `work` on it concurrently. When `work`
- * fails, waits for the calls in flight and throws the first error. (p-map would not wait, and
+ * Awaits `inOrder` for each item sequentially, then runs `work` on it concurrently. After any
+ * failure, waits for the calls in flight and throws the first error. (p-map would not wait, and
  * the command would exit with those files half written.)
  */
 export async function forEachConcurrently<T>(
@@ -201,18 +201,21 @@ export async function forEachConcurrently<T>(
 ): Promise<void> {
   const running = new Set<Promise<void>>();
   let failure: { error: unknown } | undefined;
-  for await (const item of items) {
-    await inOrder(item);
-    const one: Promise<void> = work(item)
-      .catch((error: unknown) => {
-        failure ??= { error };
-      })
-      .finally(() => running.delete(one));
-    running.add(one);
-    if (running.size >= concurrency) await Promise.race(running);
-    if (failure !== undefined) break;
+  try {
+    for await (const item of items) {
+      await inOrder(item);
+      const one: Promise<void> = work(item)
+        .catch((error: unknown) => {
+          failure ??= { error };
+        })
+        .finally(() => running.delete(one));
+      running.add(one);
+      if (running.size >= concurrency) await Promise.race(running);
+      if (failure !== undefined) break;
+    }
+  } finally {
+    await Promise.all(running);
   }
-  await Promise.all(running);
   if (failure !== undefined) throw failure.error;
 }
 

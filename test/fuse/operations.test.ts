@@ -16,7 +16,9 @@ describe("opening a path that another client has replaced", () => {
 
   beforeEach(async () => {
     master = await StateMaster.start();
-    const { masters, ...config } = loadConfig({ flags: { "client.writeType": "MUST_CACHE" } });
+    const { masters, ...config } = loadConfig({
+      flags: { "security.insecure": true, "client.writeType": "MUST_CACHE" },
+    });
     const here = { ...masters[0]!, host: "127.0.0.1", rpcPort: master.port };
     const options = { config: { ...config, masters: [here] }, logger: silentLogger, caller: root };
     clients = await Promise.all(

@@ -268,7 +268,9 @@ async function prepare(path: string, nonce: string): Promise<void> {
     await makeOwnDirectory(join(path, below));
   }
   const file = join(path, "nonce");
-  await rm(`${file}.new`, { force: true });
+  // Before the chmod above, another user may have planted a file or a link under this name.
+  const planted = await lstat(`${file}.new`).catch(() => undefined);
+  if (planted !== undefined && planted.uid !== process.geteuid?.()) await rm(`${file}.new`);
   await writeFile(`${file}.new`, nonce, { mode: 0o600 });
   await rename(`${file}.new`, file);
 }

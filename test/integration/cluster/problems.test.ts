@@ -84,10 +84,10 @@ describe("a cluster in trouble", function () {
     });
 
     it("mounts an unwritable directory only as read-only", async () => {
-      const [uri, refusal] = ["file:///proc/sys", /a test write failed.*--read-only/];
-      await assert.rejects(client.mounts.add("/proc", uri), refusal);
-      await client.mounts.add("/proc", uri, { readOnly: true });
-      await assert.rejects(client.mounts.update("/proc", { readOnly: false }), refusal);
+      const [uri, refusal] = ["file:///dev/pts", /a test write failed.*--read-only/];
+      await assert.rejects(client.mounts.add("/pts", uri), refusal);
+      await client.mounts.add("/pts", uri, { readOnly: true });
+      await assert.rejects(client.mounts.update("/pts", { readOnly: false }), refusal);
     });
   });
 

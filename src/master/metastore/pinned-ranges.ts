@@ -47,7 +47,11 @@ export class PinnedRanges {
       pin.rows = rows;
       const isAsOnDisk = rows.length > 0 && pin.flushedSince.length === 0;
       if (isAsOnDisk && this.#pins.get(name)?.includes(pin) === true) {
-        this.#asOnDisk.splice(this.#countBefore(rows[0]![0]), 0, { pin, rows });
+        const at = this.#countBefore(rows[0]![0]);
+        // Many ranges can share one preceding row. Listing each would make unpinning quadratic.
+        const next = this.#asOnDisk[at]?.rows ?? [];
+        const isCovered = next.length >= rows.length && next[0]![0] === rows[0]![0];
+        if (!isCovered) this.#asOnDisk.splice(at, 0, { pin, rows });
       }
     } catch (thrown) {
       this.#drop(pin);

@@ -8,6 +8,8 @@
  * 2. The first command on an inode or session loads only the part that it reads. If an earlier
  *    command in the entry may have changed the rows, the whole range is loaded once. Otherwise the
  *    result would depend on each master's cache contents.
+ * 3. Commands have not been validated or authorized yet, so their fields must not be able to
+ *    multiply the rows loaded. Every master repeats this work, also after a restart.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
@@ -15,6 +17,7 @@ import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
 import { rangesOfCompaction } from "./content/compaction.ts";
 import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./content/extent-rows.ts";
+import { validationErrorOf } from "./content/extents.ts";
 import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
   allDraftsRange,
@@ -112,7 +115,10 @@ class RangeCollector {
 
   #add(command: Command): void {
     if (command.kind === "commit") {
-      this.#change(command.inode, { added: command.extents, size: command.size });
+      const { inode, extents, writeId, size } = command;
+      const expected = { writeId, size, blockSizeBytes: this.#blockSizeBytes };
+      if (validationErrorOf(extents, expected) !== undefined) return;
+      this.#change(inode, { added: extents, size });
     } else if (command.kind === "truncate") {
       this.#change(command.inode, { added: [], size: command.size });
     } else if (command.kind === "punch") {
@@ -124,7 +130,11 @@ class RangeCollector {
     } else if (command.kind === "commitAttempt") {
       for (const { inode } of command.outputs) this.#extents(inode, rangesOfAll);
     } else if (command.kind === "invalidateLineage") {
-      for (const inode of command.outputs) this.#extents(inode, rangesOfAll);
+      for (const inode of new Set(command.outputs)) {
+        // An output that this entry creates has extents only if an earlier command wrote to it.
+        const isOutput = inodeOf(this.#reader, inode)?.lineageId === command.lineage;
+        if (isOutput || this.#inodes.has(inode)) this.#extents(inode, rangesOfAll);
+      }
     } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
       const action = writebackOpOf(this.#reader, command.op)?.action;
       if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
@@ -167,7 +177,7 @@ class RangeCollector {
     this.#inodes.add(id);
     const inode = inodeOf(this.#reader, id);
     if (inode !== undefined && (inode.extentCount > 0 || inode.cleared !== undefined)) {
-      this.ranges.push(...partOf(inode));
+      for (const range of partOf(inode)) this.ranges.push(range);
     }
   }
 

@@ -2,7 +2,13 @@
  * Tests that an entry prefetches every range it needs exactly once, even if its commands interact.
  */
 import assert from "node:assert/strict";
-import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
+import {
+  type InodeId,
+  type LineageId,
+  rootInodeId,
+  type SessionId,
+  type WorkerId,
+} from "../../../src/lib/ids.ts";
 import { contentOf, rangesOf } from "../../../src/master/state/ranges.ts";
 import { closeStepLimit } from "../../../src/master/state/sessions/commands.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
@@ -36,6 +42,23 @@ describe("prefetching for an entry", () => {
     const clusterTimeMs = machine.clusterTimeMs;
     const entry = { clusterTimeMs, wallTime: { sec: 1, nsec: 0 }, requests: [request(commands)] };
     assert.ok(rangesOf(entry, machine.state).length <= 5);
+  });
+
+  const rangesFor = (command: Command) => {
+    const times = { clusterTimeMs: machine.clusterTimeMs, wallTime: { sec: 1, nsec: 0 } };
+    return rangesOf({ ...times, requests: [request([command])] }, machine.state);
+  };
+
+  it("loads nothing for a commit whose extents overlap", () => {
+    const file = machine.write("/a", 250, { holders: [worker], session });
+    const extents = Array.from({ length: 100 }, () => extentsOver(file.writeId, 0, 250)).flat();
+    assert.equal(rangesFor(commitCommand({ ...file, size: 250, extents })).length, 0);
+  });
+
+  it("loads nothing for files that an invalidated job does not produce", () => {
+    const { inode } = machine.write("/a", 250, { holders: [worker], session });
+    const job = { lineage: 1 as LineageId, inputs: [], outputs: [inode, inode] };
+    assert.equal(rangesFor({ kind: "invalidateLineage", ...job }).length, 0);
   });
 
   it("loads all of a closing session's rows if earlier commands may remove some", () => {

@@ -262,16 +262,10 @@ export class Proposer {
         requests: group.map(({ request }) => request),
       });
       if (payload.length > maxEntryBytes) {
-        if (group.length === 1) {
-          throw new WeirError(
-            "InvalidArgument",
-            `Cannot accept a request of ${payload.length} bytes: expected at most ${maxEntryBytes}`,
-          );
-        }
-        const middle = group.length >>> 1;
-        this.#proposeGroup(group.slice(0, middle));
-        this.#proposeGroup(group.slice(middle));
-        return;
+        throw new WeirError(
+          "InvalidArgument",
+          `Cannot accept a request of ${payload.length} bytes: expected at most ${maxEntryBytes}`,
+        );
       }
       const { index, term } = this.#options.propose(payload);
       this.#lastClusterTimeMs = clusterTimeMs;
@@ -282,6 +276,13 @@ export class Proposer {
       this.#undecided.set(index, { term, requests: group });
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot propose");
+      // The entry is too large or cannot be encoded. Split it, so that only a bad request fails.
+      if (error.code === "InvalidArgument" && group.length > 1) {
+        const middle = group.length >>> 1;
+        this.#proposeGroup(group.slice(0, middle));
+        this.#proposeGroup(group.slice(middle));
+        return;
+      }
       const isLeaving =
         error.code === "NotLeader" || (error.code === "Busy" && this.#options.isHandingOver());
       if (isLeaving && this.#leadership.leaderTerm !== undefined) {

@@ -73,6 +73,13 @@ describe("Proposer", () => {
     );
   });
 
+  it("proposes the rest of a batch if one request cannot be encoded", async () => {
+    const good = proposer.submit(request(1), never);
+    await assert.rejects(proposer.submit(request(2 ** 53), never), { code: "InvalidArgument" });
+    apply(0);
+    assert.deepEqual((await good).results, [{ ok: true, id: 1 }]);
+  });
+
   it("keeps changes of one file's extents apart, in their order", async () => {
     for (const [sequence, inode] of [5, 6, 5, 5, 7].entries()) {
       const commands = [{ kind: "truncate", inode: inode as InodeId, size: 0 }] as const;

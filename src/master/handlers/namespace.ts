@@ -23,6 +23,7 @@ import {
   inodeCount,
   inodeOf,
   lookup,
+  may,
   mountInfoOf,
   mountsOf,
   mountTargetOf,
@@ -74,6 +75,8 @@ import { mayTraverse } from "../state/access/visibility.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
+/** Maximum extents per layout page for a user, which bounds the memory of one request. */
+const maxUserExtents = 65_536;
 /** Delay before rechecking a recovered file. Prevents a busy loop if it is lost again at once. */
 const lostAgainMs = 5;
 /** Larger than Linux's PATH_MAX, because programs can build deeper trees with relative paths. */
@@ -228,8 +231,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.layout, async (request, { signal, principal }) => {
-    const { inode, offset, length, consistency, caller, opened, changed, max, access } = request;
+    const { inode, offset, length, consistency, caller, opened, changed, access } = request;
     const { attemptTimeoutMs } = request;
+    const max =
+      ordinaryUserOf(principal) === undefined
+        ? request.max
+        : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
     await readBarrier(parts, consistency, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
@@ -246,8 +253,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
-      // Read permission was not checked for an empty range, so it must not yield a token.
-      if (length === 0) return { appliedIndex: readAtIndex, layout };
+      // Read permission was not checked for an empty range, so it must not yield a token. Only a
+      // reader gets the UFS fingerprint, which on S3 is a hash of the content.
+      if (length === 0) {
+        const mayRead = may(metastore, caller, existingInode(metastore, inode), permission.read);
+        const ufs = mayRead ? layout.ufs : undefined;
+        return { appliedIndex: readAtIndex, layout: { ...layout, ufs } };
+      }
       if (!leader.layouts.isLost(layout)) {
         return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
       }

@@ -19,6 +19,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
+import { saturatingAdd } from "../state/tree-ops/progress.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
 import { FileActions, type FileActionsOptions } from "./file-actions.ts";
 import {
@@ -294,7 +295,7 @@ class Run {
       const { inode } = entry;
       void this.#actions
         .settle(inode, ({ bytes, leftBytes }) => {
-          open.movedBytes += bytes;
+          open.movedBytes = saturatingAdd(open.movedBytes, bytes);
           const { size = 0 } = inodeOf(this.#options.reader, inode) ?? {};
           entry.settledBytes = Math.max(0, size - leftBytes);
           if (leftBytes > 0) this.#notifyProgress();
@@ -370,7 +371,7 @@ class Run {
       // Never reduce the byte count already committed for unfinished files. A previous leader may
       // have got further with them than this one has.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
-      const matchedBytes = sum.matchedBytes + is - was;
+      const matchedBytes = saturatingAdd(sum.matchedBytes, is - was);
       const ahead = { was, is };
       const step: Step = {
         ...{ kind: "stepTreeOp", treeOp: this.#id, directory, after, names: [], ...ending },
@@ -397,7 +398,7 @@ class Run {
 }
 
 function bytesOf(entries: readonly ScannedEntry[]): number {
-  return entries.reduce((sum, { settledBytes }) => sum + settledBytes, 0);
+  return entries.reduce((sum, { settledBytes }) => saturatingAdd(sum, settledBytes), 0);
 }
 
 /** Totals the entries' results, except for transferred bytes. */

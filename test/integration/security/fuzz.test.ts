@@ -313,6 +313,32 @@ describe(`Fuzzing with seed ${seed}`, () => {
     await assertHealthy();
   });
 
+  it("finishes a data job on files whose sizes add up to more than 2^53", async () => {
+    const directory = await user.mkdir("/sparse");
+    for (const name of ["a", "b", "c"]) {
+      const file = await user.writeFile(`/sparse/${name}`, content, { writeType: "MUST_CACHE" });
+      assert((await send({ kind: "truncate", inode: file.inode, size: 2 ** 53 - 1 })).ok);
+    }
+    const job = { what: "free", pattern: undefined, bytesPerSecond: undefined } as const;
+    const started = await send({ kind: "startDataJob", inode: directory.inode, job });
+    assert(started.ok);
+    await eventually("the job to end", async () => {
+      const { treeOps } = await user.masters.leader.call(masterApi.treeOps, {}, limits);
+      return treeOps.find(({ id }) => id === started.id)?.state === "done";
+    });
+  });
+
+  it("splits a huge layout into pages, whatever the request asks for", async () => {
+    const { inode } = (await leased()).blockFile;
+    const size = 2 ** 50;
+    await send({ kind: "truncate", inode, size });
+    for (const max of [undefined, size]) {
+      const read = { inode, consistency: "linearizable", offset: 0, length: size, max } as const;
+      const { layout } = await user.masters.leader.call(masterApi.layout, read, limits);
+      assert.notEqual(layout.end, undefined);
+    }
+  });
+
   it("answers every command with extreme fields", async () => {
     const applied = new Set<string>();
     for (const kind of Object.keys(clientCommands)) {

@@ -37,12 +37,13 @@ describe("An ordinary user", () => {
     assert.equal(layout.tokens?.length, 1);
   });
 
-  it("gets no block token for an empty range of an unreadable file", async () => {
+  it("gets no block token or UFS fingerprint for an empty range of an unreadable file", async () => {
     const options = { mode: 0o600, writeType: "CACHE_THROUGH" } as const;
     const { inode } = await admin.writeFile("/unreadable", Buffer.from("text"), options);
     const request = { inode, offset: 1, length: 0, consistency: "linearizable" } as const;
     const { layout } = await user.masters.call(masterApi.layout, request, within);
     assert.deepEqual(layout.tokens ?? [], []);
+    assert.equal(layout.ufs, undefined);
   });
 
   it("finishes a write after the directory has become private", async () => {

@@ -117,7 +117,7 @@ export function migrationEnded(
 }
 
 /** Adds with saturation, because sparse file sizes can sum past the safe integer range. */
-function saturatingAdd(a: number, b: number): number {
+export function saturatingAdd(a: number, b: number): number {
   return Math.min(a + b, Number.MAX_SAFE_INTEGER);
 }
 

@@ -114,7 +114,10 @@ describe("A master that receives delayed or oversized requests", function () {
         const raw = method(called, anything(wire), anything(undefined));
         await assert.rejects(connection.call(raw, undefined, options), (thrown: Error) => {
           assert.equal((thrown as Error & { code?: string }).code, "ProtocolError", called);
-          assert.match(thrown.message, /expected the bytes of a name/);
+          // A date is a msgpack extension, which is refused before the request is decoded.
+          const reason =
+            name instanceof Date ? /not valid msgpack/ : /expected the bytes of a name/;
+          assert.match(thrown.message, reason);
           return true;
         });
       }
@@ -144,7 +147,7 @@ describe("A master that receives delayed or oversized requests", function () {
       const port = String(server.port);
       await writeFile(
         path,
-        `masters: [{name: master-1, host: 127.0.0.1, rpcPort: ${port}, raftPort: 1}]\n`,
+        `masters: [{name: master-1, host: 127.0.0.1, rpcPort: ${port}, raftPort: 1}]\nsecurity: {insecure: true}\n`,
       );
       const { status, stderr } = await weir(path, "cluster", "members");
       assert.match(stderr, /there is no leader/);

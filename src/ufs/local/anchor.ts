@@ -6,7 +6,7 @@
  * systems check each component with lstat, which leaves a race.
  */
 import * as fs from "node:fs";
-import { type FileHandle, lstat, open } from "node:fs/promises";
+import { type FileHandle, lstat, open, opendir } from "node:fs/promises";
 import { promisify } from "node:util";
 import { WeirError } from "../../lib/errors.ts";
 
@@ -116,4 +116,12 @@ export async function openNoFollow(
   if (!hasDescriptorPaths) return undefined;
   const handle = await open(path, O_PATH | constants.O_NOFOLLOW);
   return { handle, path: Buffer.from(`/proc/self/fd/${handle.fd}`) };
+}
+
+/** Yields the names in a directory as latin1 strings, reading `bufferSize` of them at a time. */
+export async function* namesIn({ self }: Anchor, bufferSize = 32): AsyncGenerator<string> {
+  // On file systems that report no entry types, Node joins each name to the directory's path in
+  // order to stat it. That works for arbitrary bytes only if both are buffers.
+  const directory = await opendir(self, { encoding: "buffer" as BufferEncoding, bufferSize });
+  for await (const { name } of directory) yield (name as unknown as Buffer).toString("latin1");
 }

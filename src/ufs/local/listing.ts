@@ -10,10 +10,10 @@
  *
  * Listing a million names takes five scans, plus one for each concurrent change.
  */
-import { lstat, opendir, unlink } from "node:fs/promises";
+import { lstat, unlink } from "node:fs/promises";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { isExchangePath, temporaryPrefix } from "../../lib/reserved-names.ts";
-import type { Anchor } from "./anchor.ts";
+import { type Anchor, namesIn } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { isReplaced } from "./replaced.ts";
 import type { ListOptions } from "../types.ts";
@@ -122,11 +122,7 @@ async function scan(anchor: Anchor, search: Search, limit: number): Promise<Name
   const { after, signal, onProgress, operation } = search;
   const first = new FirstNames(limit);
   let read = 0;
-  const directory = await opendir(anchor.self, {
-    encoding: "latin1",
-    bufferSize: readLength,
-  });
-  for await (const { name } of directory) {
+  for await (const name of namesIn(anchor, readLength)) {
     if (++read % readLength === 0) {
       refuseIfAborted(signal, operation);
       onProgress?.();

@@ -6,10 +6,10 @@
  * 1. Deleting a file never deletes a directory, and vice versa.
  * 2. `removeEmpty` never deletes a user's files.
  */
-import { link, lstat, mkdir, opendir, rename, rmdir, unlink } from "node:fs/promises";
+import { link, lstat, mkdir, rename, rmdir, unlink } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import type { Anchor } from "./anchor.ts";
+import { type Anchor, namesIn } from "./anchor.ts";
 import { requirePermit, ignoreCodes } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
 import { statMatchesFingerprint } from "./stat.ts";
@@ -159,9 +159,9 @@ export async function removeEmpty(
     const { parent, name } = splitPath(path);
     const isEmptied = await changes.changing(path, async (anchor) => {
       const hidden: string[] = [];
-      for await (const entry of await opendir(anchor.self, { encoding: "latin1" })) {
-        if (!entry.name.startsWith(temporaryPrefix)) return false;
-        hidden.push(entry.name);
+      for await (const entry of namesIn(anchor)) {
+        if (!entry.startsWith(temporaryPrefix)) return false;
+        hidden.push(entry);
       }
       for (const each of hidden) {
         requirePermit(control, changes.operation);

@@ -71,7 +71,7 @@ import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
-import { mayTraverse } from "../state/access/visibility.ts";
+import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -338,7 +338,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       caller === undefined ? page : page.filter(({ op }) => op.caller?.uid === caller.uid);
     return {
       appliedIndex: readAtIndex,
-      treeOps: shown.map(({ id, op }) => treeOpInfoOf(metastore, id, op)),
+      treeOps: shown.map(({ id, op }) => {
+        const info = treeOpInfoOf(metastore, id, op);
+        // The tree may have been moved into a private directory since the operation began.
+        return caller !== undefined && isHidden(metastore, caller, op.root)
+          ? { ...info, path: undefined }
+          : info;
+      }),
     };
   });
 

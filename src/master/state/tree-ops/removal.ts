@@ -49,9 +49,11 @@ export function deleteTree(context: Context, command: CommandOf<"deleteTree">): 
   return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
 }
 
-function requireNoMountBelow({ state }: Context, directory: Inode): void {
+function requireNoMountBelow({ state, caller }: Context, directory: Inode): void {
   const mount = mountsOf(state).find(({ root }) => isInSubtree(state, root, directory.id));
-  if (mount !== undefined) refuse("Busy", `"${mount.uri}" is mounted there`);
+  if (mount === undefined) return;
+  // The mount may be in a subdirectory that the caller may not search.
+  refuse("Busy", `${caller === undefined ? `"${mount.uri}"` : "a UFS"} is mounted there`);
 }
 
 /** Returns why the directory cannot be removed in one command, or undefined if it can. */

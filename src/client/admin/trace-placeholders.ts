@@ -1,6 +1,7 @@
 /** Finds the directory entries that a traced job must see when it reruns on new inputs. */
 import { dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
 import { fromText, toText } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
@@ -14,11 +15,12 @@ const maxPlaceholders = 5000;
 /**
  * Returns the current entries of the directories that a traced job lists, except the job's own
  * files. Returns undefined if the job was not traced.
- * @throws WeirError `InvalidArgument` if there are too many, or an input is no longer among them
+ * @throws WeirError `InvalidArgument` if there are too many, or an input is no longer among them;
+ *   `PermissionDenied` if the job's owner may not list a directory
  */
 export async function placeholdersOf(
   paths: Paths,
-  { id, job: { mount }, inputs, outputs }: LineageInfo,
+  { id, job: { mount }, inputs, outputs, owner: { isAdmin, ...owner } }: LineageInfo,
 ): Promise<string[] | undefined> {
   if (mount?.trace === undefined) return undefined;
   const { listed, made } = mount.trace;
@@ -30,9 +32,15 @@ export async function placeholdersOf(
   const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
   const unseen = new Set(inputs.map(({ path }) => toText(path)));
   const placeholders: string[] = [];
+  // The owner chose the directories and can read the result, so use the owner's permissions.
+  const caller = isAdmin ? undefined : owner;
+  const options = { deadlineMs: paths.config.client.operationTimeoutMs, idempotent: true };
   for (const directory of listed) {
-    const { inode } = await paths.stat(fromText(directory));
-    for await (const { name, status } of paths.inodes.list(inode)) {
+    const request = { path: fromText(directory), consistency: "linearizable" } as const;
+    const found = await paths.masters
+      .as(caller)
+      .call(masterApi.resolve, { ...request, follow: true }, options);
+    for await (const { name, status } of paths.inodes.as(caller).list(found.status.inode)) {
       const path = join(directory, toText(name));
       unseen.delete(path);
       if (own.has(path)) continue;

@@ -72,8 +72,9 @@ function requireAccess(
   context: Context,
   { inode, path }: Pick<LineageInput, "inode" | "path">,
   wanted: number,
+  caller = context.caller,
 ): void {
-  const { state, caller } = context;
+  const { state } = context;
   if (caller === undefined) return;
   const links = linksOf(state, inode);
   const hasPath = links.length === 0 || links.some((link) => mayReach(state, link, caller));
@@ -335,8 +336,10 @@ export function invalidateLineage(
       `${inputs.length} inputs, expected ${lineage.inputs.length} as before`,
     );
   }
+  // The job's owner gets to read the new inputs, so an admin's permissions are not enough.
+  const reader = context.caller ?? (lineage.owner.isAdmin ? undefined : lineage.owner);
   const rebound = inputs.map((input) => {
-    requireAccess(context, input, permission.read);
+    requireAccess(context, input, permission.read, reader);
     requireEarlier(context, id, lineage, input);
     // Take the version from the inode, because the client cannot look up a deleted input.
     return { ...input, version: requireInode(context, input.inode).version };

@@ -11,12 +11,13 @@ import { certsLayout } from "../../../../src/security/credentials.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 import type { Attack, Scene } from "../attack.ts";
 
-/** Acts as the intruder, who claims to be root. Returns false if Weir refuses. */
+/** Acts as the token's user, or else claims to be root. Returns false if Weir refuses. */
 async function attempt({ intruder }: Scene, act: (client: WeirClient) => Promise<boolean>) {
   let client: WeirClient | undefined;
   try {
     client = await WeirClient.connect({ config: intruder.config, logger: silentLogger, name: "x" });
-    return await act(client.as({ uid: 0, gid: 0, groups: [] }));
+    // With a token, `as` would throw in the client, and the attack would never reach a server.
+    return await act(intruder.kind === "user" ? client : client.as({ uid: 0, gid: 0, groups: [] }));
   } catch (error) {
     if (error instanceof WeirError) return false;
     throw error;
@@ -38,7 +39,7 @@ async function runs(scene: Scene, script: string, inputs: string[] = []): Promis
 
 export const attacks: Attack[] = [
   {
-    goal: "write in a private host directory with a job that claims uid 0",
+    goal: "write in a private host directory from a job",
     async run(scene) {
       const directory = join(scene.cluster.directory, scene.name);
       mkdirSync(directory, { mode: 0o700 });

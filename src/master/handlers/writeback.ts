@@ -10,7 +10,10 @@ import type { WritebackProgress } from "../writeback/queue.ts";
 import { type MasterParts, noInode, confirmedLeader } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 
-/** Limits on operations per response, per metastore read, and scanned per request. */
+/**
+ * A response lists at most `maxPageSize` operations. To fill it, the handler reads `pageLength`
+ * rows at a time and gives up after `maxScanned` rows.
+ */
 const maxPageSize = 1000;
 const pageLength = 500;
 const maxScanned = 20_000;

@@ -27,7 +27,9 @@ export interface Fault {
   readonly error: string;
   readonly exitCode?: number | undefined;
   readonly blameless: boolean;
-  /** If undefined, the duration measured by the leader is used. */
+  /**
+   * The job's run time as reported by the worker. If absent, the leader uses its own measurement.
+   */
   readonly durationMs?: number;
 }
 
@@ -41,7 +43,10 @@ export interface AttemptOutput {
   readonly log: string;
 }
 
-/** Characters retained per output stream. Small, because every master stores them for all jobs. */
+/**
+ * How many trailing characters of a job's stdout, and of its stderr, are saved. The limit is small
+ * because every master stores this text for every job.
+ */
 const logCharacters = 500;
 
 /** Checks that the job exited with 0 and that all outputs exist and match the original run. */

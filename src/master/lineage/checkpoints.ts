@@ -1,13 +1,14 @@
 /**
- * Persists the job outputs chosen by `lineage/checkpoint.ts` to the UFS, so that recomputing lost
- * files stays within `master.recoveryTimeMaxMs`. Lives for one leader term.
+ * Checkpoints job outputs, that is, writes them to the UFS, so that recomputing lost files never
+ * takes longer than `master.recoveryTimeMaxMs`. `lineage/checkpoint.ts` chooses the outputs. Each
+ * leader term has its own instance.
  *
  * Invariants
- * 1. All knowledge derives from the replicated state. A new leader scans all jobs and then follows
- *    events. A slow, repeating scan detects files persisted or deleted by other means.
- * 2. Checkpoints needed neither for the bound nor for free space are rate-limited by
- *    `master.checkpointBytesPerSecond`. Each mount has a short queue, so a slow UFS blocks no
- *    other.
+ * 1. Everything here can be rebuilt from the replicated state. A new leader scans all jobs and then
+ *    follows events. A slow, repeating scan detects files persisted or deleted by other means.
+ * 2. A checkpoint is optional unless it is needed to meet the recovery time limit or to free cache
+ *    space. Optional ones are rate-limited by `master.checkpointBytesPerSecond`. Each mount has its
+ *    own short queue, so a slow UFS does not delay the others.
  */
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
@@ -34,27 +35,36 @@ import { outputsToPersist } from "./unpersisted-jobs.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
 const everyMs = 500;
-/** Jobs scanned per step, during the initial scan and during later scans. */
+/** Job records read at a time: `firstPage` in a new leader's first scan, `laterPage` afterwards. */
 const firstPage = 1000;
 const laterPage = 200;
-/** Jobs surveyed per event loop iteration, and iterations per step. */
+/**
+ * The search for outputs to checkpoint visits `visitsPerTurn` jobs per event loop iteration, and
+ * pauses after `surveyTurns` iterations.
+ */
 const visitsPerTurn = 2500;
 const surveyTurns = 4;
 /**
- * Minimum age of an output before an optional checkpoint, since new files are often short-lived.
+ * An output whose checkpoint is not urgent must be this old before it is written to the UFS,
+ * because new files are often deleted soon.
  */
 const settleMs = 30_000;
 /** Maximum number of jobs being checkpointed to one mount at a time. */
 const maxInTransit = 64;
 const filesPerEntry = 64;
-/** Time budget per event loop iteration, and maximum iterations spent on changed jobs. */
+/**
+ * Work yields to the event loop after `turnMs`. Catching up with changed job records stops after
+ * `maxTurns` such time slices.
+ */
 const turnMs = 5;
 const maxTurns = 30;
-/** A job waits at most this multiple of the recovery time bound for upstream checkpoints. */
+/** A job waits for its inputs to be persisted for at most this many times `recoveryTimeMaxMs`. */
 const maxWaitFactor = 10;
 
 export interface CheckpointsOptions extends Omit<LeaderContext, "leaderTerm"> {
-  /** Returns the live workers' total job slots, or undefined until all workers have reported. */
+  /**
+   * Returns how many jobs the live workers can run at once, or undefined until all have reported.
+   */
   readonly slots: () => number | undefined;
   /** Returns whether a worker holds so much dirty data that job outputs may soon not fit. */
   readonly isCrowded: () => boolean;
@@ -100,9 +110,9 @@ export class Checkpoints {
   }
 
   /**
-   * Returns whether to delay a write-back because it would overwrite the input of a job whose
-   * outputs should be persisted first. Delays are limited in duration and number; beyond the
-   * limits, the previous content is abandoned.
+   * Returns whether to delay a write-back because it would overwrite a file version that is still
+   * needed to recompute some job's unpersisted outputs. `PersistHolds` limits how many files wait
+   * and for how long. Past those limits, the old version is overwritten anyway.
    */
   isAwaited({ action, queuedMs = 0 }: WritebackOp): boolean {
     if (action.kind !== "persist" || !action.primary) return false;
@@ -124,8 +134,9 @@ export class Checkpoints {
   }
 
   /**
-   * Returns whether unpersisted outputs depend on this file and it cannot be recomputed. Errs
-   * towards true until a new leader has scanned all jobs.
+   * Returns whether a file must be retained because unpersisted job outputs were computed from it
+   * and it cannot be recomputed itself. May return a false positive until a new leader has scanned
+   * all jobs.
    */
   isNeeded(inode: InodeId): boolean {
     const isKnown = this.#known.catchUp() && this.#isComplete;
@@ -146,7 +157,7 @@ export class Checkpoints {
     return false;
   }
 
-  /** The recovery time estimate from the last survey. */
+  /** The latest estimate of the worst-case time to recompute lost outputs, and its limit. */
   get bound(): RecoveryBound {
     const { longest, beyondBound } = this.#choice;
     const { recoveryTimeMaxMs } = this.#options;
@@ -162,8 +173,8 @@ export class Checkpoints {
   }
 
   /**
-   * Delays a job's first run until its inputs can be recomputed within the bound, no further
-   * checkpoint can help, or the wait times out.
+   * Delays a job's first run until its inputs, if lost, could be recomputed within
+   * `recoveryTimeMaxMs`. Also returns if there is nothing left to persist, or on a timeout.
    */
   async untilMayRun(id: LineageId): Promise<void> {
     const { logger } = this.#options;
@@ -195,7 +206,10 @@ export class Checkpoints {
     }
   }
 
-  /** Returns the write replica count for a job's outputs: 2 if recovery may exceed the bound. */
+  /**
+   * Returns how many replicas to write of a job's outputs: 2 if recomputing them might take longer
+   * than `recoveryTimeMaxMs`, otherwise 1.
+   */
   writeReplicasFor(id: LineageId, durationMs: number): number {
     this.#known.catchUp();
     // This event loop iteration's time budget is spent, so skip the estimate and choose the safer
@@ -221,7 +235,8 @@ export class Checkpoints {
       this.#known.refresh(id);
     }
     await this.#scanJobs();
-    // Wait until all workers have reported their job slots, or recovery time is overestimated.
+    // Wait until every worker has reported how many jobs it can run at once. Without those numbers,
+    // the recovery time would be overestimated.
     if (this.#options.slots() === undefined) return;
     for (let turns = 0; turns < surveyTurns; turns++) {
       await this.#time.rest(leaderTerm.signal);
@@ -235,7 +250,7 @@ export class Checkpoints {
     await this.#persistChosen();
   }
 
-  /** Processes changed jobs for up to `maxTurns` event loop iterations. */
+  /** Re-reads the job records that have changed, for up to `maxTurns` event loop iterations. */
   async #catchUp(): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     await this.#time.rest(signal);
@@ -280,7 +295,10 @@ export class Checkpoints {
     this.#isComplete = true;
   }
 
-  /** Persists the chosen outputs in order, rate-limiting those that the bound does not require. */
+  /**
+   * Queues the chosen outputs for write-back, in order. The first `needed` jobs are urgent; the
+   * others are subject to the rate limit.
+   */
   async #persistChosen(): Promise<void> {
     const { reader, propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
     const { next, needed } = this.#choice;

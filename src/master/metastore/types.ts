@@ -16,7 +16,10 @@ export interface KeyRange {
   readonly to: string;
 }
 
-/** A key range that can include the preceding row, such as an extent that overlaps its start. */
+/**
+ * A key range that can also return the last row before its start. This finds, for example, an
+ * extent that begins before the requested offset but extends past it.
+ */
 export interface ReachingRange extends KeyRange {
   /** If set, also returns the last row in [since, from). */
   readonly since?: string | undefined;
@@ -50,9 +53,15 @@ export interface PointReader {
 }
 
 export interface StateReader extends PointReader {
-  /** Returns up to `limit` rows in order, plus any preceding row, as of the time of the call. */
+  /**
+   * Returns up to `limit` rows in key order, as of the time of the call. If `range.since` is set,
+   * also returns the last row before the range.
+   */
   iterate(range: ReachingRange, limit: number): Promise<readonly KeyValue[]>;
-  /** Prefetches rows into the cache, best effort. Returns undefined if too few are uncached. */
+  /**
+   * Prefetches rows into the cache, best effort. Returns undefined instead of a promise if so few
+   * of them are missing from the cache that prefetching is not worthwhile.
+   */
   readAhead(keys: readonly string[]): Promise<void> | undefined;
   /** Evicts unmodified rows loaded by `readAhead`, so that large scans do not fill the cache. */
   evictReadAhead(keys: readonly string[]): void;
@@ -62,12 +71,16 @@ export interface StateReader extends PointReader {
 export interface StateWriter extends PointReader {
   put(key: string, value: Uint8Array): void;
   write<T>(schema: Schema<T>, key: string, value: T): void;
-  /** Like `write`, but skips the lookup. The key must never have been used (a new id). */
+  /**
+   * Like `write`, but does not look up the key's old value. Use it only for keys that have never
+   * existed, such as one containing a newly allocated id.
+   */
   add<T>(schema: Schema<T>, key: string, value: T): void;
   delete(key: string): void;
   /**
-   * Returns a range's rows in order. The range, or an enclosing one without `since` and `limit`,
-   * must have been passed to `load` before this entry is applied.
+   * Returns a range's rows in key order, synchronously. The rows must have been prefetched with
+   * `load` before the current log entry is applied: either this exact range, or an enclosing one
+   * that has no `since` or `limit`.
    */
   scan(range: ScanRange): readonly KeyValue[];
 }
@@ -80,9 +93,9 @@ export interface Metastore extends StateReader, StateWriter {
   readonly flushedHash: string;
   readonly appliedIndex: number;
   /**
-   * Prefetches ranges for `scan` until `release` is called with the same list. A range with `since`
-   * or `limit` is valid for one scan, before any of its rows change. The state must not be modified
-   * until this resolves.
+   * Reads ranges into memory for `scan`, and keeps them there until `release` is called with the
+   * same list. Do not modify the state until this resolves. A range with `since` or `limit` can be
+   * scanned only once, and only before any of its rows change.
    */
   load(ranges: readonly ScanRange[]): Promise<void>;
   release(ranges: readonly ScanRange[]): void;
@@ -90,7 +103,10 @@ export interface Metastore extends StateReader, StateWriter {
   readonly blockingReadCount: number;
   /** Opens a savepoint. `rollback` undoes all later writes, and `commit` retains them. */
   savepoint(): { rollback(): void; commit(): void };
-  /** Attributes all writes since the previous call to this entry, and schedules their flush. */
+  /**
+   * Marks the log entry at `index` as applied. All writes since the previous call belong to that
+   * entry, and are scheduled to be flushed.
+   */
   applied(index: number, term: number): void;
   /**
    * True while too many changes are waiting to be flushed. New proposals must then be rejected with

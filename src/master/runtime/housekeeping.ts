@@ -1,13 +1,14 @@
 /**
- * The leader's periodic cleanup, in bounded steps: declares silent workers lost, checks holders,
- * closes expired sessions, revokes recalled leases, deletes obsolete extents and drops orphaned
- * block files. Runs for one leader term.
+ * The leader's periodic cleanup. Each round does a limited amount of each task: declare
+ * unresponsive workers lost, check the workers that hold dirty replicas, close expired sessions,
+ * revoke leases that were not returned on request, and delete obsolete extents and orphaned block
+ * files. Each leader term has its own instance.
  *
  * Invariants
  * 1. State changes only through explicit commands, and each step re-reads the state.
  * 2. A worker is declared lost only after `workerTimeoutMs` of silence within this leader term.
- * 3. A block file is dropped only if the applied state is past its write id and does not reference
- *    it.
+ * 3. A block file is dropped only if nothing references it, although the log entry that issued its
+ *    write id has been applied.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import { indexOfPosition, type SessionId, type WorkerId } from "../../lib/ids.ts";
@@ -29,17 +30,26 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 const intervalMs = 500;
 /** Maximum items that one cleanup task reads at a time. */
 const stepLimit = 500;
-/** Sessions and leases ended per log entry. Small, because applying it blocks the event loop. */
+/**
+ * Maximum sessions closed, and leases revoked, by one log entry. The limits are small because
+ * applying an entry blocks the event loop.
+ */
 const sessionsPerEntry = 16;
 const leasesPerEntry = 64;
-/** Time that a client has to commit its writes after a lease recall, in cluster time. */
+/**
+ * How long a client has to commit its writes after it is asked to give up a write lease. Measured
+ * on the replicated cluster clock.
+ */
 const recallGraceMs = 5000;
 /** Maximum consecutive `clearExtents` commands before the other tasks run. */
 const clearingSteps = 200;
-/** Inodes per batch of the orphan scan, and batches per step. */
+/**
+ * The scan for orphaned block files checks `sweepLimit` inodes per batch, and `sweepsPerStep`
+ * batches per cleanup round.
+ */
 const sweepLimit = 200;
 const sweepsPerStep = 10;
-/** Maximum replicas per batch, for files that have very many. */
+/** Also limits a batch of the orphan scan by replica count, since one file can have very many. */
 const maxSweptReplicas = 1000;
 
 interface Replica extends BlockFileName {
@@ -63,7 +73,7 @@ export class Housekeeping {
   #sweep: Iterator<readonly Replica[], void> | undefined;
   /** Monotonic time at which each worker was first seen live in this leader term. */
   #liveSinceMs: ReadonlyMap<WorkerId, number> = new Map();
-  /** Workers that have not answered the last request to drop orphans. */
+  /** Workers with an outstanding request to delete orphaned block files. */
   readonly #dropping = new Set<WorkerId>();
 
   constructor(options: HousekeepingOptions) {
@@ -122,7 +132,7 @@ export class Housekeeping {
     }
   }
 
-  /** Revokes recalled leases that were not released within the grace period. */
+  /** Revokes the write leases that clients were asked to give up over `recallGraceMs` ago. */
   async #fenceLeases(): Promise<void> {
     const { reader, leadership, logger } = this.#options;
     const now = leadership.clusterTimeMs();
@@ -151,7 +161,10 @@ export class Housekeeping {
     }
   }
 
-  /** Advances the scan of reported block files and drops the unreferenced ones. */
+  /**
+   * Checks the next batches of block files that workers have reported, and tells the workers to
+   * delete those that the metadata does not reference.
+   */
   async #dropOrphans(): Promise<void> {
     const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
     this.#sweep ??= replicasIn(locations);

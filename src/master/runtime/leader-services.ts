@@ -45,11 +45,17 @@ import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
-/** How long to expect the return of a silent worker that can enforce job resource limits. */
+/**
+ * If the only workers capable of running a job have stopped sending heartbeats, the job waits this
+ * long for one of them to come back.
+ */
 const returnTimeoutMs = 30_000;
 /** Timeout for workers to drop replicas. */
 const dropTimeoutMs = 30_000;
-/** Spilling starts when this fraction of a worker's capacity cannot be evicted. */
+/**
+ * When dirty data fills this fraction of a worker's capacity, the leader starts moving it to the
+ * UFS to free space.
+ */
 const spillWatermark = 0.75;
 
 export interface LeaderServicesOptions {

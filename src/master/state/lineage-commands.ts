@@ -1,12 +1,15 @@
 /**
- * Commands for lineages (recorded jobs) and their attempts. Outputs are published atomically.
+ * Commands for lineages (recorded jobs) and their attempts (individual runs). All outputs of an
+ * attempt become visible atomically.
  *
  * Invariants
- * 1. A lineage has at most one running attempt, and only it may commit. Its epoch is its write id.
- * 2. The first committed attempt fixes each output's bytes. A differing attempt is rejected.
+ * 1. A lineage has at most one running attempt, and only that attempt may commit. It is identified
+ *    by its `epoch`, which is also the write id of its outputs.
+ * 2. Later attempts must produce the same bytes as the first committed one, or they are rejected.
  * 3. The graph is acyclic, because outputs are new inodes and inputs are older ones.
  * 4. An inode's `readers` is the number of lineages that have it as an input.
- * 5. A client command without a caller is an admin's. auth/roles.ts rejects other superusers.
+ * 5. A client command with no `caller` comes from an admin. auth/roles.ts rejects such commands
+ *    from everyone else.
  */
 import type { InodeId, LineageId, WriteId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -67,7 +70,10 @@ function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">):
   return { ...caller, isAdmin: false };
 }
 
-/** Requires a searchable path to an inode, unless it has no links, and the `wanted` permissions. */
+/**
+ * Fails with `PermissionDenied` unless the caller has the `wanted` permissions on the inode and can
+ * reach it through at least one of its paths. The path check is skipped for an unlinked inode.
+ */
 function requireAccess(
   context: Context,
   { inode, path }: Pick<LineageInput, "inode" | "path">,
@@ -82,7 +88,10 @@ function requireAccess(
   refuse("PermissionDenied", `user ${caller.uid} may not access "${path}"`);
 }
 
-/** Records a job of the caller, who must be able to read its inputs, and returns its `id`. */
+/**
+ * Records a job and creates its outputs as empty files. The caller becomes the job's owner and must
+ * be able to read its inputs. Returns the new lineage's `id`.
+ */
 export function recordLineage(
   context: Context,
   command: CommandOf<"recordLineage">,
@@ -129,7 +138,7 @@ export function recordLineage(
   return { ok: true, id };
 }
 
-/** Adjusts the `readers` count of each distinct input. */
+/** Adds `delta` to each input file's `readers`, the number of recorded jobs that read it. */
 function countReader(context: Context, inputs: readonly LineageInput[], delta: 1 | -1): void {
   for (const id of new Set(inputs.map(({ inode }) => inode))) {
     const readers = (inodeOf(context.state, id)?.readers ?? 0) + delta;
@@ -139,7 +148,10 @@ function countReader(context: Context, inputs: readonly LineageInput[], delta: 1
   }
 }
 
-/** Requires an input that is still at the given version and is persisted or recomputable. */
+/**
+ * Fails unless the input file still has the given version and would survive a cache loss, because
+ * it is in the UFS or a job can recompute it.
+ */
 function requireReproducible(context: Context, input: LineageInput): void {
   const inode = requireInode(context, input.inode);
   if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
@@ -160,8 +172,8 @@ function requireReproducible(context: Context, input: LineageInput): void {
 }
 
 /**
- * Starts an attempt to run the job and returns its epoch as `writeId`. Fails with `Busy` if an
- * attempt is running, or with `JobFailed` if the job has failed permanently.
+ * Starts an attempt to run the job, and returns the attempt's id (`epoch`) in `writeId`. Fails with
+ * `Busy` if an attempt is running, or with `JobFailed` if the job has failed permanently.
  */
 export function startAttempt(context: Context, command: CommandOf<"startAttempt">): CommandResult {
   const lineage = requireLineage(context, command.lineage);
@@ -206,9 +218,10 @@ function ended(
 }
 
 /**
- * Publishes all outputs atomically, skipping any that were removed or overwritten. Fails the
- * attempt with `Corrupt` if an output differs from the first committed one. Returns
- * `LeaseConflict`, and recalls the lease, while a client is writing a not yet computed output.
+ * Makes all outputs of an attempt visible atomically, skipping files that were removed or
+ * overwritten. Fails with `Corrupt` if an output differs from that of the first successful run. On
+ * the first run, fails with `LeaseConflict` if a client is writing an output file, and asks that
+ * client to release its lease.
  */
 export function commitAttempt(
   context: Context,
@@ -248,7 +261,8 @@ export function commitAttempt(
       finishStaging(context, { ...id, path, fingerprint: output.staged });
       if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
     }
-    // After an invalidation, upload the new output if the old one was uploaded or queued.
+    // If this output replaces an invalidated one that was in the UFS or queued for upload, upload
+    // it too, so that the UFS does not keep the outdated content.
     const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
     const isOutdated = !lineage.committed && isMeantForUfs && file.nlink > 0;
     if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
@@ -271,7 +285,10 @@ export function commitAttempt(
   return { ok: true };
 }
 
-/** Fails, and recalls the lease, while a client is writing an output. */
+/**
+ * If a client is writing one of the job's output files, asks it to release its lease and fails with
+ * `LeaseConflict`.
+ */
 function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
   for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
@@ -315,8 +332,9 @@ export function failAttempt(context: Context, command: CommandOf<"failAttempt">)
 }
 
 /**
- * Discards the outputs, ends any running attempt and rebinds the job to its current inputs. Readers
- * wait for the recomputation. Persisted outputs are then persisted again.
+ * Marks a job's results as outdated: discards the content of its outputs, ends any running attempt
+ * and records the current versions of its inputs. Readers then wait for the job to rerun. Outputs
+ * that were in the UFS are uploaded again afterwards.
  */
 export function invalidateLineage(
   context: Context,
@@ -336,7 +354,8 @@ export function invalidateLineage(
       `${inputs.length} inputs, expected ${lineage.inputs.length} as before`,
     );
   }
-  // The job's owner gets to read the new inputs, so an admin's permissions are not enough.
+  // Even when an admin sends the command, check the permissions of the job's owner, because the job
+  // will expose the new inputs to that user.
   const reader = context.caller ?? (lineage.owner.isAdmin ? undefined : lineage.owner);
   const rebound = inputs.map((input) => {
     requireAccess(context, input, permission.read, reader);
@@ -376,7 +395,10 @@ export function invalidateLineage(
   return { ok: true };
 }
 
-/** Requires a valid input for an existing lineage: reproducible and not from a later job. */
+/**
+ * Validates a replacement input for an existing job. It must be persisted or recomputable, and must
+ * not be the output of a later job, which could create a cycle.
+ */
 function requireEarlier(
   context: Context,
   id: LineageId,
@@ -384,7 +406,8 @@ function requireEarlier(
   input: LineageInput,
 ): void {
   const producer = inodeOf(context.state, input.inode)?.lineageId;
-  // An existing derived input is valid even if deleted, because it can be recomputed.
+  // If the job already had this input and another job produces it, accept it even if it was
+  // deleted, because it can be recomputed.
   if (producer !== undefined && lineage.inputs.some(({ inode }) => inode === input.inode)) return;
   requireReproducible(context, input);
   if (producer === undefined || producer < id) return;
@@ -448,7 +471,10 @@ function requireDispensable(context: Context, id: LineageId, lineage: Lineage): 
   }
 }
 
-/** Removes all links of a file. The primary link goes last, because it owns the UFS object. */
+/**
+ * Removes all hard links of a file. The first (primary) link is removed last, because the file's
+ * UFS object is stored under that name.
+ */
 function dropLinks(context: Context, inode: InodeId): void {
   for (const name of linksOf(context.state, inode).toReversed()) {
     const file = inodeOf(context.state, inode)!;

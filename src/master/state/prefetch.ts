@@ -100,7 +100,10 @@ export class PrefetchPlan {
     else this.#addBlockFile(garbage);
   }
 
-  /** Returns the keys that the commands reference directly. `rangesOf` reads some of them. */
+  /**
+   * Returns the keys that the commands reference directly. Load these first, because `rangesOf`
+   * needs some of them to work out which key ranges the entry will scan.
+   */
   named(): string[] {
     return [
       ...this.#garbage,
@@ -111,8 +114,9 @@ export class PrefetchPlan {
   }
 
   /**
-   * Yields batches of dependent keys; load each before requesting the next. The ranges from
-   * `rangesOf` must be loaded, and all earlier entries applied.
+   * Yields batches of keys that are only known once other rows are read, such as the inode behind a
+   * directory entry. Load each batch before requesting the next. Before calling this, apply all
+   * earlier log entries and load the ranges from `rangesOf`.
    */
   *following(state: StateWriter): Generator<readonly string[], void, undefined> {
     if (this.#commands.length === 0) return;
@@ -137,7 +141,10 @@ export class PrefetchPlan {
     ];
   }
 
-  /** Adds the rows referenced by the results of a command's range scans. */
+  /**
+   * Runs the range scans that a command will run, and adds the inodes and block files that they
+   * find to the plan.
+   */
   #addFound(command: Command, state: StateWriter): void {
     if (command.kind === "closeSession") {
       for (const range of [leaseRange, draftRange, retainedRange]) {
@@ -170,14 +177,14 @@ export class PrefetchPlan {
   }
 }
 
-/** The rows of the extents that a command moves. */
+/** Returns the metastore keys of the extents that a `moveExtents` command changes. */
 function movedBy(reader: PointReader, command: Command): string[] {
   if (command.kind !== "moveExtents") return [];
   const inode = inodeOf(reader, command.inode);
   return inode ? command.extents.map(({ fileOffset }) => extentKey(inode, fileOffset)) : [];
 }
 
-/** Returns the keys of an inode's links, policy and queued persist. */
+/** Returns the keys of the rows that hold an inode's hard links, policy and pending write-back. */
 function relatedKeys(reader: PointReader, id: InodeId): string[] {
   const inode = inodeOf(reader, id);
   if (inode === undefined) return [];

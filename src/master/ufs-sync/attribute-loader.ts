@@ -38,7 +38,10 @@ const maxAttempts = 5;
 const rememberedScans = 1000;
 const operation = "Cannot read attributes from the UFS";
 
-/** Resolves when none of the inodes has pending attributes. @throws WeirError the UFS's error */
+/**
+ * Resolves once the real attributes of all the inodes have been loaded from the UFS.
+ * @throws WeirError the UFS's error
+ */
 export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) => Promise<void>;
 
 export interface AttributeLoaderOptions {
@@ -82,7 +85,10 @@ export class AttributeLoader {
     }
   };
 
-  /** Like `load`. Each request that continues a scan of the directory doubles the read-ahead. */
+  /**
+   * Like `load`, but also prefetches the attributes of the following directory entries. The number
+   * prefetched doubles as long as requests arrive in directory order.
+   */
   async loadWithReadAhead(inode: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     const link = primaryLinkOf(reader, inode);

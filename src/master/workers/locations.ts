@@ -1,13 +1,14 @@
 /**
- * The block location map: soft state built from the workers' block reports. Every master maintains
- * it, so a new leader can use it immediately. Each replica takes one slot of about 50 bytes in
- * typed arrays, because workers have millions of them.
+ * Tracks which workers have which blocks. The map is in memory only and is built from the workers'
+ * block reports. Every master maintains it, so a new leader can use it immediately. There are
+ * millions of replicas, so each is stored as one row ("slot") of about 50 bytes in typed arrays.
  *
  * Invariants
- * 1. An inode's replicas form a linked list in report order, whose head is in the index. An inode
- *    with many replicas, such as an appended log, has one list per block file until none is left.
- * 2. Each replica belongs to a generation (`Life`) of its worker. Readers skip ended generations,
- *    whose slots are freed lazily, so removing a worker takes constant time.
+ * 1. An inode's replicas form a linked list in the order reported, and `#index` points to its head.
+ *    An inode with many replicas, such as an appended log, switches to one list per block file for
+ *    as long as it has any replicas.
+ * 2. Each replica is tagged with its worker's current generation (`Life`). Removing a worker just
+ *    ends that generation, in constant time. Lookups skip its slots, which are freed later.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
@@ -16,16 +17,16 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 
 const chunkLength = 65_536;
 const none = -1;
-/** Value of `blocks` for a replica whose block numbers are in `#scattered`. */
+/** Marks, in the `blocks` column, a replica that has gaps. `#scattered` lists its block numbers. */
 const scattered = -1;
-/** Slots swept per `put` while stale replicas remain. */
+/** Number of table rows that each `put` checks for leftover replicas of removed workers. */
 const sweptPerPut = 8;
-/** List length beyond which an inode gets one list per block file. */
+/** If an inode has more replicas than this, its replica list is split into one per block file. */
 const maxListed = 32;
-/** Slots scanned between yield points, about a millisecond of work. */
+/** Table rows that `inodes` scans before letting its caller pause: about a millisecond of work. */
 const slotsPerYield = 5000;
 
-/** Columns of the table. */
+/** A fixed-size section of the replica table, with one typed array per column. */
 interface Chunk {
   readonly inodes: Float64Array;
   readonly writeIds: Float64Array;
@@ -33,7 +34,9 @@ interface Chunk {
   readonly lengths: Float64Array;
   /** Id of the worker generation (`Life`) that each replica belongs to. Zero marks a free slot. */
   readonly lives: Uint32Array;
-  /** A value n means that blocks [0, n) are present, which is the common case. */
+  /**
+   * The number n of blocks present, if they are blocks 0 to n - 1 as usual; otherwise `scattered`.
+   */
   readonly blocks: Int32Array;
   /** The next slot in the same replica list or in the free list. */
   readonly nexts: Int32Array;
@@ -57,7 +60,7 @@ export class Locations {
   #end = 0;
   #firstFree = none;
   readonly #index = new LocationIndex((slot) => this.#inodeAt(slot));
-  /** List heads of the inodes that have one list per block file. */
+  /** For inodes with very many replicas: the head of each block file's own replica list. */
   readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
   readonly #lives = new Map<number, Life>();
@@ -67,7 +70,10 @@ export class Locations {
   #stale = 0;
   #sweepAt = 0;
 
-  /** Replaces a worker's blocks of a block file. `length` is its contiguous prefix in bytes. */
+  /**
+   * Records which blocks of a block file a worker has, replacing its earlier report. `length` is
+   * the number of bytes that it has without gaps from the start of the block file.
+   */
   put(
     worker: WorkerId,
     inode: InodeId,
@@ -190,14 +196,14 @@ export class Locations {
   }
 
   /**
-   * Yields every inode that has replicas. Concurrent additions may be missed. Periodically yields
-   * undefined, so that the caller can pause even within a long run of stale slots.
+   * Yields every inode that has replicas; those added during the scan may be missed. Also yields
+   * undefined at regular intervals, so that the caller can pause even if nothing is being found.
    */
   *inodes(): IterableIterator<InodeId | undefined> {
     for (let slot = 0; slot < this.#end; slot++) {
       const { chunk, row } = this.#at(slot);
       const inode = chunk.inodes[row] as InodeId;
-      // Yield each inode once, at its list head.
+      // An inode has one row per replica. Yield it only at the first row of its list.
       const isFirst = chunk.lives[row] !== 0 && this.#index.get(inode) === slot;
       if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
       if (slot % slotsPerYield === slotsPerYield - 1) yield undefined;
@@ -302,7 +308,9 @@ export class Locations {
     return slot;
   }
 
-  /** Removes the replicas matching `isGone` from the list that contains a block file. */
+  /**
+   * Removes the replicas for which `isGone` is true from the list that this block file belongs to.
+   */
   #drop(inode: InodeId, writeId: WriteId, isGone: (slot: number) => boolean): void {
     let before = none;
     for (let slot = this.#firstOf(inode, writeId); slot !== none; ) {
@@ -328,7 +336,7 @@ export class Locations {
     this.#firstFree = slot;
   }
 
-  /** Frees a few of the slots left behind by `removeWorker`. */
+  /** Frees a few of the table rows that still hold replicas of removed workers. */
   #sweep(): void {
     for (let swept = 0; swept < sweptPerPut && this.#stale > 0; swept++) {
       if (this.#sweepAt >= this.#end) this.#sweepAt = 0;

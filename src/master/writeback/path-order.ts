@@ -1,13 +1,15 @@
 /**
- * Orders operations by path: each waits for all earlier ones on the same path, an ancestor or a
- * descendant. Millions may wait behind a failing one, so no call visits them all. A waiting
- * operation watches only its latest blocker and is rechecked when that one is removed.
+ * Orders write-back operations by path: each waits for all earlier ones on the same path, an
+ * ancestor or a descendant. Millions may queue up behind a failing operation, so scanning them all
+ * is too slow. Instead, each registers with the newest operation that blocks it, and is rechecked
+ * when that one is removed.
  *
- * Invariant: every operation watches a blocker, is in `#unchecked`, or was found free.
+ * Invariant: every operation is registered with a blocker, awaits a recheck in `#unchecked`, or has
+ * been found ready to start.
  */
 import { SortedIds } from "../../lib/collections/sorted-ids.ts";
 
-/** Bounds the time of one `takeFree` to a few milliseconds. */
+/** Maximum operations that one `takeFree` call rechecks, which keeps it to a few milliseconds. */
 const defaultMaxChecks = 2000;
 
 interface Entry<Id extends number> {
@@ -61,7 +63,10 @@ export class PathOrder<Id extends number> {
     }
   }
 
-  /** Tells whether an operation may start. If not, `takeFree` returns it once it may. */
+  /**
+   * Returns whether an operation may start now. If not, a later `takeFree` call returns it once it
+   * is unblocked.
+   */
   isFree(id: Id): boolean {
     const entry = this.#entries.get(id);
     if (entry === undefined) return false;
@@ -73,7 +78,7 @@ export class PathOrder<Id extends number> {
     return false;
   }
 
-  /** Whether another `takeFree` may find more. */
+  /** Whether operations still await a recheck, so that `takeFree` should be called again. */
   get hasUnchecked(): boolean {
     return this.#unchecked.length > 0;
   }
@@ -106,7 +111,7 @@ export class PathOrder<Id extends number> {
   }
 }
 
-/** Returns the latest earlier operation on an overlapping path, or -1. */
+/** Returns the id of the newest operation that this one must wait for, or -1 if there is none. */
 function latestBlocker<Id extends number>({ id, nodes }: Entry<Id>): Id {
   let latest = -1;
   for (const node of nodes) {

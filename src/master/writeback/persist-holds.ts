@@ -2,9 +2,10 @@
  * Delays the write-back of overwritten files while jobs still need their previous UFS version.
  *
  * Invariants
- * 1. A file is held for at most a minute after its first newer version was queued, however often it
- *    is written.
- * 2. Few files are held at once, because held operations occupy their mount's queue.
+ * 1. The delay ends at most a minute after the first write-back was queued. Further writes to the
+ *    file do not extend it.
+ * 2. At most `maxHeld` files are delayed at once, because they take up space in their mount's
+ *    queue.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { inodeOf } from "../state/core/queries.ts";
@@ -15,7 +16,7 @@ const maxHoldMs = 60_000;
 const maxHeld = 256;
 
 export class PersistHolds {
-  /** Per file: the start of the hold and the version in the UFS. */
+  /** For each delayed file: when the delay began, and which version the UFS has. */
   readonly #holds = new Map<InodeId, { readonly sinceMs: number; readonly stored: number }>();
 
   /** Returns whether to keep delaying a write-back that would replace UFS version `stored`. */

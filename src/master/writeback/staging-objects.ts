@@ -1,9 +1,11 @@
 /**
- * Uploads and deletes staging objects, which hold the block files spilled to a UFS (see
- * master/state/writeback/staging.ts). Runs for one leader term.
+ * Uploads and deletes staging objects: temporary UFS objects that hold dirty block files so that
+ * workers can free the space (see master/state/writeback/staging.ts). Each leader term has its own
+ * instance.
  *
  * Invariant: an object is deleted only if no block file uses it and no upload to it can still be
- * committed. Only the leader that started an upload can commit it, and that leader tracks it.
+ * committed. Checking this leader's own uploads is enough, because only the leader that started an
+ * upload can commit it.
  */
 import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
@@ -44,7 +46,10 @@ export class StagingObjects {
   readonly #walk: RangeWalk;
   /** Names of the block files that are being uploaded. */
   readonly #uploading = new Set<string>();
-  /** Mounts whose unused objects are being deleted. They run concurrently, as a UFS may hang. */
+  /**
+   * Mounts on which unused staging objects are being deleted. Each mount is cleaned independently,
+   * so that one hung UFS does not block the others.
+   */
   readonly #cleaning = new Set<MountId>();
   readonly #failures = new Map<MountId, { readonly message: string; readonly atMs: number }>();
   /**
@@ -74,7 +79,10 @@ export class StagingObjects {
     return failure !== undefined && failure.atMs > sinceMs ? failure.message : undefined;
   }
 
-  /** Tries once to stage a block file. Never rejects, and pauses after a failure. */
+  /**
+   * Makes one attempt to upload a block file to a temporary UFS object. On failure, logs the error
+   * and waits `retryMs` instead of rejecting.
+   */
   async upload(id: BlockFileName): Promise<void> {
     const { clock, leaderTerm, logger } = this.#options;
     if (this.isUploading(id)) return;
@@ -86,7 +94,7 @@ export class StagingObjects {
     await sleepOn(clock, retryMs, leaderTerm.signal);
   }
 
-  /** Resolves with the worker's error, if any. */
+  /** Has a worker upload the block file. Returns the worker's error message if that fails. */
   async #upload({ inode, writeId }: BlockFileName): Promise<string | undefined> {
     const { reader, run, packedLayoutOf, leaderTerm, clock } = this.#options;
     const object = { inode, writeId, path: stagingPath(randomUUID()) };
@@ -110,7 +118,7 @@ export class StagingObjects {
     return message;
   }
 
-  /** Proposes a command until its outcome is known, or the term ends. */
+  /** Proposes a command through Raft, retrying until it gets a result or leadership is lost. */
   async #decide(command: Command): Promise<CommandResult> {
     const { propose, leaderTerm, clock } = this.#options;
     for (;;) {

@@ -1,7 +1,7 @@
 /**
- * A lazily sorted key set (incremental quicksort). Keys are held in ordered, internally unsorted
- * pieces. A read partitions and sorts only the pieces that it visits, so the first read of n keys
- * takes about 2n comparisons and later reads pay only for their range. Pure.
+ * A key set that is sorted lazily, by incremental quicksort. The key space is divided into
+ * consecutive ranges ("pieces"), and a piece is sorted only when a read visits it. The first read
+ * of a set of n keys takes about 2n comparisons; later reads sort only their own range.
  *
  * Invariants
  * 1. A piece holds the keys from its `low` up to the next piece's `low`. The first `low` is "".
@@ -18,7 +18,10 @@ const sampleLength = 31;
  */
 const minPart = 1 / 16;
 
-/** One sorted set per first key character, so that listing sessions does not sort all file keys. */
+/**
+ * Keeps a separate sorted set for each kind of row, identified by the key's first character.
+ * Listing sessions, for example, then does not have to sort the keys of all files.
+ */
 export class KeysByKind {
   /** Indexed by the code of the key's first character (at most 0xff). */
   readonly #kinds: (SortedKeys | undefined)[] = [];
@@ -102,7 +105,8 @@ export class SortedKeys {
     }
     let c = 0;
     for (const key of added) {
-      // Try the previous piece first, because keys of one directory usually arrive together.
+      // Try the piece that received the previous key before searching, because the keys of one
+      // directory usually arrive together.
       const next = pieces[c + 1];
       if (key < pieces[c]!.low || (next !== undefined && key >= next.low)) c = this.#pieceOf(key);
       const piece = pieces[c]!;
@@ -123,7 +127,10 @@ export class SortedKeys {
     return c;
   }
 
-  /** Sorts the piece covering the keys just before the non-empty `key` and returns its index. */
+  /**
+   * Sorts the piece that holds the keys immediately below `key`, and returns its index. `key` must
+   * not be empty.
+   */
   #leafBefore(key: string): number {
     let c = this.#pieceOf(key);
     if (this.#pieces[c]!.low === key) c--;

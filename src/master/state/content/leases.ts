@@ -1,9 +1,12 @@
 /**
- * Write leases. A lease gives one session the right to change a file under one write id.
+ * Write leases. A lease gives one session the exclusive right to change a file, and a write id that
+ * identifies the data it writes. If another session wants to write, the lease is recalled: its
+ * holder is asked to release it.
  *
  * Invariants
- * 1. `lease/<session>/<inode>` exists if and only if that session has the inode's lease.
- * 2. `recall/<inode>` exists if and only if the lease is recalled, so any leader can expire it.
+ * 1. The row `lease/<session>/<inode>` exists if and only if that session has the inode's lease.
+ * 2. The row `recall/<inode>` exists if and only if the lease is recalled. This lets a new leader
+ *    find and revoke overdue leases.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -15,7 +18,7 @@ import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 
-/** Requires a regular file. */
+/** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
   if (inode.kind === "directory") refuse("IsDirectory", "directories have no content");
   if (inode.kind !== "file") refuse("InvalidArgument", `a ${inode.kind} has no content`);
@@ -44,7 +47,10 @@ export function firstLease(context: Context): NonNullable<Inode["lease"]> {
   return { session, writeId: context.position as number as WriteId };
 }
 
-/** Fails with `LeaseConflict`, and recalls the lease, if another open session holds it. */
+/**
+ * If another open session holds the file's write lease, asks it to release the lease and fails with
+ * `LeaseConflict`.
+ */
 export function requireNoOtherLease(context: Context, inode: Inode): void {
   const holder = inode.lease?.session;
   if (holder === undefined || holder === context.session || !isOpen(context.state, holder)) return;
@@ -53,7 +59,10 @@ export function requireNoOtherLease(context: Context, inode: Inode): void {
   });
 }
 
-/** Notifies the lease holder that another session is waiting. Keeps the first recall's time. */
+/**
+ * Asks the holder to release its lease because another session is waiting. Asking again does not
+ * extend the holder's deadline.
+ */
 function recall(context: Context, id: InodeId): void {
   const lease = inodeOf(context.state, id)?.lease;
   if (lease === undefined || lease.recalledAtMs !== undefined) return;
@@ -63,8 +72,9 @@ function recall(context: Context, id: InodeId): void {
 }
 
 /**
- * Revokes a recalled lease that was not released in time. Does nothing if the lease has changed, or
- * if the log entry's work budget is spent; in that case the leader tries again.
+ * Revokes a lease whose holder was asked to release it and did not do so in time. Does nothing if
+ * the lease has changed since. Also does nothing if the current log entry has reached its work
+ * limit; the leader then sends the command again.
  */
 export function fenceLease(context: Context, command: CommandOf<"fenceLease">): CommandResult {
   if (isEntryFull(context)) return { ok: true };
@@ -75,7 +85,10 @@ export function fenceLease(context: Context, command: CommandOf<"fenceLease">): 
   return { ok: true };
 }
 
-/** Ends the lease. Committed data is persisted per the write type; the rest is discarded. */
+/**
+ * Ends a file's write lease. Uncommitted data is discarded. Committed data is queued for write-back
+ * if the file's write type calls for that and `continues` is not set.
+ */
 export function endLease(
   context: Context,
   id: InodeId,

@@ -1,4 +1,7 @@
-/** Private (unshared) mounts. The root's mode admits only its owner and the superuser. */
+/**
+ * Private (unshared) mounts. Their root directory has no group or other permissions, so only its
+ * owner and the superuser can enter.
+ */
 import { type Context, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { mountOf } from "../core/queries.ts";

@@ -81,12 +81,18 @@ export class Depths {
     return this.#moves;
   }
 
-  /** Invalidates the cache if a move since the mark was rolled back. */
+  /**
+   * Call after a rollback to the savepoint `mark`. Clears the cache if the rollback undid a
+   * directory move.
+   */
   undo(mark: number): void {
     if (this.#moves !== mark) this.#known.clear();
   }
 
-  /** Clears the cache after an atomic request is rolled back, as its inode ids will be reused. */
+  /**
+   * Clears the cache. Call after rolling back an atomic request, because the inode ids that it
+   * allocated will be reused for other directories.
+   */
   invalidateAncestors(): void {
     this.#known.clear();
   }

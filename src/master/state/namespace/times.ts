@@ -14,7 +14,10 @@ import { mayHaveOpened } from "../access/permissions.ts";
 /** Upper bound on the delay between a write and its commit. */
 const maxCommitDelayMs = 60_000;
 
-/** Returns the earliest time to which a commit at `wallTime` may backdate its writes. */
+/**
+ * Returns the earliest mtime that a write committed at `wallTime` can have. A write keeps the time
+ * at which it was made, which precedes its commit.
+ */
 export function earliestSeen(wallTime: Timestamp): Timestamp {
   return minus(wallTime, maxCommitDelayMs);
 }
@@ -39,7 +42,7 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
   return time;
 }
 
-/** Updates access times and returns their number in `id`. */
+/** Updates the access times of files that were read. The result's `id` is the number updated. */
 export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes">): CommandResult {
   requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;

@@ -14,12 +14,15 @@ import { ownPolicy, ttlAppliesTo, type Ttl } from "./path-policies.ts";
 import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import { hasElapsed } from "./ttl.ts";
 
-/** An effective TTL and its origin. */
+/** The TTL that applies to an inode, and where it was set. */
 export interface Lifetime {
   readonly ttl: Ttl;
   /** The inode whose policy sets the TTL. */
   readonly source: InodeId;
-  /** The latest move of any ancestor below `source`. Undefined if none was moved. */
+  /**
+   * When a directory between `source` and the inode was last moved, if ever. Such a move restarts
+   * the TTL.
+   */
   readonly movedAt: Timestamp | undefined;
 }
 

@@ -1,4 +1,4 @@
-/** The run history of data policies. */
+/** Records the past runs of data policies, the rules that copy or move files between UFS layers. */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/posix/relatime.ts";
@@ -11,7 +11,7 @@ import { earliestSeen } from "../namespace/times.ts";
 /** Number of runs retained per policy. */
 export const rememberedRuns = 20;
 
-/** Adds a finished tree operation to the history of its data policy, if it has one. */
+/** If a data policy started this tree operation, adds the outcome to that policy's run history. */
 export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void {
   const { work } = treeOp;
   if (work.kind !== "migrate") return;
@@ -24,7 +24,8 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
     ...{ treeOp: id, isDryRun: work.isDryRun, startedAt, endedAt: context.wallTime, state },
     ...{ done, failed, failures, scanned, matched, matchedBytes, samples, movedBytes },
   };
-  // Only a fully successful run with an unchanged rule advances `copiedUpTo`.
+  // Later runs skip files older than the `copiedUpTo` watermark. Advance it only if this run had no
+  // failures and the policy was not edited in the meantime.
   const isWhole = state === "done" && failed === 0 && !work.isDryRun;
   // Set the watermark slightly before the start of the run. A write committed after the start may
   // carry an earlier timestamp, and the next run must not skip it.
@@ -53,7 +54,10 @@ function isSameRule(
   return policy.root === root && keys.every((key) => policy.migration[key] === migration[key]);
 }
 
-/** Keeps the watermark before the earliest deferred file, so that the next run includes it. */
+/**
+ * Returns the time up to which all files have been copied. If the run postponed some files, that is
+ * just before the oldest of them, so that the next run includes them.
+ */
 function copiedUpTo(watermark: Timestamp, { skippedSince }: TreeOp): Timestamp {
   if (skippedSince === undefined || isLater(skippedSince, watermark)) return watermark;
   const { sec, nsec } = skippedSince;

@@ -1,14 +1,16 @@
 /**
- * Maintains directory usage totals. An inode is charged to the parent of its primary link. Charges
- * are batched and propagated to the ancestors at the end of the log entry, so a thousand creates in
- * one directory cost one walk.
+ * Maintains each directory's total usage. A change in an inode's usage is recorded as a "charge" to
+ * its parent directory (with hard links, the parent of the first link). Charges are added to the
+ * ancestors together at the end of the log entry, so a thousand creates in one directory walk up
+ * the tree only once.
  *
- * A total is the stored value, plus the charges propagated in this entry, plus the pending charges
- * in the current subtree. Pending charges move with their directory, so a rename transfers only the
- * first two parts. If quotas exist, charges are settled before each move (quota-totals.ts).
+ * While an entry is applied, a directory's true total has three parts: the stored value, the
+ * charges already added to it, and the charges still pending in its subtree. A rename transfers
+ * only the first two, since pending charges will reach the new ancestors anyway. If quotas exist,
+ * pending charges are added up before each move (quota-totals.ts).
  *
  * Invariant: after each entry, a directory's `usage` is the sum of `weightOf` over its subtree,
- * following primary links. Unlinked inodes are not counted.
+ * counting each inode under its first link only. Unlinked inodes are not counted.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Quota, Usage } from "../../../rpc/protocol/namespace.ts";
@@ -49,7 +51,7 @@ export interface LedgerMark {
   readonly limited: QuotaMark;
 }
 
-/** A directory with a quota whose total a command changed. */
+/** Describes how a command changed the usage of a directory that has a quota. */
 export interface Grown {
   readonly directory: InodeId;
   readonly quota: Quota;
@@ -61,10 +63,13 @@ export interface Grown {
 export class UsageLedger {
   readonly #state: StateWriter;
   #tree: Tree;
-  /** This entry's charges in order. Those from index `#settled` are pending. */
+  /**
+   * The usage changes made by the current log entry, in order. Those from index `#settled` on have
+   * not been added to the directory totals yet.
+   */
   readonly #charges: Charge[] = [];
   #settled = 0;
-  /** Propagated changes in order, for `undo`. `#totals` holds their sums. */
+  /** Undo log of the changes added to `#totals`, which holds the net change per directory. */
   readonly #carried: Carried[] = [];
   readonly #totals = new Map<InodeId, Sum>();
   readonly #limited: QuotaTotals;
@@ -85,7 +90,7 @@ export class UsageLedger {
     };
   }
 
-  /** Rolls back the charges made since the mark. The state must already be rolled back. */
+  /** Undoes the usage changes recorded since the savepoint. Roll back the metastore first. */
   undo({ charges, settled, carried, limited }: LedgerMark): void {
     for (let i = this.#carried.length - 1; i >= carried; i--) {
       const { directory, usage } = this.#carried[i]!;
@@ -98,7 +103,7 @@ export class UsageLedger {
     this.#tree = this.#state.read(tree, treeKey) ?? noPolicies;
   }
 
-  /** Updates the namespace-wide policy counts. */
+  /** Updates the counters of how many policies of each kind, such as quotas, the namespace has. */
   setTree(patch: Partial<Tree>): void {
     this.#tree = { ...this.#tree, ...patch };
     this.#state.write(tree, treeKey, this.#tree);
@@ -110,7 +115,10 @@ export class UsageLedger {
     this.#settleForQuotas();
   }
 
-  /** Clears caches after an atomic request is rolled back, as its inode ids will be reused. */
+  /**
+   * Clears cached ancestor information. Call after rolling back an atomic request, because the
+   * inode ids that it allocated will be reused.
+   */
   invalidateAncestors(): void {
     this.#limited.changed();
   }
@@ -129,12 +137,12 @@ export class UsageLedger {
     return this.#tree.quotas > 0;
   }
 
-  /** Charges a new inode to its parent. */
+  /** Adds a new inode's usage to its parent directory. */
   created(inode: Inode, directory: InodeId): void {
     this.#charge(directory, weightOf(inode), 1);
   }
 
-  /** Charges the difference between two states of an inode with the same primary link. */
+  /** Updates the parent directory's usage after an inode changed in place, for example in size. */
   changed(before: Inode, after: Inode): void {
     const directory = primaryLinkOf(this.#state, after.id)?.parent;
     if (directory === undefined) return;
@@ -142,7 +150,10 @@ export class UsageLedger {
     this.#charge(directory, weightOf(after), 1);
   }
 
-  /** Transfers an inode's usage when its primary link changes parent. Undefined means no parent. */
+  /**
+   * Transfers the usage of an inode and its subtree from one parent directory to another. `from` or
+   * `to` is undefined if the inode is unlinked before or after the change.
+   */
   moved(inode: Inode, from: InodeId | undefined, to: InodeId | undefined): void {
     const whole: Sum = { ...noUsage };
     accumulate(whole, this.#settledBelow(inode), 1);
@@ -158,7 +169,7 @@ export class UsageLedger {
     return this.#settledBelow(inode);
   }
 
-  /** Returns a directory's total without the pending charges. */
+  /** Returns a directory's total usage, excluding changes not yet propagated up the tree. */
   #settledBelow(inode: Inode): Usage {
     const written = inode.usage ?? noUsage;
     const carried = this.#totals.get(inode.id);
@@ -170,7 +181,7 @@ export class UsageLedger {
     if (this.hasQuotas) this.#limited.charge(directory, usage, sign);
   }
 
-  /** Propagates all pending charges. */
+  /** Adds all pending usage changes to the totals of their directories and ancestors. */
   #settle(): void {
     const sums = new Map<InodeId, Sum>();
     for (; this.#settled < this.#charges.length; this.#settled++) {
@@ -193,7 +204,7 @@ export class UsageLedger {
     }
   }
 
-  /** Returns the directories with a quota whose totals changed since the mark. */
+  /** Returns the directories that have a quota and whose usage changed since the savepoint. */
   grownSince({ limited }: LedgerMark): Grown[] {
     const grown: Grown[] = [];
     for (const [id, change] of this.#limited.since(limited)) {
@@ -208,7 +219,7 @@ export class UsageLedger {
     return grown;
   }
 
-  /** Writes all changed totals at the end of the entry. */
+  /** Writes the changed directory totals to the metastore. Call at the end of each log entry. */
   write(): void {
     if (this.#charges.length === 0) return;
     this.#settle();

@@ -26,7 +26,10 @@ import { ufsMayHold } from "../writeback/queue.ts";
 
 type Removal = Extract<TreeWork, { kind: "remove" }>;
 
-/** Removes a tree. Returns the `id` of a tree operation if the removal continues in steps. */
+/**
+ * Removes a tree. If that cannot be done in one command, starts a background operation and returns
+ * its `id`.
+ */
 export function deleteTree(context: Context, command: CommandOf<"deleteTree">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
@@ -52,7 +55,8 @@ export function deleteTree(context: Context, command: CommandOf<"deleteTree">): 
 function requireNoMountBelow({ state, caller }: Context, directory: Inode): void {
   const mount = mountsOf(state).find(({ root }) => isInSubtree(state, root, directory.id));
   if (mount === undefined) return;
-  // The mount may be in a subdirectory that the caller may not search.
+  // Show the mount's URI only to the superuser. It may be mounted in a subdirectory that the caller
+  // has no permission to see.
   refuse("Busy", `${caller === undefined ? `"${mount.uri}"` : "a UFS"} is mounted there`);
 }
 
@@ -70,14 +74,17 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   return undefined;
 }
 
-/** Returns whether the directory has only files, which the caller may remove whoever owns them. */
+/**
+ * Returns whether the caller may remove every entry without individual checks: the directory has no
+ * subdirectories, the caller has full access to it, and no sticky bit restricts the caller.
+ */
 function mayRemoveAll(context: Context, directory: Inode): boolean {
   if (!directory.loaded || directory.nlink > 2) return false;
   const anyOwner = { uid: Number.NaN };
   return !isDeniedBySticky(context.caller, directory, anyOwner) && mayEmpty(context, directory);
 }
 
-/** Moves a directory out of the tree; it is reaped in the background. */
+/** Moves a directory to the hidden trash directory, whose content is deleted in the background. */
 export function moveToTrash(context: Context, child: Inode, name: Link): void {
   const to: Link = { parent: trashInodeId, name: String(child.id) };
   moveLink(context, child, { from: name, to, isShown: false });
@@ -127,9 +134,12 @@ interface Entry {
   readonly directory: Inode;
   readonly name: string;
   readonly child: InodeId;
-  /** This is the final attempt. */
+  /** True on the last attempt to remove this entry; it will not be retried. */
   readonly last: boolean;
-  /** Whether to report a failure for this entry. Otherwise only its parent is reported. */
+  /**
+   * Whether a failure to remove this entry is reported to the user. False if it will be retried, or
+   * if the failure is reported once for the whole parent directory.
+   */
   readonly reportsFailure: boolean;
 }
 

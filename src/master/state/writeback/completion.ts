@@ -1,11 +1,12 @@
 /**
- * Completion of write-back operations: done, superseded, or failed and later retried or discarded.
+ * Records the outcome of write-back operations: done, superseded by a newer one, or failed. A
+ * failed operation can later be retried or discarded.
  *
  * Invariants
  * 1. A failed operation stays queued with its tombstone, so a deleted file does not reappear when
  *    the UFS refuses the delete.
- * 2. A file whose persist failed has persistence `none`, and its holders retain the data.
- * 3. Only an inode's latest persist determines its `persistence`.
+ * 2. If a file's upload fails, its `persistence` is `none` and the workers keep its dirty replicas.
+ * 3. Only an inode's most recently queued upload determines its `persistence`.
  * 4. A file's persisted version never decreases.
  */
 import type { InodeId } from "../../../lib/ids.ts";
@@ -46,8 +47,9 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
 }
 
 /**
- * Ends a write-back operation. If `error` is set, it was abandoned. An upload without a fingerprint
- * was superseded by a newer version. Otherwise the operation was executed.
+ * Removes a finished write-back operation from the queue. If `done.error` is set, the operation was
+ * abandoned. If an upload reports no fingerprint, a newer version made it unnecessary. In all other
+ * cases it was executed.
  */
 export function ufsDone(context: Context, done: CommandOf<"ufsDone">): CommandResult {
   const op = requireOp(context, done);
@@ -113,7 +115,7 @@ export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): Com
   return { ok: true };
 }
 
-/** Returns the inode whose latest persist is this operation, if any. */
+/** If this operation is the latest one queued to write its inode to the UFS, returns that inode. */
 function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
   if (action.kind === "delete") return undefined;
   return inodeOf(context.state, action.inode)?.persistOp === id ? action.inode : undefined;
@@ -131,7 +133,10 @@ function requireFailed(
   return op;
 }
 
-/** Retries a failed delete or rename unchanged. Requeues other kinds from the current state. */
+/**
+ * Retries a failed write-back operation. A delete or rename runs again unchanged. Any other kind is
+ * replaced by a new operation built from the inode's current state.
+ */
 export function retryWriteback(
   context: Context,
   command: CommandOf<"retryWriteback">,
@@ -162,7 +167,7 @@ export function retryWriteback(
       else if (isHardLinkWrite(op)) requeueHardLinks(context, inode, isAt(action.path));
       break;
     case "migrate":
-      // Migrations are not retried here. Their policy run counts them as failed.
+      // A failed migration is not retried. The data policy that started it records the failure.
       break;
     case "setAttributes": {
       // Use the current values, because later changes may already have reached the UFS.
@@ -176,12 +181,15 @@ export function retryWriteback(
   return { ok: true };
 }
 
-/** Requeues the write of the matching hard link, or of all hard links if it has been renamed. */
+/**
+ * Queues a hard link to be written to the UFS again. If no link satisfies `matches`, the link has
+ * been renamed, so all candidates are queued.
+ */
 function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
   const matching = links.filter(matches);
-  // The failed link may have become the primary link. A file's object is then renamed into place,
-  // but a symbolic link must still be written.
+  // For a regular file, skip the first (primary) link: if the failed link has become primary, the
+  // existing UFS object is renamed to it. A symlink must be written under every name.
   const all = inode.kind === "symlink" ? links : links.slice(1);
   for (const link of matching.length > 0 ? matching : all) queueHardLink(context, inode, link);
 }
@@ -217,7 +225,7 @@ export function forgetOp(context: Context, op: WritebackOp): void {
 }
 
 interface Outcome {
-  /** The fingerprint of the base version that the worker verified. */
+  /** The fingerprint that the worker found on the UFS object before changing it. */
   readonly actedOn?: string | undefined;
   readonly fingerprint: string | undefined;
   readonly error: string | undefined;
@@ -225,7 +233,7 @@ interface Outcome {
   readonly written?: { readonly version: number; readonly size: number } | undefined;
 }
 
-/** Updates the inode of an operation that has ended. */
+/** Updates an inode's persistence state and UFS fingerprint after its write-back operation ends. */
 function settle(context: Context, op: WritebackOp, done: Outcome): void {
   const { action } = op;
   if (action.kind === "migrate") {
@@ -264,7 +272,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
         patchInternal(context, inode.id, { oldObject: { ...inode.oldObject!, fingerprint } });
       }
-      // Forget the old version retained for jobs: this operation may have changed its fingerprint.
+      // `former` lets jobs read the file's previous version from the UFS. Clear it, because this
+      // operation may have changed that object's fingerprint.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
       // A rename or a timestamp change can give the same UFS object a new fingerprint. Record it,
       // so that the next sync does not mistake it for an external change.
@@ -285,8 +294,9 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
 }
 
 /**
- * Returns whether a rename or attribute update acted on the known object rather than an outside
- * replacement. The operation itself may change a local fingerprint's ctime and mtime.
+ * Returns whether a rename or attribute update acted on the UFS object that Weir knew, and not on
+ * one that replaced it externally. The fingerprints need not be equal, because on a local UFS they
+ * include timestamps that the operation itself changes.
  */
 function isSameObject(
   context: Context,
@@ -326,7 +336,10 @@ function fileMigrated(
   migrationEnded(context, action.treeOp, { inode: action.inode, end, error });
 }
 
-/** Records that an unlinked inode's object was deleted, or set aside until the inode is reaped. */
+/**
+ * Records that the UFS object of an unlinked file was deleted, or was moved to a hidden path where
+ * open handles can read it until the inode is garbage-collected.
+ */
 function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
   const node = inodeOf(context.state, inode);
   const aside = done.aside === true ? true : undefined;

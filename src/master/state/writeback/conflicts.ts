@@ -87,7 +87,10 @@ export class NameTracker {
     this.path = path;
   }
 
-  /** Advances past an operation. If it affects the tracked path, returns the path before it ran. */
+  /**
+   * Processes the next queued operation and updates the tracked path. If the operation involves
+   * that path, returns the path as it was before the operation; otherwise undefined.
+   */
   step({ action }: WritebackOp): string | undefined {
     const { path } = this;
     if (path === undefined) return undefined;
@@ -119,7 +122,10 @@ export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">)
   return { ok: true };
 }
 
-/** Handles an upload that needs bytes of an object which was replaced or deleted from outside. */
+/**
+ * Handles an upload that cannot be completed: it needs unmodified bytes from the file's old UFS
+ * object, which was replaced or deleted outside Weir. Saves what remains as a conflict copy.
+ */
 function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConflict">): void {
   const { action, mountId } = op;
   const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
@@ -127,7 +133,8 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
     refuse("Stale", `operation ${op.id} no longer reads the UFS`);
   }
   if (file.form === "source") {
-    // The file has no changes of its own to save. Drop the upload; the next listing updates it.
+    // The file was not modified through Weir, so nothing is lost by dropping the upload. The next
+    // UFS listing picks up the external change.
     dequeueOp(context, op);
     if (file.persistOp === op.id) {
       patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
@@ -145,9 +152,9 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
 }
 
 /**
- * Renames `path` (the target of `op`, or an ancestor) to a conflict name, in the namespace and in
- * all queued operations. The leader has listed the affected operations up to `scannedUpTo` in
- * `affected`; newer operations are checked here.
+ * Renames `path` (the target of `op`, or an ancestor) to a name such as `NAME.conflict-N`, in the
+ * namespace and in all queued operations. The leader has already searched the queue up to id
+ * `scannedUpTo` and passes the matches in `affected`, so only newer operations are searched here.
  */
 function divertName(
   context: Context,
@@ -188,7 +195,9 @@ function divertName(
   recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
 }
 
-/** Rewrites one operation so that the last component of `path` is `name`. */
+/**
+ * Rewrites the paths in a queued operation as if the entry at `path` had been renamed to `name`.
+ */
 function substitute(
   context: Context,
   op: WritebackOp,
@@ -248,7 +257,10 @@ export function putOp(context: Context, op: WritebackOp): void {
   context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
-/** Resolves a path below a mount in the namespace; undefined if its directory does not exist. */
+/**
+ * Resolves a mount-relative path to its parent inode and name. Returns undefined if the parent
+ * directory does not exist.
+ */
 export function linkAt(
   reader: PointReader,
   { mountId }: Pick<WritebackOp, "mountId">,

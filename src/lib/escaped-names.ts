@@ -1,8 +1,8 @@
 import { isUtf8 } from "node:buffer";
 
 /**
- * Prefix of names that represent S3 keys which are not valid paths (see ufs/s3/names.ts). A UFS
- * lists them in key order, which differs from name order.
+ * An S3 key that is not a valid path is shown under an escaped name with this prefix (see
+ * ufs/s3/names.ts). Listings sort such names by their original key, so they can seem out of order.
  */
 export const escapePrefix = "%S3%";
 

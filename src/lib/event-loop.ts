@@ -16,12 +16,12 @@ export async function ownLoopIteration(): Promise<void> {
 const callsPerIteration = 200;
 
 /**
- * Runs callbacks in order, a limited number per event loop iteration. Intended for waking many
- * waiters, whose continuations run in the same iteration.
+ * Runs callbacks in order, a limited number per event loop iteration. Use it to resolve many
+ * promises without running all of the code that awaits them in one long stall.
  */
 export class RateLimitedCalls {
   #waiting: (() => void)[] = [];
-  /** Remaining budget of this iteration. */
+  /** Number of callbacks that may still run in the current event loop iteration. */
   #left = callsPerIteration;
 
   /** Queues callbacks, some of which may run synchronously. They must not throw. */

@@ -1,8 +1,9 @@
 /**
- * The dependency graph of lineages. Each reads and produces files; a file has at most one producer.
+ * The dependency graph of lineages (recorded jobs). A job depends on the jobs that produce its
+ * input files, and a file has at most one producer.
  *
  * Invariants
- * 1. Pure and independent of record order: ids are visited in ascending order.
+ * 1. Results do not depend on the order of the records, because jobs are visited in id order.
  * 2. If several records list a file as an output, the one with the highest id is its producer.
  */
 import type { InodeId, LineageId } from "../lib/ids.ts";
@@ -14,11 +15,11 @@ export interface LineageNode {
 }
 
 export interface LineageGraph {
-  /** In ascending order of their ids. */
+  /** All jobs in the graph, in ascending id order. */
   readonly nodes: ReadonlyMap<LineageId, LineageNode>;
   /** The lineage that produces each file. */
   readonly producerOf: ReadonlyMap<InodeId, LineageId>;
-  /** The lineages that read a file, ascending. */
+  /** For each file, the ids of the jobs that read it, in ascending order. */
   readonly readersOf: ReadonlyMap<InodeId, readonly LineageId[]>;
 }
 
@@ -48,7 +49,7 @@ export function parentsOf(graph: LineageGraph, id: LineageId): LineageId[] {
   return [...parents].sort((a, b) => a - b);
 }
 
-/** The lineages that read outputs of `id`, ascending. */
+/** Returns the ids of the jobs that read outputs of job `id`, in ascending order. */
 export function childrenOf(graph: LineageGraph, id: LineageId): LineageId[] {
   const children = new Set<LineageId>();
   for (const output of graph.nodes.get(id)?.outputs ?? []) {

@@ -147,7 +147,10 @@ function ignoreExisting(error: unknown): void {
   if (!hasCode(toWeirError(error, "Cannot create a cgroup"), "AlreadyExists")) throw error;
 }
 
-/** Ignores a missing cgroup file, which shows as EACCES because files cannot be created there. */
+/**
+ * Ignores the error from writing a cgroup control file that this kernel lacks. That error is EACCES
+ * rather than ENOENT, because the write tries to create the file.
+ */
 function ignoreAbsentFile(error: unknown): void {
   if (!hasCode(toWeirError(error, "Cannot limit a job"), "PermissionDenied")) throw error;
 }

@@ -79,7 +79,10 @@ export function encodeMessage(message: Message): Buffer {
   }
 }
 
-/** Returns whether two appends encode identically, so that one buffer serves both followers. */
+/**
+ * Returns whether two append messages have identical encodings, so that the leader can encode once
+ * and send the same buffer to both followers.
+ */
 export function haveSameBytes(a: Message, b: Message): boolean {
   if (a.kind !== "append" || b.kind !== "append") return false;
   const count = a.entries.length;

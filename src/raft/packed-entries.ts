@@ -1,6 +1,7 @@
 /**
- * Stores consecutive entries in one buffer. Individual entries each add two heap objects and pin
- * their network buffers, which wastes memory and lengthens garbage collection pauses.
+ * Packs consecutive Raft log entries into one buffer. Stored separately, each entry would need two
+ * heap objects and keep its whole network buffer alive, which wastes memory and lengthens garbage
+ * collection pauses.
  */
 import type { Entry, EntryKind, Index, Term } from "./types.ts";
 

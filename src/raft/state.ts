@@ -30,7 +30,10 @@ import {
 
 export interface CoreOptions {
   readonly id: NodeId;
-  /** The configuration at `appliedIndex`, or else at `baseIndex`. Later ones are in `entries`. */
+  /**
+   * The cluster membership as of `appliedIndex` or, if that is unknown, as of `baseIndex`. Later
+   * membership changes are read from `entries`.
+   */
   readonly configuration: Configuration;
   /** Log index of `configuration`. Defaults to 0, the bootstrap configuration. */
   readonly configurationIndex?: Index | undefined;
@@ -47,7 +50,10 @@ export interface CoreOptions {
   readonly random: Random;
   /** Maximum payload bytes per append. */
   readonly maxAppendBytes?: number;
-  /** Per-follower limits on unacknowledged appends. The last append may exceed the byte limit. */
+  /**
+   * Maximum number and total size of unacknowledged append messages per follower. The total can
+   * overshoot by one message.
+   */
   readonly maxInflight?: number;
   readonly maxInflightBytes?: number;
   /**
@@ -57,15 +63,20 @@ export interface CoreOptions {
   readonly maxUnappliedEntries?: number;
 }
 
-/** A write that must become durable before any later one. */
+/** A journal write requested by the Raft core. These writes must become durable in order. */
 export interface Persist {
-  /** An increasing number that the host passes back in the `persisted` input. */
+  /**
+   * Identifies this write. The caller passes it back in a `persisted` input once the write is
+   * durable. It increases with every write.
+   */
   readonly sequence: number;
   /** Term and vote as one record, when either changed. */
   readonly hardState: HardState | undefined;
   /** If set, the log must first be discarded and restarted after this position. */
   readonly reset: { readonly index: Index; readonly term: Term } | undefined;
-  /** Entries that overlap the stored log replace its suffix from their first index. */
+  /**
+   * Entries to append. If the stored log already has the first one's index, it is truncated there.
+   */
   readonly entries: readonly Entry[];
 }
 
@@ -106,11 +117,20 @@ export class State {
   role: Role = "follower";
   /** The leader of `term`, as far as known. */
   leader: NodeId | undefined;
-  /** Ticks since the last leader contact or granted vote, or a leader's last quorum check. */
+  /**
+   * On a follower: ticks since it last heard from the leader or granted a vote. On the leader:
+   * ticks since it last checked that it still has a quorum.
+   */
   electionElapsed = 0;
-  /** Random in [electionTicks, 2 × electionTicks), except during fast failover. */
+  /**
+   * The current election timeout in ticks. Normally random in [electionTicks, 2 × electionTicks),
+   * but derived from `failoverRank` just after the leader's process has exited.
+   */
   electionTimeout = 0;
-  /** Remaining ticks of fast failover, which starts when the leader's process exits. */
+  /**
+   * Remaining ticks of fast failover: a period of shortened election timeouts that begins when the
+   * leader's process is known to have exited.
+   */
   fastFailoverTicks = 0;
   gone: NodeId | undefined;
   /**
@@ -191,8 +211,9 @@ export class State {
   }
 
   /**
-   * Whether this node may campaign. A voter may do so until its removal commits, because it could
-   * be the only node with the latest entries (section 4.2.2 of the dissertation).
+   * Whether this node may start an election. A voter that is being removed may do so until the
+   * removal commits, because it could be the only node with the latest entries (Ongaro's Raft
+   * dissertation, section 4.2.2).
    */
   get mayCampaign(): boolean {
     return this.configurations.mayVote(this.id, this.commitIndex);
@@ -204,8 +225,9 @@ export class State {
   }
 
   /**
-   * Whether the apply backlog is too large to accept more entries. Uncommitted entries do not
-   * count, because committing them may require the leader's next entry.
+   * Whether too many committed entries are waiting to be applied for this node to accept more.
+   * Counting uncommitted entries could deadlock, because they may only commit once a further entry
+   * is accepted.
    */
   get isBehindWithApplying(): boolean {
     return (
@@ -239,8 +261,8 @@ export class State {
   }
 
   /**
-   * Restarts the election timer after voting. Uses a full timeout even during fast failover, to
-   * avoid disrupting a nearly finished election on a busy machine.
+   * Restarts the election timer after granting a vote. Always uses a full timeout, even when
+   * timeouts are shortened after a leader's exit, so that a slow candidate has time to win.
    */
   awaitElection(): void {
     this.electionElapsed = 0;
@@ -248,12 +270,17 @@ export class State {
     this.electionTimeout = this.electionTicks + 2 * this.heartbeatTicks * this.failoverRank;
   }
 
-  /** This node's rank in the fast failover order, which staggers campaigns to avoid split votes. */
+  /**
+   * This node's position among the surviving voters, sorted by id. After the leader's process
+   * exits, they start elections one after another in this order, to avoid split votes.
+   */
   get failoverRank(): number {
     return this.failoverRankWithout(undefined);
   }
 
-  /** Returns the failover rank, excluding a node that has already campaigned. */
+  /**
+   * Like `failoverRank`, but does not count `tried`, a node that has already started an election.
+   */
   failoverRankWithout(tried: NodeId | undefined): number {
     const { voters, outgoing } = this.configuration;
     const all = [...new Set([...voters, ...outgoing])];
@@ -304,7 +331,10 @@ export class State {
     }
   }
 
-  /** Restarts the log after a durably installed snapshot. */
+  /**
+   * Discards the log so that it continues after `index`. Call once a snapshot at that index has
+   * been installed and is durable.
+   */
   resetLog(index: Index, term: Term): void {
     this.log.reset(index, term);
     this.persistReset = { index, term };

@@ -33,7 +33,10 @@ export type Principal =
 
 export type TokenPrincipal = Extract<Principal, { kind: "token" }>;
 
-/** Returns whether both are tokens of one user, so that one may renew the other. */
+/**
+ * Returns whether two principals are the same token-authenticated user. Only then may one token
+ * replace the other on renewal.
+ */
 export function isSameUser(a: Principal, b: Principal): boolean {
   if (a.kind !== "token" || b.kind !== "token") return false;
   return a.name === b.name && a.uid === b.uid && a.role === b.role;
@@ -50,7 +53,7 @@ export function refusedToken(reason: string): WeirError {
 
 export const insecurePrincipal: Principal = { kind: "insecure", role: "admin", name: "anonymous" };
 
-/** Returns whether the principal has one of the roles. Without security, everyone has them all. */
+/** Returns whether the principal has one of the roles. Always true if security is disabled. */
 export function hasRole(principal: Principal, ...roles: Principal["role"][]): boolean {
   return principal.kind === "insecure" || roles.includes(principal.role);
 }

@@ -27,8 +27,8 @@ export interface UfsStat {
   readonly gid: number;
   readonly mtime: UfsTimestamp;
   /**
-   * Identifies a content version: an object's ETag, or a local file's size and times. A fingerprint
-   * that extends another with "-" and a suffix denotes the same content.
+   * Identifies a version of the content: an object's ETag, or a local file's size and times. The
+   * fingerprints `X` and `X-suffix` denote the same content.
    */
   readonly fingerprint: string;
   /** The target of a symbolic link. Links are never followed in the UFS. */
@@ -53,7 +53,9 @@ export const defaultDirectory: UfsStat = {
 
 export interface UfsListEntry extends UfsStat {
   readonly name: string;
-  /** Mode, owner and mtime are placeholders: only `stat` returns the real ones. */
+  /**
+   * True if the listing did not include the real mode, owner and mtime. Call `stat` to get them.
+   */
   readonly attributesPending?: boolean | undefined;
 }
 
@@ -94,7 +96,7 @@ export interface UfsAttributes {
   readonly mtime?: UfsTimestamp | undefined;
 }
 
-/** Cancellation and fencing for an operation that changes the UFS. */
+/** Lets the caller cancel a UFS operation, or veto it just before it changes anything. */
 export interface OperationControl {
   readonly signal?: AbortSignal | undefined;
   /** Called right before each externally visible change. Throws to forbid the change. */
@@ -106,14 +108,17 @@ export interface OperationControl {
 /** A precondition: the required fingerprint, null for "must not exist", undefined for no check. */
 export type Expected = string | null | undefined;
 
-/** Options of a change that fails with `Conflict`, without effect, unless `expected` holds. */
+/**
+ * Options for a conditional change. If the file does not match `expected`, the operation fails with
+ * `Conflict` and changes nothing.
+ */
 export interface Conditional extends OperationControl {
   readonly expected?: Expected;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */
 export interface RetainOptions {
-  /** The `unlinkedPath` at which the file stays readable. */
+  /** The hidden UFS path at which the file stays readable; see `unlinkedPath`. */
   readonly path: string;
   /** If false, retain the file only if that is as cheap as deleting it. */
   readonly must: boolean;
@@ -125,7 +130,10 @@ export interface RetainOptions {
 export type Removal =
   | {
       readonly of: "file";
-      /** Delete the file only if it has this fingerprint, to protect outside writes. */
+      /**
+       * Delete the file only if it has this fingerprint, so that a version written outside Weir is
+       * not lost.
+       */
       readonly fingerprint?: string | undefined;
       readonly aside?: RetainOptions | undefined;
     }
@@ -149,14 +157,20 @@ export interface FileDeleteResult {
 
 export interface Move {
   readonly of: "file" | "directory";
-  /** Precondition on the target. For a directory, null means that no file in it is overwritten. */
+  /**
+   * The fingerprint that the target must have, or null if it must not exist. When renaming a
+   * directory, null means that no file under the target may be overwritten.
+   */
   readonly expected?: Expected;
   /**
    * Precondition on the source file. Null means that the source must already be gone, in which case
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
-  /** Properties of the replaced file, if that is in another layer of a union. */
+  /**
+   * Properties of the file that the rename replaces. A union mount passes them when that file is in
+   * a different layer, where this UFS cannot read them.
+   */
   readonly replacedProperties?: PortableProperties | undefined;
   /** Where to retain the file that the rename replaces. */
   readonly aside?: RetainOptions | undefined;
@@ -199,16 +213,18 @@ export interface UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
   /**
-   * Lists a directory in byte order. Escaped names (lib/escaped-names.ts) may appear in any page,
-   * and `limit` counts their underlying key components.
+   * Lists one page of a directory, sorted by name in byte order. The exception is escaped names,
+   * which stand for S3 keys that are not valid paths (lib/escaped-names.ts). They may appear in any
+   * page, and count towards `limit` by their raw key components rather than by name.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
   stat(path: string): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**
-   * Returns the previous fingerprints of the file at `path`, if it now has `fingerprint`. Needed
-   * where a rename changes fingerprints. Reads, writes and deletes also accept them.
+   * On a UFS where renaming a file changes its fingerprint, returns the fingerprints that the same
+   * content had earlier. `fingerprint` must be the current one. Reads, writes and deletes accept
+   * the earlier ones too.
    */
   previousFingerprints?(path: string, fingerprint: string): Promise<readonly string[]>;
   /**
@@ -218,7 +234,7 @@ export interface UnderFileSystem {
   read(path: string, options: ReadOptions): AsyncIterable<Uint8Array>;
   /** Writes a whole file, creating its parents. Returns its fingerprint once it is durable. */
   write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions): Promise<string>;
-  /** Deletes the previous version that a write retained, if it has the fingerprint. */
+  /** Deletes the old version that `WriteOptions.keeps` preserved, if it has this fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /** Deletes a file or an empty directory. A missing path counts as success. */
   delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult>;

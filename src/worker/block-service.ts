@@ -76,8 +76,8 @@ export class WorkerBlockService implements BlockService {
       source ??= await this.#stagedSource(request, signal);
       if (source === undefined) throw error;
     }
-    // Do not cache data from a staging object that we had to look up. The reader's layout is
-    // outdated, so its block length may be too short.
+    // Cache the block only if the reader supplied its UFS location. If we had to look that up, the
+    // reader's metadata is outdated and the block length that it sent may be too short.
     const cache = request.cache && source === request.ufs;
     const rest = { ...request, offset: at, length: end - at, cache };
     for await (const piece of this.#loader.read(rest, source, signal, demand)) {
@@ -87,7 +87,10 @@ export class WorkerBlockService implements BlockService {
     this.#promote(request);
   }
 
-  /** Finds the UFS staging object of a block file that was spilled after the read was planned. */
+  /**
+   * Looks for the block in a temporary UFS object. Its block file may have been moved there to free
+   * cache space after the reader looked up its location.
+   */
   async #stagedSource(
     { blockFile, blockIndex }: BlockRead,
     signal: AbortSignal,

@@ -5,8 +5,9 @@ import type { CallContext } from "../rpc/transport/server.ts";
 import { hasRole, type Principal } from "../security/principal.ts";
 
 /**
- * Returns whether a client may learn the tier paths and attempt short-circuit I/O. It must then
- * still read a tier's nonce, which only the worker's uid and root can do.
+ * Returns whether a client may see the tier directories and attempt short-circuit I/O. The client
+ * must still prove local access by reading a random value from a file in a tier, which only the
+ * worker's uid and root can do.
  */
 export function maySeeTiers(principal: Principal): boolean {
   if (principal.kind === "token" && principal.uid === process.geteuid?.()) return true;

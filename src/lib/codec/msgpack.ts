@@ -1,6 +1,7 @@
 /**
- * A msgpack fast path for schemas, without intermediate values. It handles only common cases and
- * otherwise throws `needsSlowPath`. The schema then falls back to msgpackr, which gives the same bytes.
+ * A fast msgpack encoder and decoder that schemas call field by field, without building
+ * intermediate objects. It handles only common cases and otherwise throws `needsSlowPath`. The
+ * schema then falls back to msgpackr, which produces the same bytes.
  */
 
 /**
@@ -18,7 +19,7 @@ const chunkBytes = 64 * 1024;
 /** Enough space for any number or header. */
 const slackBytes = 16;
 
-/** Bytes [start, end) of a shared chunk. */
+/** The location of one encoded message: bytes [start, end) of a buffer shared with others. */
 export interface Span {
   chunk: Buffer | undefined;
   start: number;
@@ -260,7 +261,8 @@ export class Reader {
     if (head !== 0xdc) throw needsSlowPath;
     const length = (bytes[this.#at]! << 8) | bytes[this.#at + 1]!;
     this.#at += 2;
-    // Each value takes at least one byte, so a hostile length is rejected before allocating.
+    // Reject a list that claims more elements than there are bytes left, so that a malicious length
+    // cannot cause a large allocation.
     if (this.#at + length > this.#end) throw needsSlowPath;
     return length;
   }
@@ -385,7 +387,7 @@ export class Reader {
     } else {
       throw needsSlowPath;
     }
-    // The negation also rejects NaN, which results from reading past the end.
+    // Written as `!(a <= b)` so that it also rejects a NaN length, caused by a truncated message.
     if (!(this.#at + length <= this.#end)) throw needsSlowPath;
     return length;
   }

@@ -1,7 +1,7 @@
 /**
  * The paths of a local cluster. Everything is under `./.weir` except the memory tier (on tmpfs) and
- * the mount point `./mnt`. An ephemeral cluster has its own state, so that deleting it never
- * touches saved state. Both kinds share the lock and the mount point.
+ * the mount point `./mnt`. An ephemeral cluster keeps its state in `./.weir/ephemeral`, so deleting
+ * it never affects the persistent cluster. The two use the same lock file and mount point.
  */
 import { createHash } from "node:crypto";
 import { join, resolve } from "node:path";

@@ -15,8 +15,9 @@ const retryMs = 20;
 const newline = 0x0a;
 
 /**
- * `process.stdout` or `process.stderr`. Only the descriptor is used, since stream errors would be
- * uncaught. Accessing the stream makes a pipe non-blocking, so a stalled reader cannot block us.
+ * `process.stdout` or `process.stderr`. We write to the descriptor directly, because errors on the
+ * stream would be uncaught exceptions. Callers still pass the stream: when Node creates it, a pipe
+ * becomes non-blocking, so a stalled reader cannot block this process.
  */
 interface Descriptor {
   readonly fd: number;
@@ -51,7 +52,7 @@ export class LineOutput {
   readonly #onLost: (lines: number) => void;
   #waiting: string[] = [];
   #waitingBytes = 0;
-  /** Data of the current write or its next retry. */
+  /** The bytes that are being written, or are waiting for the write to be retried. */
   #rest: Buffer = Buffer.alloc(0);
   #writing = false;
   /** A line was only partly written, so the next write must start with a newline. */

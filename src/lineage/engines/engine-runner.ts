@@ -1,10 +1,12 @@
 /**
- * Runs jobs on an engine's nodes, which see the attempt's directory at the worker's path.
+ * Runs jobs on an external compute engine, such as Kubernetes or Dask. The engine's nodes must see
+ * the job's scratch directory at the same path as the worker does.
  *
  * Invariants
  * 1. A job succeeds only if both its node and the engine report success. A job cancelled externally
  *    may exit with 0 and partial outputs.
- * 2. No job outlives its lease, which ends with the run or the worker, even if the engine is down.
+ * 2. A job runs only while the worker keeps renewing its lease file. It therefore stops when it is
+ *    cancelled or the worker dies, even if the engine is down.
  * 3. Engine failures are `Unavailable`, so the leader retries without counting a job failure.
  */
 import { randomBytes } from "node:crypto";
@@ -83,7 +85,8 @@ export class EngineRunner implements JobRunner {
     const { environment, timeoutMs } = attempt.job;
     const start = startOf(attempt);
     const [program] = start.command;
-    // Only the node knows which programs exist, so give it only permitted paths to search.
+    // The program is looked up on the remote node, where we cannot check the result. So pass only
+    // the candidate paths that `worker.jobPrograms` allows.
     const places = placesOf(program, start).filter(
       (place) => programs === undefined || isListed(place, programs),
     );
@@ -116,7 +119,7 @@ export class EngineRunner implements JobRunner {
     } finally {
       clearInterval(renewing);
       await mailbox.revokeLease();
-      // Remove the job from the engine even if the mailbox is unreadable.
+      // Remove the job from the engine even if its status files cannot be read.
       await untilStopped(mailbox, times).catch(() => undefined);
       await engine.remove(name).catch((error: unknown) => {
         logger.warn(
@@ -151,7 +154,7 @@ export class EngineRunner implements JobRunner {
     if (report.end === "late") {
       return { exitCode: timedOutExitCode, stderrTail: stderrTail + timeoutNote(job.timeoutMs) };
     }
-    // No status means that the whole process group was killed, including the reporting shell.
+    // If no exit status was recorded, the wrapper script was killed along with the job.
     return { exitCode: report.end ?? killedExitCode, stderrTail };
   }
 

@@ -10,7 +10,7 @@ import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 import { type ApiCall, callApi } from "./kubernetes-api.ts";
 
 export interface KubernetesSettings extends EngineConfig<"kubernetes"> {
-  /** The worker's mount point of the `claim` volume. */
+  /** The directory at which the worker has mounted the PersistentVolumeClaim named by `claim`. */
   readonly claimDir: string;
 }
 
@@ -162,7 +162,7 @@ function manifestOf(
     template: { metadata: { labels }, spec: pod },
     // Kubernetes must not retry a failed pod, because the Weir leader retries jobs itself.
     backoffLimit: 0,
-    // These two fields clean up the Jobs of a worker that never returns.
+    // These two timeouts make Kubernetes stop and delete the Job even if the worker has died.
     activeDeadlineSeconds: Math.ceil((queueTimeoutMs + lifetimeMs) / 1000),
     ttlSecondsAfterFinished: Math.ceil((2 * heartbeatTimeoutMs) / 1000),
   };

@@ -1,15 +1,21 @@
 /**
- * Generates the POSIX shell script that runs a job on an engine node, so that nodes need no Weir
- * installation. It enforces the timeout and lease, and reports through mailbox.ts. Pure.
+ * Generates the POSIX shell script that runs a job on a compute engine's node, so that nodes need
+ * no Weir installation. The script stops the job if it times out or the worker stops renewing its
+ * lease, and reports the result through shared files (mailbox.ts).
  *
  * Invariants
- * 1. The job and its two watchdogs form one process group, so it stops even if its parents die.
- * 2. The job's strings appear only as quoted words, and its variables apply only to its program.
+ * 1. The watchdogs for the timeout and the lease run in the job's process group, so they can stop
+ *    it even if its parent processes die.
+ * 2. Strings from the job are always shell-quoted. Its environment variables are set only for its
+ *    own program, not for the script.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { exportsOf, type JobStart, quoted } from "../confinement.ts";
 
-/** Script exit statuses for a job that was not started. The job's own status goes to `report`. */
+/**
+ * Exit statuses with which the script reports why it could not start the job. The job's own exit
+ * status is written to the file `report` instead.
+ */
 export const refusals = {
   notShared: 71,
   otherUser: 72,
@@ -42,7 +48,10 @@ export interface NodeOrder extends NodeTimes {
   readonly timeoutMs: number;
 }
 
-/** Returns a command that checks the node's user and access, then runs the script at `path`. */
+/**
+ * Returns a command that runs the script at `path`, after checking that the script is readable and
+ * that the current user is `uid`.
+ */
 export function nodeCommand(path: string, uid: number): string[] {
   const steps = [
     `[ "$(id -u)" = ${uid} ] || exit ${refusals.otherUser}`,

@@ -1,7 +1,10 @@
 /** Fsck findings and the repair hint for each kind. Pure. */
 import type { CheckName, Finding } from "../../rpc/protocol/fsck-items.ts";
 
-/** A finding before its path is resolved. `hint` overrides the default for its kind. */
+/**
+ * A problem found by fsck, before the inode's path has been looked up. `hint` overrides the default
+ * repair advice.
+ */
 export type Found = Omit<Finding, "path" | "hint"> & { readonly hint?: string };
 
 export const localCorruptionHint =

@@ -1,19 +1,20 @@
 /**
- * Compares two large multisets of strings ("facts") without storing either. Hashes of left-side
- * facts are added to buckets and those of right-side facts are subtracted. A second pass over the
- * same state collects the facts of the nonzero buckets. Pure.
+ * Compares two large multisets of strings ("facts"), such as a table and its index, without storing
+ * either. Each string's hash is added to a bucket if it comes from the left set, and subtracted if
+ * from the right, so matching strings cancel. A second pass over the same data collects the strings
+ * whose buckets are not zero.
  *
- * Invariant: a single mismatched fact always leaves a nonzero bucket. Several cancel out with a
- * probability of about 2^-64, or 2^(n-64) if all their differences are multiples of 2^n.
+ * Invariant: a single mismatch is always detected. Several in one bucket can hide each other with a
+ * probability of about 2^-64, or 2^(n-64) if all their counts differ by multiples of 2^n.
  */
 import { hashRow, type RowHash } from "../metastore/state-hash.ts";
 
 const defaultBuckets = 65_536;
-/** Approximate limit on the facts held in memory by the second pass. */
+/** Approximate limit on the strings that the second pass keeps in memory to identify mismatches. */
 const maxCollected = 200_000;
 const noBytes = new Uint8Array();
 
-/** A fact that one side has more often than the other. */
+/** A string that occurs more often in one of the two multisets than in the other. */
 export interface Difference {
   readonly fact: string;
   /** Occurrences on the left minus occurrences on the right. */
@@ -72,8 +73,9 @@ export class Relation {
   }
 
   /**
-   * Ends the first pass. Returns the number of differing buckets, and in `left` how many of them
-   * the second pass must skip to bound memory. If none differs, no second pass is needed.
+   * Ends the first pass. `differing` is the number of buckets with a mismatch; if it is 0, no
+   * second pass is needed. `left` is how many of those the second pass will skip to limit memory
+   * use.
    */
   collect(): { readonly differing: number; readonly left: number } {
     const differing: number[] = [];

@@ -1,4 +1,6 @@
-/** Runs a rate-limited fsck over a row source and resolves the paths of its findings. */
+/**
+ * Runs a rate-limited fsck over a metadata snapshot, and looks up the path of each affected inode.
+ */
 import { hasCode } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -79,7 +81,10 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
   return { findings, found, inodes: check.inodeCount, rows };
 }
 
-/** Verifies the state hash. Periodically yields the unchanged row count as a keepalive. */
+/**
+ * Checks that the snapshot's rows match its state hash. Yields `rows` periodically, only to show
+ * the client that the check is still running.
+ */
 async function* verifyChecksum(
   { source, rateLimit }: RunOptions,
   report: (found: Found) => void,
@@ -114,11 +119,14 @@ interface Head {
   readonly pages: AsyncIterator<readonly KeyValue[]>;
   page: readonly KeyValue[];
   place: number;
-  /** Merge key of the row at `place`. */
+  /** The first id in the current row's key. Rows of different ranges are merged in this order. */
   group: string;
 }
 
-/** Merges the ranges of a pass and feeds it their rows. Yields the row count of each step. */
+/**
+ * Reads all key ranges of a pass, merged by id, and calls `pass.row` for each row. Periodically
+ * yields the number of rows read since the last yield.
+ */
 async function* read(source: RowSource, pass: CheckPass): AsyncGenerator<number, void> {
   let heads: Head[] = [];
   for (const [range, each] of pass.ranges.entries()) {
@@ -159,7 +167,7 @@ async function advance(head: Head): Promise<boolean> {
   }
 }
 
-/** Returns an inode's path through its primary link, or undefined if it is unreachable. */
+/** Returns the path of an inode's first hard link, or undefined if it is unreachable. */
 async function pathOf(source: RowSource, inode: InodeId): Promise<string | undefined> {
   const parts: string[] = [];
   let at = inode;
@@ -180,7 +188,7 @@ async function firstLink(source: RowSource, inode: InodeId): Promise<model.Link 
     const several = await valueOf(source, parentKey(inode));
     return several === undefined ? undefined : decode(model.links, several, "links")[0];
   } catch {
-    // The corrupt row has its own finding, so only omit the path here.
+    // The corrupt row is reported by another check. Here it only means that the path is unknown.
     return undefined;
   }
 }

@@ -1,9 +1,11 @@
 /**
- * Checks the consistency of the whole state in several key-ordered passes. Memory use is a few
- * numbers per directory and per queued item. Pure: the caller reads the requested ranges.
+ * Checks the consistency of all metadata in several passes, each in key order. It keeps only a few
+ * numbers in memory per directory and per queued item. It does no I/O: the caller reads the key
+ * ranges that each pass asks for.
  *
- * Rows of one inode or session are compared as they stream by. Data stored in two places is
- * compared by hash sums (`Relation`); only a mismatch needs an extra pass.
+ * The rows of one inode or session are checked together as they are read. Data stored in two
+ * places, such as a table and its index, is compared by summing hashes (`Relation`). Only a
+ * mismatch needs an extra pass.
  *
  * Nothing is repaired, because only committed commands may change the replicated state.
  */
@@ -19,7 +21,10 @@ import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
 
-/** One pass over `ranges`. Rows arrive ordered by the first id in the key, then by range index. */
+/**
+ * One scan over several key ranges. `row` receives their rows merged by the first id in the key, so
+ * all rows of one inode, for example, arrive together. Ties follow the order of `ranges`.
+ */
 export interface CheckPass {
   readonly ranges: readonly KeyRange[];
   row(range: number, key: string, value: Uint8Array): void;
@@ -29,9 +34,12 @@ export interface StateCheckOptions {
   /** Log index of the state being checked. */
   readonly index: number;
   readonly report: (found: Found) => void;
-  /** Checks replica availability. By default, live holders are assumed to have their replicas. */
+  /**
+   * Tells which dirty replicas the workers really have. If omitted, each live worker is assumed to
+   * have all those that the metadata assigns to it.
+   */
   readonly holders?: Holders | undefined;
-  /** Maximum number of garbage rows in memory. Default: 4,000,000. */
+  /** Maximum entries of the garbage collection queue to load at once. Default: 4,000,000. */
   readonly maxGarbage?: number;
   /** Number of hash buckets in the `Relation`. */
   readonly buckets?: number;

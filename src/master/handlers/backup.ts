@@ -15,11 +15,14 @@ import type { MasterParts } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 
-/** Target size of a stream item. A full flow-control window must fit the connection's buffer. */
+/**
+ * Target size of one message in the backup stream. It is small enough that all unacknowledged
+ * messages fit in the connection's buffer.
+ */
 const itemBytes = 64 * 1024;
-/** Upper bound for an item that has several rows. */
+/** Maximum size of a batch of rows. Only a batch with a single large row may exceed it. */
 const maxPieceBytes = 2 * itemBytes;
-/** The largest row that fits a message, allowing for the envelope. */
+/** The largest row that fits in one RPC message, leaving space for the message's other fields. */
 const longestRowBytes = maxMessageBytes - 1024;
 
 export function serveBackup(server: RpcServer, parts: MasterParts): void {

@@ -13,7 +13,8 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact }) => {
-    // A flush brings the state hash up to date in small steps, which do not delay heartbeats.
+    // Flush to get a current state hash. Unlike hashing directly, a flush works in small steps and
+    // so does not delay heartbeats.
     if (exact === true) await metastore.flush();
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();

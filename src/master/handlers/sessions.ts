@@ -25,12 +25,15 @@ import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 import { writeTokensOf } from "./block-tokens.ts";
 
-/** Maximum rounds of loading a request's directories from the UFS before it is proposed anyway. */
+/**
+ * Loading the directories that a request needs from the UFS can reveal more to load. After this
+ * many rounds, the request is proposed to Raft anyway.
+ */
 const loadRounds = 8;
 /** The limit exceeds PATH_MAX because a client's name may include the path of its mount point. */
 const maxClientNameLength = 4200;
 const uploadPollMs = 20;
-/** Upper bound that keeps every sequence number and its window within the safe integers. */
+/** Upper bound on request sequence numbers, so that adding `sequenceWindow` never exceeds 2^53. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
 export function serveSessions(server: RpcServer, parts: MasterParts): void {
@@ -112,7 +115,10 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** Whether the request needs a UFS check. Mounts are checked only for the superuser. */
+/**
+ * Returns whether the request must be validated against a UFS first: it adds or changes a mount as
+ * the superuser, or renames a directory to a longer path.
+ */
 function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): boolean {
   if (caller === undefined && commands.some(changesUfs)) return true;
   return commands.some((command) => lengthenedDirectories(metastore, command, caller).length > 0);
@@ -131,7 +137,10 @@ function changesUfs({ kind }: Command): boolean {
   return kind === "mount" || kind === "updateMount";
 }
 
-/** Whether the request needs a mount's write-back to be finished. */
+/**
+ * Returns whether the request unmounts a UFS or makes it read-only. Pending write-back has to
+ * finish before either.
+ */
 function endsWriteback({ commands }: Request): boolean {
   return commands.some(
     (each) => each.kind === "unmount" || (each.kind === "updateMount" && each.readOnly === true),
@@ -153,7 +162,10 @@ async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Pr
   }
 }
 
-/** Slow path for requests that need a leader, UFS metadata or write-back before being proposed. */
+/**
+ * Handles a request that cannot be proposed to Raft right away, because it must wait for an
+ * election, for metadata from the UFS or for pending uploads.
+ */
 async function mutateWhenReady(
   parts: MasterParts,
   received: Request,
@@ -173,20 +185,23 @@ async function mutateWhenReady(
   const refusal = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)
     : undefined;
-  // The `absent` names are valid only in the leader term in which they were checked, because
-  // another leader may have renamed their directories. Make the client retry.
+  // `absent` lists names that were not found in the UFS. If leadership has changed since, another
+  // leader may have renamed their directories and made that wrong, so make the client retry.
   if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
   return await proposer.submit(refused(request, refusal), signal);
 }
 
-/** Rewrites a request so that it fails atomically and its session records the rejection. */
+/**
+ * Replaces the rejected command with one that always fails, and makes the request atomic so that
+ * nothing else takes effect. Applying it records the error in the session, for retries.
+ */
 function refused(request: Request, { place, code, detail }: UfsRefusal): Request {
   const commands = request.commands.with(place, { kind: "refuseCommand", code, detail });
   return { ...request, atomic: true, commands };
 }
 
-/** Returns the unloaded directories whose UFS entries affect the outcome of the commands. */
+/** Returns the directories that must be listed from the UFS before the commands can run. */
 function directoriesOf(
   parts: MasterParts,
   commands: readonly Command[],
@@ -228,8 +243,9 @@ interface UfsRefusal {
 }
 
 /**
- * Returns the first mount or rename that its UFS cannot accept. The rejection goes through the log
- * because, after an RPC error, the client would retry for as long as the UFS is down.
+ * Returns the first mount or rename command that its UFS cannot accept. The caller commits the
+ * rejection through Raft. If it were sent as a plain RPC error, the client would keep retrying for
+ * as long as the UFS is down.
  */
 async function checkAgainstUfs(
   parts: MasterParts,

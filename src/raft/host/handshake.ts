@@ -3,10 +3,11 @@
  * rejects a mismatch with a reason before any other traffic.
  *
  * Invariants
- * 1. A node of the same cluster is accepted even if the local configuration omits it. That
- *    configuration may be stale and the caller may be the leader (section 4.1 of the dissertation).
- * 2. A caller counts as removed only if a committed configuration newer than its `knownAt` omits
- *    it. Node ids are never reused, so removal is final.
+ * 1. A node of the same cluster is accepted even if the local member list omits it. That list may
+ *    be stale and the caller may be the leader (Ongaro's Raft dissertation, section 4.1).
+ * 2. The caller sends the log index at which it last knew itself to be a member (`knownAt`). It
+ *    counts as removed only if a later committed member list omits it. Node ids are never reused,
+ *    so removal is final.
  */
 import {
   boolean,
@@ -24,7 +25,10 @@ import type { MemberAddress } from "../member-change.ts";
 import type { NodeId } from "../types.ts";
 import { formatVersion } from "../../lib/codec/format-version.ts";
 
-/** Bootstrap progress: no data yet, member list journaled, or taking part in consensus. */
+/**
+ * How far a master is in joining its cluster: it has no data yet (`empty`), has written the member
+ * list to its journal (`forming`), or takes part in Raft (`member`).
+ */
 export type Stage = "empty" | "forming" | "member";
 
 /** A node's identity, from its configuration file and journal. */
@@ -32,7 +36,7 @@ export interface Identity {
   readonly name: string;
   readonly clusterName: string;
   readonly stage: Stage;
-  /** All undefined while `stage` is "empty". */
+  /** This field and the next two are undefined while `stage` is "empty". */
   readonly nodeId: NodeId | undefined;
   readonly clusterId: string | undefined;
   readonly members: readonly Binding[] | undefined;
@@ -50,7 +54,7 @@ export interface Roster {
   boundTo(name: string): NodeId | undefined;
   /**
    * Returns whether a node has been removed. `knownAt` is the log index at which the node last knew
-   * itself to be a member, so only a later committed configuration counts (invariant 2).
+   * itself to be a member. Older configurations prove nothing, since they may predate its addition.
    */
   wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
   /** Index of the latest committed configuration that includes this node, if any. */
@@ -90,7 +94,10 @@ export const helloReply = union({
     /** The node id that the responder associates with the caller's name. */
     boundTo: optional(text),
   },
-  /** `permanent`: an operator must intervene. `removed`: the caller is no longer a member. */
+  /**
+   * The connection is rejected. `permanent` means that retrying is useless until an operator
+   * intervenes. `removed` means that the caller is no longer a member.
+   */
   refused: {
     reason: text,
     permanent: boolean,
@@ -103,16 +110,18 @@ export type HelloReply = Infer<typeof helloReply>;
 export type Refused = Extract<HelloReply, { kind: "refused" }>;
 export type Accepted = Extract<HelloReply, { kind: "accepted" }>;
 
-/** The cluster id and member list, sent during bootstrap and admission. */
+/** The cluster id and member list, sent when a cluster is first formed or a master is added. */
 export const bootstrap = struct({
   clusterId: text,
   members: list(struct({ name: text, nodeId: text })),
-  /** The leader's last log index. Set only for admission. */
+  /** The leader's last log index. Set only when adding a master to an existing cluster. */
   lastIndex: optional(unsigned()),
 });
 export type Bootstrap = Infer<typeof bootstrap>;
 
-/** The response to an admission: the node id, and whether it has been a member before. */
+/**
+ * The response of a master that is being added: its node id, and whether it was a member before.
+ */
 export const admitted = struct({ nodeId: text, wasMember: optional(boolean) });
 
 /** Builds this node's `hello`. */

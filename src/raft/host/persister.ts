@@ -1,15 +1,15 @@
 /**
- * Executes the core's journal writes in order, with group commit, and then sends the messages that
- * depend on them.
+ * Writes Raft state to the journal in order, with group commit, and then sends the messages that
+ * depend on those writes. A "reset" is a write that discards the log after a snapshot is installed.
  *
  * Invariants
  * 1. One journal call is in flight at a time.
  * 2. A message is sent only after all writes submitted with or before it are durable. On a full
- *    disk, votes wait only for the hard state, which still fits.
- * 3. Compaction frees space, so it overtakes queued writes, but only up to the entries already
- *    journaled. It never overtakes a reset.
- * 4. A reset discards earlier entries that are waiting for space, along with their messages other
- *    than votes, so those entries are never acknowledged.
+ *    disk, election messages wait only for the term and vote, which can still be written.
+ * 3. Compaction frees space, so it runs ahead of queued writes, though never ahead of a reset. It
+ *    only removes entries that are already in the journal.
+ * 4. A reset discards earlier entries that are waiting for disk space. Their messages are dropped
+ *    too, except election messages, so those entries are never acknowledged.
  * 5. While the disk is full, only the newest message per kind and peer is retained.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -19,7 +19,7 @@ import type { Journal } from "../journal.ts";
 import type { Persist } from "../state.ts";
 import type { Entry, HardState, Index, Message, Term } from "../types.ts";
 
-/** Pause before a write that found the disk full is tried again. */
+/** Delay before retrying a write that failed because the disk was full. */
 const fullDiskRetryMs = 50;
 
 interface Batch {
@@ -88,8 +88,8 @@ export class Persister {
     if (this.#isStopped || index <= this.#compactedIndex) return;
     this.#compactedIndex = index;
     const held = this.#writtenIndex();
-    // If entries up to `index` are waiting for disk space, free some by compacting the written
-    // ones.
+    // If some entries up to `index` are not written yet, first compact those that are. On a full
+    // disk, this frees the space that the others are waiting for.
     for (const at of 0 < held && held < index ? [held as Index, index] : [index]) {
       const term = termAt(at);
       if (term !== undefined) this.#compactions.push({ index: at, term });
@@ -193,7 +193,8 @@ export class Persister {
   }
 
   /**
-   * Returns the index before the first unwritten entry: infinity if none, 0 if a reset is queued.
+   * Returns how far the journal may be compacted now: up to the index before the first unwritten
+   * entry. Returns infinity if everything is written, and 0 if a log reset is queued.
    */
   #writtenIndex(): number {
     let held = Number.POSITIVE_INFINITY;
@@ -217,12 +218,16 @@ export class Persister {
     return highest;
   }
 
-  /** Dequeues either a reset or the merged batches before the next reset. */
+  /**
+   * Dequeues the next journal write. Queued batches are merged into one (group commit), except that
+   * a log reset is always written separately.
+   */
   #takeBatch(): Batch {
     if (this.#fullSinceMs !== undefined) this.#dropBeforeReset();
     const head = this.#queue[0]!;
     let count = 1;
-    // Do not merge later entries into a reset, because a full disk could then block it.
+    // Write a log reset without the entries queued after it. On a full disk, those entries would
+    // keep it from completing.
     if (head.reset === undefined) {
       const parts = [head.entries];
       const messages = [...head.messages];
@@ -241,7 +246,10 @@ export class Persister {
     return head;
   }
 
-  /** Drops the batches before the last queued reset, retaining their hard state and votes. */
+  /**
+   * Drops the queued entries that a later log reset would discard anyway. Keeps the latest term and
+   * vote, and the election messages.
+   */
   #dropBeforeReset(): void {
     const place = this.#queue.findLastIndex(({ reset }) => reset !== undefined);
     if (place <= 0) return;
@@ -253,7 +261,9 @@ export class Persister {
   }
 }
 
-/** Returns whether a message depends only on the hard state. */
+/**
+ * Returns whether this is an election message, which needs only the term and vote to be durable.
+ */
 function isVote({ kind }: Message): boolean {
   return kind === "requestVote" || kind === "voteReply";
 }
@@ -269,7 +279,10 @@ function newestOfEach(messages: readonly Message[]): readonly Message[] {
   return [...newest.values()];
 }
 
-/** Concatenates runs of entries. A later run replaces the suffix that it overlaps. */
+/**
+ * Concatenates lists of log entries. If a list starts at an index that is already present, it
+ * replaces all entries from that index on.
+ */
 function joinSuffixes(parts: readonly (readonly Entry[])[]): readonly Entry[] {
   if (parts.length === 1) return parts[0]!;
   const joined: Entry[] = [];

@@ -35,12 +35,15 @@ export const baseVersion = struct({
    * the UFS, so an object that matches one is not treated as an external change.
    */
   uploads: list(struct({ size: unsigned(), mtime: timestamp })),
-  /** If the object was written for an additional hard link: the file version that it holds. */
+  /**
+   * Each additional hard link of a file is written to the UFS as a separate object. For such an
+   * object, this is the version of the file that it contains.
+   */
   copyOf: appended(unsigned()),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
-/** Errors by which a UFS may refuse a name. */
+/** Error codes with which a UFS rejects a file name that it cannot store. */
 export const refusedNameCodes = ["NameTooLong", "InvalidArgument"] as const;
 /**
  * If the UFS rejects the target name of a rename, the file gets this prefix and a number as its
@@ -52,9 +55,9 @@ export const substitutePrefix = "weir-renamed-";
 export const ufsObstacle = struct({
   /**
    * One of:
-   * - `occupied`: an external change has taken `path`, which is the target or an ancestor.
+   * - `occupied`: something written outside Weir is now at `path`, the target or an ancestor of it.
    * - `baseLost`: the upload needs uncached data from a UFS object that no longer exists.
-   * - `refused`: the UFS rejects the last component of `path` in a rename's target.
+   * - `refused`: the UFS cannot store the name at the end of `path`, which a rename would create.
    */
   reason: word("occupied", "baseLost", "refused"),
   path: name,

@@ -45,9 +45,10 @@ function kindOf(stat: BigIntStats): UfsStat["kind"] {
 }
 
 /**
- * Returns a fingerprint of size, mtime, inode number, birth time (inode numbers are reused) and
- * ctime. The ctime lets metadata sync detect a write whose mtime was set back. Reads ignore the
- * ctime, because a chmod changes no content.
+ * Returns a string that identifies a version of a local file, built from its size, mtime, inode
+ * number, birth time and ctime. Birth time distinguishes files that reuse an inode number. The
+ * ctime lets metadata sync detect a write whose mtime was set back; reads ignore it, because chmod
+ * changes it too.
  */
 export function fingerprintOf(stat: BigIntStats): string {
   return `${stat.size}-${stat.mtimeNs}-${stat.ino}-${stat.birthtimeNs}-${stat.ctimeNs}`;

@@ -1,6 +1,6 @@
 /**
- * Key-level requests to one S3 bucket. Failures are WeirErrors prefixed with `operation`. A missing
- * object is returned as undefined.
+ * Object-level requests to one S3 bucket. Failures are thrown as WeirErrors whose message starts
+ * with the `operation` argument. A lookup of a missing object returns undefined.
  */
 import type { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
@@ -65,8 +65,8 @@ export class Bucket {
   readonly #nowMs: () => number;
   readonly #fence = new Fence();
   /**
-   * Sends conditional copies. Separate from `#fence`, which learns whether the server supports
-   * conditional uploads, because a server may support those but not conditional copies.
+   * A `Fence` sends conditional requests and remembers whether the server supports them. Copies
+   * have their own, because a server may support conditional uploads but not conditional copies.
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
@@ -126,8 +126,8 @@ export class Bucket {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
-    // If the server's ETags are placeholders, the fingerprint also includes size and mtime.
-    // `QuickGet` does not return those, so such reads go through the SDK.
+    // Some servers return the same dummy ETag for every object, so versions must be told apart by
+    // size and mtime. The `QuickGet` fast path does not return those, so use the SDK instead.
     const isQuick = fingerprint === undefined || etag !== undefined;
     try {
       const found = isQuick
@@ -189,7 +189,10 @@ export class Bucket {
     return objectFingerprint(await this.head(key, operation));
   }
 
-  /** Checks the precondition and returns the key's ETag, if any. @throws WeirError `Conflict` */
+  /**
+   * Checks that the object has the `expected` fingerprint. Returns its ETag, if it exists.
+   * @throws WeirError `Conflict`
+   */
   async #checkedEtag(
     key: string,
     { expected, signal }: Conditional,
@@ -250,7 +253,8 @@ export class Bucket {
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
-    // A multipart ETag depends on the part sizes, so only a multipart copy preserves it.
+    // If the source was uploaded in parts, copy it with the same part size. Otherwise the copy
+    // would get a different ETag.
     const uploadedByParts =
       size > smallestPartBytes && etag.endsWith(`-${Math.ceil(size / partBytes)}`);
     const to = { Bucket: this.#name, Key: target };
@@ -395,7 +399,9 @@ export class Bucket {
       ?.chunks ?? [];
   }
 
-  /** Errors of the SDK become WeirErrors that begin with `operation`. */
+  /**
+   * Runs an SDK call and converts its errors to WeirErrors whose message starts with `operation`.
+   */
   async #run<T>(
     operation: string,
     signal: AbortSignal | undefined,

@@ -61,12 +61,15 @@ export function isUsableEtag(etag: string | undefined): boolean {
   return !placeholderEtag.test(fingerprintOf(etag ?? ""));
 }
 
-/** Metadata key under which a hidden copy stores the fingerprint of its original. */
+/**
+ * When an object is copied to a hidden key to keep it readable, this metadata key records the
+ * original's fingerprint.
+ */
 const originKey = "weir-copy-of";
 
 /**
- * Returns an object's fingerprint: its ETag, plus size and modification time if the ETag is a
- * placeholder. The time is in whole seconds, the precision of HEAD responses.
+ * Returns an object's fingerprint, which is normally its ETag. If the server sends dummy ETags,
+ * size and modification time are appended. The time is in whole seconds, as in HEAD responses.
  */
 export function objectFingerprint(
   object:
@@ -81,8 +84,9 @@ export function objectFingerprint(
 }
 
 /**
- * Returns how long to wait before overwriting an object. Without a usable ETag, the new version
- * needs a later second to get a distinct fingerprint. Larger clock skew is not handled.
+ * Returns how long to wait before overwriting an object. On servers with dummy ETags, two versions
+ * written in the same second could get the same fingerprint, so wait for the next second. Returns 0
+ * if the wait would exceed two seconds, which indicates clock skew.
  */
 export function overwriteDelayMs(
   { ETag, LastModified }: Pick<HeadObjectCommandOutput, "ETag" | "LastModified">,
@@ -110,15 +114,16 @@ export function objectMatchesFingerprint(print: string, fingerprint: string): bo
   );
 }
 
-/** Returns the ETag for a conditional request, or undefined if it is a placeholder. */
+/** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */
 export function conditionOf(fingerprint: string | undefined): string | undefined {
   const isWeak = fingerprint === undefined || /^(0+(-\d+)?)?(-\d+-\d+)?$/.test(fingerprint);
   return isWeak ? undefined : fingerprint;
 }
 
 /**
- * Returns metadata that preserves a time-based fingerprint in a hidden copy, so that it is not
- * confused with a later version of equal size. Returns undefined if the ETag suffices.
+ * Returns the metadata for copying an object to a hidden key. With dummy ETags, the fingerprint
+ * depends on the modification time, which copying changes, so the original fingerprint is saved in
+ * the metadata. Returns undefined if the object has a real ETag.
  */
 export function hiddenCopyMetadata(
   head: HeadObjectCommandOutput,

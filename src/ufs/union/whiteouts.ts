@@ -1,10 +1,11 @@
 /**
- * Hidden marker files that a union stores next to the entries they describe.
+ * Hidden marker files that a union mount stores next to the entries they describe.
  *
  * - A *whiteout*, `.weir-layer-mask-HASH` in the write layer, hides a name and its subtree in all
  *   other layers. It contains the name, for debugging.
- * - A *provenance*, `.weir-layer-from-HASH`, lists the fingerprints that a file was copied from, so
- *   that readers find the copy. It is valid only while the copy is unchanged.
+ * - A *provenance* marker, `.weir-layer-from-HASH`, lists the fingerprints that a file had before
+ *   it was copied from another layer, so that readers of the original can switch to the copy. It is
+ *   valid only while the copy is unchanged.
  *
  * HASH is the hash of the entry's name, which keeps markers within the name length limit.
  */
@@ -72,8 +73,8 @@ export async function dropMarksIn(
 }
 
 /**
- * Loads a directory's whiteouts and returns a predicate on names. If there are too many to load,
- * the predicate returns undefined and the caller must use `hasWhiteout`.
+ * Loads a directory's whiteouts and returns a function that tells whether a name is hidden. If
+ * there are too many to load, that function returns undefined; use `hasWhiteout` instead.
  */
 export async function whiteoutsIn(
   ufs: UnderFileSystem,
@@ -94,11 +95,14 @@ export async function whiteoutsIn(
 }
 
 interface Provenance {
-  /** The file's previous union fingerprints, oldest first. */
+  /** The fingerprints that the union reported for the file before it was copied, oldest first. */
   readonly former: readonly string[];
   /** The file's current fingerprint in its layer. */
   readonly now: string;
-  /** Expected size and mtime after a pending mtime change, which will invalidate `now`. */
+  /**
+   * Set while the file's mtime is being changed, which changes its fingerprint too. Until `now` is
+   * updated, the file is recognized by this size and mtime.
+   */
   readonly next?: SizeAndMtime | undefined;
 }
 
@@ -123,7 +127,10 @@ export async function isCopyOf(
   return (await previousFingerprints(ufs, path, now)).some((each) => isSameContent(each, former));
 }
 
-/** Returns the recorded fingerprint of the copy of `former`, even if the copy was replaced. */
+/**
+ * If version `former` was copied to `path`, returns the fingerprint recorded for the copy. Does not
+ * check that the copy is still there.
+ */
 export async function fingerprintOfCopy(
   ufs: UnderFileSystem,
   path: string,
@@ -169,7 +176,10 @@ export async function changeAttributes(
   return changed;
 }
 
-/** Returns whether `known` and `now` denote the same version within one UFS, across renames. */
+/**
+ * Returns whether two fingerprints from one UFS denote the same content, even if a rename has
+ * changed the file's fingerprint from `known` to `now`.
+ */
 export async function isSameUfsVersion(
   ufs: UnderFileSystem,
   path: string,

@@ -42,7 +42,8 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
         logger.debug({ err, blockFile: blockFile.key }, "failed to scrub a replica");
       });
     };
-    // Unverified replicas go first, because they cannot serve short-circuit reads until then.
+    // Check unverified replicas first, because short-circuit reads cannot use them until their
+    // checksums have been verified.
     const unsure = new WeakSet<BlockFile>();
     for await (const blockFile of blockStore.inTurns(signal)) {
       if (!blockFile.isUnverified) continue;
@@ -52,7 +53,8 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
     for await (const blockFile of blockStore.inTurns(signal)) {
       if (!unsure.has(blockFile)) await compare(blockFile);
     }
-    // Block files that never stop being written wait for the next round.
+    // Retry the block files that were skipped because they were being written. Any that stay open
+    // for the whole round are left to the next one.
     while (written.length > 0 && !signal.aborted && clock.monotonicMs() < beginMs + roundMs) {
       await sleepOn(clock, writtenMs, signal);
       const left = new Set(written);

@@ -1,6 +1,6 @@
 /**
- * Runs one attempt of a lineage job: stages its inputs as local files, runs it, and stores its
- * outputs as dirty block files. The outputs stay invisible until the leader commits the attempt.
+ * Runs a recorded job once: copies its inputs to local files, runs it, and stores its outputs as
+ * dirty block files. The outputs stay invisible until the leader commits this attempt.
  */
 import { createHash, type Hash } from "node:crypto";
 import { constants } from "node:fs";
@@ -22,7 +22,7 @@ import type { ScratchSweeper } from "./scratch-sweeper.ts";
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 type Output = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>[number];
 
-/** Uploads the output of a running job, of `size` bytes, and resolves with its fingerprint. */
+/** Uploads a job output of `size` bytes to a temporary UFS object, and returns its fingerprint. */
 export type StageOutput = (
   output: BlockFileId,
   source: AsyncIterable<Uint8Array>,
@@ -32,12 +32,15 @@ export type StageOutput = (
 export interface JobOptions extends JobTreeOptions, JobUsers {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
-  /** The mount point that the worker can emulate for jobs, if any. */
+  /** The path under which this worker can show a job its files as if Weir were mounted there. */
   readonly jobMountPoint?: string | undefined;
   /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
-  /** Uploads an output that fits in no tier to the UFS. If unset, such outputs get `NoSpace`. */
+  /**
+   * Uploads an output to the UFS if it is too large for the tiers. Without this callback, such an
+   * output fails with `NoSpace`.
+   */
   readonly stageOutput?: StageOutput;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
@@ -45,7 +48,10 @@ export interface JobOptions extends JobTreeOptions, JobUsers {
 /** Inputs fetched concurrently, to hide the round-trip latency of small files. */
 const stagingConcurrency = 4;
 
-/** Runs an attempt. @throws WeirError if staging, starting the job or storing its outputs fails */
+/**
+ * Runs the job once.
+ * @throws WeirError if fetching the inputs, starting the job or storing its outputs fails
+ */
 export async function runJob(
   task: RunJobTask,
   options: JobOptions,
@@ -103,7 +109,7 @@ function requireMountPoint({ mount }: Job, { jobMountPoint }: JobOptions): void 
   throw new WeirError("NotSupported", `Cannot mount job files at "${mount.point}": ${reason}`);
 }
 
-/** Stages all inputs. Even on failure, returns only after all writes have stopped. */
+/** Copies all job inputs to local files. Even on failure, waits until all writes have stopped. */
 async function stageAll(
   task: RunJobTask,
   places: readonly JobFile[],
@@ -235,7 +241,7 @@ export async function openOutput(path: string, user: JobUser | undefined): Promi
   );
 }
 
-/** The extents of a block file of `size` bytes that holds a file from its start. */
+/** Returns the extents, one per block, of a file that is stored entirely in one block file. */
 function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
   const extents: Extent[] = [];
   for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {

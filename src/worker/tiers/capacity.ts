@@ -2,8 +2,8 @@
  * Allocates space in the tiers, evicting block files as needed.
  *
  * Invariants
- * 1. Space that is needed now comes from evicting clean replicas, never from waiting for a move.
- *    The balancer frees space in advance.
+ * 1. An allocation never waits for data to move to another tier; it evicts clean replicas instead.
+ *    The balancer does such moves in the background.
  * 2. Pinned replicas are evicted only to make space for dirty data.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -20,8 +20,9 @@ export interface WatermarkParts {
 }
 
 /**
- * In a tier with more block files than this, a failed victim search backs off for ten times its
- * duration. Otherwise every write would rescan a tier full of dirty data.
+ * If a tier has more block files than this and a search finds too little to evict, searches pause
+ * for ten times as long as that one took. Otherwise every write would rescan a tier full of dirty
+ * data.
  */
 const longSearchCount = 1000;
 
@@ -34,7 +35,7 @@ export interface CapacityOptions {
 }
 
 export class Capacity {
-  /** Pinned files, each with its required medium if any. */
+  /** The files pinned in the cache, each with the storage medium that it is pinned to, if any. */
   readonly pinned = new Map<InodeId, Medium | undefined>();
   readonly #options: CapacityOptions;
   /** Per tier, the size of the last failed allocation and when eviction may be tried again. */
@@ -58,14 +59,15 @@ export class Capacity {
     return { highBytes: high * limitBytes, lowBytes: low * limitBytes };
   }
 
-  /** Whether `bytes` more leave a tier below its high watermark. */
+  /** Returns whether the tier can take `bytes` more without exceeding its high watermark. */
   fitsBelowWatermark(tier: Tier, bytes: number): boolean {
     return tier.isInService && tier.usedBytes + bytes <= this.watermarksOf(tier).highBytes;
   }
 
   /**
-   * Picks the tier for a new block file: its pinned medium, else the fastest with free space, else
-   * the fastest where eviction succeeds. Returns undefined if all are full.
+   * Picks the tier for a new block file. Prefers the medium that the file is pinned to, then the
+   * fastest tier with free space, then the fastest in which enough can be evicted. Returns
+   * undefined if all are full.
    */
   find(inode: InodeId, { bytes, kept }: { bytes: number; kept: boolean }): Tier | undefined {
     const { tiers } = this.#options;
@@ -78,7 +80,10 @@ export class Capacity {
     );
   }
 
-  /** Evicts until `bytes` fit, or returns false. `kept` means that the new data is dirty. */
+  /**
+   * Evicts replicas until the tier has `bytes` free, and returns whether it succeeded. Set `kept`
+   * if the space is for dirty data, which may displace pinned replicas too.
+   */
   make(tier: Tier, bytes: number, kept: boolean): boolean {
     const { clock } = this.#options;
     const beganMs = clock.monotonicMs();
@@ -95,12 +100,18 @@ export class Capacity {
     return false;
   }
 
-  /** Clears a tier's backoff. Call when one of its block files becomes evictable. */
+  /**
+   * Ends the pause that follows a failed eviction search. Call when one of the tier's block files
+   * becomes evictable.
+   */
   resetBackoff(tier: Tier): void {
     for (const known of Object.values(this.#backoff)) known.delete(tier);
   }
 
-  /** Like `make`, but evicts only block files below `evictionScore`, in a bounded search. */
+  /**
+   * Like `make`, but evicts only block files whose score is below `evictionScore`, and examines at
+   * most `longSearchCount` of them.
+   */
   makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
     const colder = firstOf(colderThan(tier, evictionScore), longSearchCount);
     return this.#make(tier, bytes, colder, false);

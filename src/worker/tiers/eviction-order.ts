@@ -6,7 +6,10 @@
  * decay. The score is log2 of that sum scaled to time 0, so it changes only on access.
  */
 
-/** How block files are ordered; a `halfLifeMs` of 0 is LRU. */
+/**
+ * The eviction policy: LRFU, where an access loses half its weight every `halfLifeMs`, or plain LRU
+ * if that is 0.
+ */
 export interface EvictionOrder {
   readonly halfLifeMs: number;
 }
@@ -28,8 +31,8 @@ export function evictionScoreOfUse(
 }
 
 /**
- * Returns whether a block file with `evictionScore` may displace one with the score `than` from a
- * faster tier. It needs a margin (twice the LRFU weight), so that the two do not keep swapping.
+ * Returns whether a block file scoring `evictionScore` is hot enough to push one scoring `than` out
+ * of a faster tier. It must lead by at least 1, so that the two do not keep swapping places.
  */
 export function isClearlyWarmer(evictionScore: number, than: number): boolean {
   return evictionScore >= than + 1;

@@ -1,6 +1,7 @@
 /**
- * The client end of a read or write stream: inbox, idle timeout, keep-alives and shutdown. Any loss
- * of the worker results in an `Unavailable` error that names it.
+ * The client end of a block read or write stream over NATS. Receives the worker's replies, sends
+ * keep-alives and enforces an idle timeout. If the worker becomes unreachable, the stream fails
+ * with an `Unavailable` error that names the worker.
  */
 import { knownCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -74,12 +75,12 @@ export class ClientStream {
     );
   }
 
-  /** @throws WeirError `Unavailable` */
+  /** Sends a message without data to the worker. @throws WeirError `Unavailable` */
   send(header: Header): void {
     this.#options.connection.send(this.#flow, encodeMessage(header), this.#inbox.subject);
   }
 
-  /** @throws WeirError `Unavailable` */
+  /** Sends a chunk of data to the worker. @throws WeirError `Unavailable` */
   sendChunk(header: Header, payload: Uint8Array): Promise<void> {
     return this.#options.connection.sendChunk(this.#flow, header, payload, this.#inbox.subject);
   }
@@ -141,7 +142,8 @@ export class ClientStream {
     const now = performance.now();
     const lateMs = now - this.#tickedAt - this.#tickMs;
     this.#tickedAt = now;
-    // Do not count time when this process was paused: messages may be waiting unread.
+    // A late timer means that this process was paused. Do not count that time as silence from the
+    // worker, whose messages may be waiting unread.
     if (lateMs > this.#tickMs) this.#heardAt += lateMs;
     const silentMs = now - this.#heardAt;
     if (this.#expecting && silentMs >= this.#options.deadlineMs) {

@@ -25,9 +25,9 @@ export function connectInBulk(options: ConnectionOptions): Promise<NatsConnectio
 }
 
 /**
- * Like the library's `publish` and ordered after it, but does not copy `body`. Calls `onWritten`
- * when `body` can be reused, delivered or not. Subjects must have no white space, and `body` must
- * fit in `max_payload`.
+ * Like the NATS library's `publish`, but does not copy `body`. Messages published earlier are sent
+ * first. Calls `onWritten` once `body` can be reused, even if sending failed. Subjects must have no
+ * white space, and `body` must fit in `max_payload`.
  */
 export function publishInPlace(
   nats: NatsConnection,
@@ -51,7 +51,10 @@ export function publishInPlace(
 class BulkTransport extends NodeTransport {
   #dialed: Socket | undefined;
 
-  /** Opens the TCP socket. A TLS layer on top of it bypasses `onread`. */
+  /**
+   * Opens the TCP socket, with `onread` set to receive directly into our buffers. That has no
+   * effect once TLS starts; `setupHandlers` covers that case.
+   */
   override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
     const messages = new WholeMessages((piece) => socket.emit("data", piece));
     const callback = (count: number) => {
@@ -66,8 +69,9 @@ class BulkTransport extends NodeTransport {
   }
 
   /**
-   * Checks the greeting, which precedes TLS and can be forged. The library would stay in plaintext
-   * after `"tls_available":1`, and would treat bytes behind the greeting as if they came over TLS.
+   * Validates the server's INFO greeting, which is sent before TLS starts and so can be forged. It
+   * must require TLS, and no data may follow it. Otherwise an attacker could keep the NATS library
+   * in plaintext (with `"tls_available":1`) or inject bytes that seem to come over TLS.
    */
   override async peekInfo(): Promise<ServerInfo> {
     const info = await super.peekInfo();

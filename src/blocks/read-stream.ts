@@ -1,4 +1,7 @@
-/** The receiver of a block read: verifies order and CRCs, and grants credit as data is consumed. */
+/**
+ * The client side of a block read. Verifies the order and CRC of each chunk. For flow control, it
+ * grants the worker credit (permission to send more bytes) as the caller consumes data.
+ */
 import { crc32 } from "../lib/codec/crc32.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -20,8 +23,8 @@ export interface ReadOptions {
 }
 
 /**
- * To save messages, a grant is delayed until it reaches this fraction of the stream's credit,
- * unless the sender would stall.
+ * To save messages, new flow-control credit is sent only once it amounts to this fraction of the
+ * stream's total credit, unless the sender would otherwise stall.
  */
 const smallGrant = 1 / 4;
 
@@ -68,7 +71,10 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (finished) stream.end({ cancel: false });
     wake?.();
   };
-  /** Round down to whole chunks, because a remainder would cost an extra message. */
+  /**
+   * Reserves flow-control credit for up to `remaining` bytes. Rounds down to whole chunks, because
+   * a partial chunk would cost an extra message.
+   */
   const takeCredit = (remaining: number): number => {
     const taken = share.take(remaining);
     const { maxChunkBytes } = connection;

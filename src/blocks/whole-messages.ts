@@ -11,7 +11,7 @@
 
 /** Size of the shared read buffer. At most this many bytes of a large message are copied. */
 const readBytes = 64 * 1024;
-/** The largest `max_payload` that a server takes. */
+/** The highest `max_payload` setting that a NATS server accepts. */
 const maxPayloadBytes = 64 * 1024 * 1024;
 /** Matches a message's control line and captures the payload length. */
 const messageLine = /^H?MSG .* (\d+)\r\n$/;
@@ -21,9 +21,12 @@ const endingBytes = "\r\n".length;
 export class WholeMessages {
   readonly #onPiece: (piece: Uint8Array) => void;
   readonly #readBuffer = Buffer.allocUnsafeSlow(readBytes);
-  /** `#readBuffer`, or a dedicated buffer for the message being received. */
+  /** The buffer being filled: the shared `#readBuffer`, or one allocated for a single message. */
   #memory = this.#readBuffer;
-  /** Bytes received into `#memory`, which starts at a line boundary and is never full. */
+  /**
+   * Number of bytes in `#memory`. They begin at the start of a protocol line, and there is always
+   * space for more.
+   */
   #length = 0;
 
   constructor(onPiece: (piece: Uint8Array) => void) {
@@ -47,7 +50,9 @@ export class WholeMessages {
     }
   }
 
-  /** Processes bytes that were read into another buffer. */
+  /**
+   * Copies in and processes bytes that were not read directly into `space`, such as TLS records.
+   */
   push(bytes: Buffer): void {
     for (let at = 0; at < bytes.length; ) {
       const count = bytes.copy(this.#memory, this.#length, at);
@@ -75,7 +80,10 @@ export class WholeMessages {
   }
 }
 
-/** Returns the end of the line at `start` and its payload; undefined if the line is incomplete. */
+/**
+ * Returns the offset just past the protocol line at `start`, including any payload that it
+ * announces. Returns undefined if the line is incomplete.
+ */
 function endOf(bytes: Buffer, start: number): number | undefined {
   const lineEnd = bytes.indexOf(newline, start) + 1;
   if (lineEnd === 0) return undefined;

@@ -75,7 +75,7 @@ function parseEntry(
   if (word === undefined) throw invalidEntry(text, "expected user, group, mask or other");
   const { plain, named } = words[word]!;
   const qualifier = fields[1] ?? "";
-  // Mask and other entries have no id, so they may omit that field: `m:rx` means `m::rx`.
+  // The `mask` and `other` entries have no id, so they may omit that field: `m:rx` means `m::rx`.
   const hasQualifier = named !== undefined || fields.length > 2 || options.isRemoval;
   if (hasQualifier && named === undefined && qualifier !== "") {
     throw invalidEntry(text, `"${word}" does not take an id`);

@@ -21,7 +21,7 @@ export interface CliContext {
    */
   interruption(signals?: readonly NodeJS.Signals[]): AbortSignal;
   connect(config: Config): Promise<WeirClient>;
-  /** Runs `src/PART/main` in this process, with these arguments. */
+  /** Runs a master, worker or FUSE mount in this process, with the given command-line arguments. */
   runPart(part: "master" | "worker" | "fuse", args: readonly string[]): Promise<void>;
   /** Sets the exit status used if the command does not throw. */
   setExitCode(code: number): void;
@@ -50,7 +50,9 @@ export function withCommonOptions(command: Command): Command {
   return command.option("--json", "Print JSON instead of text").option(...configOption);
 }
 
-/** Adds `--as` to a command that connects by `withClient`. */
+/**
+ * Adds the `--as <user>` option. It takes effect only if the command connects with `withClient`.
+ */
 export function withActingAs(command: Command): Command {
   return command.option(
     "--as <user>",
@@ -58,7 +60,10 @@ export function withActingAs(command: Command): Command {
   );
 }
 
-/** Adds a subcommand with the common options. Examples omit the names of its parent commands. */
+/**
+ * Adds a subcommand with --json and --config. Write its examples without the parent commands (`ls
+ * /`, not `weir fs ls /`), which are prepended automatically.
+ */
 export type AddCommand = (
   name: string,
   description: string,

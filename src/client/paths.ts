@@ -13,7 +13,7 @@ import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session.ts";
 
-/** The same symbolic link limit as on the masters. */
+/** Maximum number of symbolic links followed in one path. The masters use the same limit. */
 const maxLinks = 40;
 
 export interface FollowOptions {
@@ -27,7 +27,10 @@ export class Paths {
   readonly inodes: InodeClient;
   /** Executes a command. `operation` is the prefix of error messages. */
   readonly execute: Session["execute"];
-  /** Owner of new inodes: the caller, else the token's user, else the user of this process. */
+  /**
+   * The owner given to new inodes: the user that this client acts as, if set; otherwise the token's
+   * user; otherwise the user running this process.
+   */
   readonly owner: { readonly uid: number; readonly gid: number };
 
   constructor({ config, masters, inodes, session, caller }: Connection) {
@@ -59,7 +62,10 @@ export class Paths {
     return this.inodes.overlaid(status);
   }
 
-  /** The directory and name of a path. @throws WeirError `InvalidArgument` for "/" */
+  /**
+   * Resolves a path to its parent directory's inode and its last component.
+   * @throws WeirError `InvalidArgument` for "/"
+   */
   async place(path: string): Promise<PathPlace> {
     const names = splitPath(path);
     const name = names.pop();
@@ -84,7 +90,8 @@ export class Paths {
       const status = await this.inodes.lookup(parent, name).catch(undefinedOn("NotFound"));
       const target = status?.kind === "symlink" ? status.target : undefined;
       if (target === undefined) return { parent, name };
-      // Let the masters check the link: following is restricted in world-writable directories.
+      // This stat is only a permission check. The masters may refuse to follow a symbolic link in a
+      // world-writable directory.
       await this.stat(at).catch(undefinedOn("NotFound"));
       at = target.startsWith("/") ? target : above + target;
     }

@@ -1,6 +1,7 @@
 /**
- * Renews block tokens. A token is renewed only after a worker has rejected it, so idle files cost
- * nothing and the client's clock does not matter.
+ * Renews the expiring tokens that authorize block reads and writes on workers. A token is renewed
+ * only after a worker has rejected it, so idle files cost nothing and the client's clock does not
+ * matter.
  */
 import type { BlockClient } from "../blocks/types.ts";
 import { hasCode } from "../lib/errors.ts";

@@ -8,10 +8,13 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 
-/** After this age the list is refreshed in the background; after `staleMs`, before use. */
+/**
+ * A cached worker list older than `freshMs` is still used, but refreshed in the background. If it
+ * is older than `staleMs`, callers wait for the refresh.
+ */
 const freshMs = 2000;
 const staleMs = 10_000;
-/** How long a worker that failed is chosen last. */
+/** After a worker fails, other workers are preferred for this long. */
 const distrustMs = 10_000;
 const probeTimeoutMs = 1000;
 
@@ -68,7 +71,10 @@ export class Workers {
     return (this.#distrustedUntilMs.get(id) ?? 0) > this.#clock.monotonicMs();
   }
 
-  /** Refreshes the list, probes the given workers and distrusts those that do not respond. */
+  /**
+   * Refreshes the worker list and pings the given workers. Those that do not respond are marked as
+   * recently failed, so that others are preferred.
+   */
   async examine(ids: readonly WorkerId[]): Promise<void> {
     await this.refresh().catch(() => undefined);
     await Promise.all(

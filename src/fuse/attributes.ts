@@ -78,7 +78,7 @@ export function blocksOf({
   return Math.ceil(bytes / diskBlockBytes) * (diskBlockBytes / 512);
 }
 
-/** Type and permission bits. */
+/** Returns `st_mode`: the file type bits combined with the permission bits. */
 export function modeOf({ kind, mode }: Pick<FileStatus, "kind" | "mode">): number {
   return typeBits[kind] | mode;
 }

@@ -46,7 +46,10 @@ export interface LocalClusterOptions {
   readonly insecure?: boolean;
   /** Use a temporary state, which is deleted when the cluster stops. */
   readonly ephemeral: boolean;
-  /** Receives supervisor events, such as a process exit or the removal of leftovers. */
+  /**
+   * Receives status lines for the user, for example when a child process exits or the remains of an
+   * earlier run are cleaned up.
+   */
   readonly onEvent: (line: string) => void;
 }
 
@@ -249,8 +252,8 @@ async function prepare(from: {
 }
 
 /**
- * Creates the mount point if needed. A dead mount is left in place and mounted over, so that
- * programs cannot write to the local directory under it in the meantime.
+ * Creates the mount point if needed. A mount whose process has died is not unmounted first but
+ * mounted over, so that programs can never write to the local directory under it.
  */
 async function prepareMountPoint(layout: Layout): Promise<void> {
   if (mountAt(layout.mountPoint) === undefined) mkdirSync(layout.mountPoint, { recursive: true });

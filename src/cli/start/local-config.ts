@@ -102,7 +102,7 @@ export function localConfigText(
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
 }
 
-/** Parses the generated configuration for the supervisor's own use. */
+/** Parses the generated configuration for use by the `weir start` process itself. */
 export function localConfig(layout: Layout, text: string): Config {
   return loadConfig({ file: { path: layout.config, text } });
 }

@@ -13,7 +13,7 @@ export class TreeOps {
     this.#paths = paths;
   }
 
-  /** Starts a recursive change and returns its initial state. */
+  /** Starts a recursive change, such as `chown -R`, and returns the new operation's status. */
   async start(path: string, change: TreeChange): Promise<TreeOpInfo> {
     // As in chown(1), an ownership change does not follow a symbolic link. Otherwise a user could
     // take over any directory by linking to it.
@@ -27,7 +27,8 @@ export class TreeOps {
   }
 
   /**
-   * Starts to load, replicate, free or persist a file or tree. Returns the initial state.
+   * Starts a background job that loads, replicates, evicts or persists a file or tree, and returns
+   * the job's status.
    * @throws WeirError `InvalidArgument` for an invalid glob pattern
    */
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {

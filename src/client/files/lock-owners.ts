@@ -1,9 +1,10 @@
 /**
- * Tracks this client's lock owners and waiters, so that closing an unlocked file needs no request.
+ * Tracks which file locks this client holds or is waiting for, by POSIX lock owner. Closing a file
+ * that has no locks then needs no unlock request to the masters.
  *
  * Invariants
- * 1. An owner is registered from before its first lock request until it unlocks the whole file or
- *    its session ends.
+ * 1. An owner is registered before its first lock request is sent. It stays registered until it
+ *    unlocks the whole file or its session ends.
  * 2. A lock reported as granted stays in `held` until its owner releases it.
  */
 import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
@@ -24,9 +25,9 @@ interface Locks {
 }
 
 export class LockOwners {
-  /** Inode → owner → locks and their session. */
+  /** For each inode and lock owner: the locks held, and the session that acquired them. */
   readonly #owners = new Map<InodeId, Map<string, Locks>>();
-  /** Wake-up callbacks of pending lock waits. */
+  /** A callback for each blocked lock request, keyed by the request's position in the Raft log. */
   readonly #waits = new Map<Position, () => void>();
 
   add(inode: InodeId, owner: Owner, session: SessionId): void {
@@ -77,13 +78,16 @@ export class LockOwners {
     return inodes;
   }
 
-  /** Calls `wake` when the wait may have ended. Returns a function that unsubscribes. */
+  /**
+   * Calls `wake` whenever the blocked lock request `wait` should be checked again. Returns a
+   * function that unsubscribes.
+   */
   watch(wait: Position, wake: () => void): () => void {
     this.#waits.set(wait, wake);
     return () => this.#waits.delete(wait);
   }
 
-  /** Wakes the given waits, ignoring those of other clients. */
+  /** Wakes the given blocked lock requests. Those that belong to other clients are ignored. */
   wake(waits: readonly Position[]): void {
     if (this.#waits.size === 0) return;
     for (const wait of waits) this.#waits.get(wait)?.();

@@ -1,6 +1,7 @@
 /**
- * Opens block files on chains of workers. Co-located workers are written by short-circuit, or in
- * one RPC for small files. NATS serves all other workers and is the fallback.
+ * Opens a block file for writing on a replication chain of workers. For a worker on the same
+ * machine, the client writes directly to its tier (short-circuit), or sends a small file in one
+ * RPC. For remote workers, or if that fails, it streams the data over NATS.
  */
 import {
   type BlockClient,
@@ -60,8 +61,8 @@ export class BlockFileOpener {
   }
 
   /**
-   * Opens a block file for appending on all workers of `chain`. The write continues if a downstream
-   * worker fails; each `flush` updates `workers`.
+   * Opens a block file for appending on all workers of `chain`. If any worker but the first fails,
+   * the write continues without it, and the next `flush` removes it from the writer's `workers`.
    * @throws WeirError `Unavailable` if the first worker is unreachable, or that worker's error
    */
   async openBlockFile(
@@ -115,7 +116,8 @@ export class BlockFileOpener {
     const limits = { deadlineMs: wholeTimeoutMs, signal };
     const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
     if (isWritten) return;
-    // Other workers may have the data already, so fail and retry under a new write id.
+    // Falling back to streaming is unsafe here, because other workers may already have stored this
+    // block file. Fail instead, so that the caller retries with a new one.
     this.#refusing.add(shared);
     const name = blockFileName({ inode, writeId });
     throw new WeirError(
@@ -174,7 +176,8 @@ export class BlockFileOpener {
     sharing.renewAfter(shared, begun.leaseMs / 3);
     const onEnd = ({ isClosed }: { isClosed: boolean }): void => {
       shared.leases--;
-      // Disconnect, so the worker knows that the writer ended with a write possibly in flight.
+      // The writer was not closed cleanly, so a write may still be in flight. Signal that to the
+      // worker by dropping the connection.
       if (!isClosed) sharing.forget(shared.connection);
     };
     const streamed = { ...options, whole: undefined };
@@ -201,7 +204,8 @@ export class BlockFileOpener {
       return { begun, file: await WritableTierFile.open(shared, begun) };
     } catch (error) {
       if (begun === undefined) {
-        // For other errors, such as a full tier, fall back to NATS, which may still succeed.
+        // Rethrow if the worker is unreachable or the call was cancelled. After any other error,
+        // such as a full tier, writing over NATS may still succeed.
         if (hasCode(error, "Unavailable", "DeadlineExceeded", "Cancelled")) throw error;
       } else {
         const ending = { writer: begun.writer, keep: false };
@@ -236,9 +240,8 @@ export interface WholeContent {
 }
 
 /**
- * The writer for a small block file that was written and closed in one RPC instead of four.
- *
- * Invariant: it accepts no more data, and closing it needs no request.
+ * Stands in for the writer of a small block file that a single RPC has already written and closed.
+ * It rejects further data, and flushing or closing it does nothing.
  */
 class WholeBlockFile implements BlockFileWriter {
   readonly workers: readonly WorkerId[];

@@ -1,13 +1,14 @@
 /**
- * Limits on the writers of a client. Uncommitted bytes take the client's memory. They also take
- * tier space that cannot be spilled, as does a block file until it is sealed.
+ * Limits how much uncommitted data a client's writers may have, and how large a block file may
+ * grow. Uncommitted data occupies client memory. On the workers, neither uncommitted data nor a
+ * block file that is still open can be moved to the UFS to free space.
  */
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
 const totalBytes = 512 * 1024 * 1024;
-/** Limit per writer. Large, because each commit costs the masters a log entry. */
+/** Maximum uncommitted bytes per writer. It is large because each commit costs a Raft log entry. */
 const maxBytes = 64 * 1024 * 1024;
 const minBytes = 1024 * 1024;
 const maxStreamedBlockFileBytes = 1024 ** 3;
@@ -16,8 +17,9 @@ export class WriteBudget {
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
   /**
-   * The capacity of a worker's largest tier and, below, the limit on all uncommitted data. Both are
-   * derived from the worker with the least space, so that a write fits on any worker.
+   * `#tierBytes` is the capacity of a worker's largest tier. `#uncommittedBytes` limits the
+   * uncommitted data of all writers together. Both are based on the worker with the least space, so
+   * that a write fits on any worker.
    */
   #tierBytes = Number.POSITIVE_INFINITY;
   #uncommittedBytes: number;
@@ -34,7 +36,7 @@ export class WriteBudget {
     return Math.min(maxBytes, this.commitBytes, Math.max(minBytes, even));
   }
 
-  /** The largest commit that the tiers can be expected to take from one writer. */
+  /** The most that one writer should commit at once: its share of the available tier space. */
   get commitBytes(): number {
     const even = this.#uncommittedBytes / Math.max(1, this.#holders.size);
     return Math.max(minBytes, Math.floor(even));
@@ -49,7 +51,10 @@ export class WriteBudget {
     return isFirst ? this.#tierBytes / 2 : Math.min(this.#tierBytes / 8, maxStreamedBlockFileBytes);
   }
 
-  /** Adapts the limits to the live workers. Keeps them if the masters do not answer. */
+  /**
+   * Recomputes the limits from the live workers' space. Does nothing if the masters are
+   * unreachable.
+   */
   async refresh(): Promise<void> {
     const live = (await this.#workers?.live().catch(() => undefined)) ?? [];
     if (live.length === 0) return;

@@ -1,13 +1,19 @@
-/** A buffer pool. Requests of up to 1 MiB are expensive to allocate and garbage-collect. */
+/**
+ * A pool of buffers for FUSE requests and replies. At up to 1 MiB each, they are too expensive to
+ * allocate and garbage-collect per request.
+ */
 import { untilFree } from "../../lib/os/guarded-file.ts";
 
-/** Size classes, excluding headers. */
+/** The buffer sizes that the pool offers, not counting the extra space for headers. */
 const sizes = [4, 16, 64, 128, 256, 1024].map((kibibytes) => kibibytes * 1024);
 /** Space for request or reply headers. */
 const headroom = 4096;
-/** Idle buffers per size class: enough for the data that one writer buffers before a commit. */
+/**
+ * Maximum unused buffers kept of each size. It covers all the buffers that one writer releases when
+ * it commits.
+ */
 const maxIdle = 72;
-/** Idle buffers per size class that are retained beyond `idleMs`. */
+/** After `idleMs`, the pool shrinks to this many unused buffers of each size. */
 const fewIdle = 16;
 const idleMs = 10_000;
 

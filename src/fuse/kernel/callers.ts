@@ -27,7 +27,7 @@ export class Callers {
     this.#clock = clock;
   }
 
-  /** Returns operations that run with the credentials of the request's sender. */
+  /** Returns a file system interface that acts with the uid and groups of the calling process. */
   operationsOf({ uid, gid, pid }: Header): PosixOperations {
     const nowMs = this.#clock.monotonicMs();
     const thread = `${pid} ${uid} ${gid}`;

@@ -3,11 +3,17 @@ import { constants } from "node:fs";
 import type { SavedState } from "../saved-state.ts";
 import type { Body } from "./protocol/requests.ts";
 
-/** Work that a new serving process inherits. Requests are the kernel's messages in base64. */
+/**
+ * Unfinished work that is passed on when a new process takes over the mount. Requests are stored as
+ * the kernel's raw messages, in base64.
+ */
 export interface Backlog {
   /** Unanswered requests that may wait indefinitely, such as those for a contended lock. */
   requests: string[];
-  /** FLUSH and RELEASE requests that the supervisor answered without executing them. */
+  /**
+   * FLUSH and RELEASE requests that the supervisor acknowledged while no process served the mount.
+   * The new process still has to execute them.
+   */
   readonly closes: string[];
   /**
    * Handles with a write that the supervisor answered with EIO while no process served the mount.
@@ -20,8 +26,8 @@ export function emptyBacklog(): Backlog {
 }
 
 /**
- * Requests that must not run twice. Writes need no entry: if a write was in flight during a crash,
- * every later call on its handle fails anyway.
+ * Kinds of request that must not be replayed after a crash. WRITE need not be listed: if one was in
+ * flight during the crash, every later call on its handle fails anyway.
  */
 const notIdempotent: ReadonlySet<Body["kind"]> = new Set([
   ...(["mkdir", "mknod", "symlink", "link"] as const),
@@ -29,9 +35,9 @@ const notIdempotent: ReadonlySet<Body["kind"]> = new Set([
 ]);
 
 /**
- * Returns whether a request can run again although a crashed process may have executed it. The
- * others fail with EIO: a second mkdir would report EEXIST for the caller's own directory, and a
- * second unlink could remove a file that another client has just created.
+ * Returns whether a request is safe to replay even if the crashed process already executed it.
+ * Unsafe requests fail with EIO instead. For example, a replayed mkdir would wrongly report EEXIST,
+ * and a replayed unlink could remove a file that another client has just created.
  */
 export function isIdempotent(body: Body): boolean {
   if (body.kind === "create") return (body.flags & constants.O_EXCL) === 0;
@@ -51,8 +57,9 @@ interface Mark {
 }
 
 /**
- * Returns a function to call with each request's id. It saves just enough to find unanswered
- * requests after a crash on kernels that cannot resend them.
+ * Returns a function to call with each request's id. It periodically saves the latest id and those
+ * still unanswered. If the kernel cannot resend requests after a crash, the supervisor uses these
+ * ids to fail them, so that programs do not hang.
  */
 export function markRequests(
   state: SavedState,
@@ -67,7 +74,10 @@ export function markRequests(
   };
 }
 
-/** Yields a superset of the ids of the requests that the last process read and did not answer. */
+/**
+ * Yields every request id that the crashed process may have read but not answered. Includes many
+ * that were answered or never used.
+ */
 export function* possiblyUnanswered(state: SavedState): Generator<number> {
   const { unique = 0, unanswered = [] } = state.value<Mark>("requests").inherited ?? {};
   yield* unanswered;

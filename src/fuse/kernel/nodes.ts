@@ -1,6 +1,7 @@
 /**
- * Encodes FUSE node ids. The low bits are the inode id, which is never reused, so LOOKUP and FORGET
- * need no table. The high bits are a generation, usually 0 (see passthrough.ts).
+ * Encodes FUSE node ids. The low bits are the inode id. Inode ids are never reused, so there is no
+ * need to track which nodes the kernel knows. The high bits are a generation number, usually 0,
+ * that passthrough.ts increments to give an inode a fresh node id.
  */
 import type { InodeId } from "../../lib/ids.ts";
 

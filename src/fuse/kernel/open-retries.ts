@@ -1,7 +1,7 @@
 /**
- * Tracks opens that the kernel retries. After ESTALE, the kernel repeats the lookup and open once,
- * in the same thread; a second ESTALE reaches the program. The file found by that lookup must
- * therefore remain openable until the retry arrives.
+ * Tracks opens that the kernel is about to retry. When an open fails with ESTALE, the kernel
+ * repeats the lookup and the open in the same thread, but only once. A second ESTALE would reach
+ * the program, so we must make sure that the retried open does not get one.
  *
  * Source: do_filp_open in fs/namei.c of Linux.
  */
@@ -21,7 +21,7 @@ interface Try {
 
 export class OpenRetries {
   readonly #clock: Clock;
-  /** Keyed by thread id, oldest first. */
+  /** The expected retries by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
 
   constructor(clock: Clock) {
@@ -35,7 +35,7 @@ export class OpenRetries {
     this.#tries.set(thread, { sinceMs: this.#clock.monotonicMs() });
   }
 
-  /** Records a lookup result. Returns whether the lookup is part of a retry. */
+  /** If the thread is retrying an open, remembers which inode its lookup found and returns true. */
   found(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);

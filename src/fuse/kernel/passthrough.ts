@@ -31,10 +31,10 @@ const minBytes = 256 * 1024;
  * open that the kernel retries after ESTALE could conflict with a new reader and fail again.
  */
 const settleMs = 1000;
-/** Maximum number of inodes whose generation or lock use is remembered. */
+/** Maximum number of inodes remembered in each of the `#current` and `#locked` caches. */
 const maxInodes = 100_000;
 
-/** An inode's current generation and the time when it began. */
+/** The generation number in an inode's current FUSE node id, and when it was assigned. */
 interface Generation {
   readonly generation: number;
   readonly atMs: number;
@@ -49,15 +49,18 @@ interface Backing {
 
 export interface PassthroughOptions {
   readonly calls: BackingCalls;
-  /** Also pass through files that can change. Their open readers miss later writes. */
+  /**
+   * Whether to use passthrough for mutable files too. A program that has such a file open will not
+   * see later writes to it.
+   */
   readonly includesMutable: boolean;
   /** Descriptor of /dev/fuse. */
   readonly device: number;
   readonly clock: Clock;
-  /** How long the kernel's name cache may still refer to an old node. */
+  /** How long the kernel caches name lookups, and so may keep using an inode's previous node id. */
   readonly nameMs: number;
   readonly logger: Logger;
-  /** Called when an inode gets a new node, which has no cached pages. */
+  /** Called when an inode gets a new FUSE node id. The kernel's page cache for that id is empty. */
   readonly onNewNode: (inode: InodeId) => void;
 }
 
@@ -69,7 +72,10 @@ export class Passthrough {
   });
   readonly #backings = new Map<string, Backing>();
   readonly #byHandle = new Map<number, Backing>();
-  /** Files that programs lock. They avoid passthrough, since lock holders must see new writes. */
+  /**
+   * Files that a program has locked at some point. They are opened without passthrough, because a
+   * lock holder must see other clients' writes.
+   */
   readonly #locked = lru<InodeId, true>(maxInodes);
   readonly #generations: SavedTable<number, InodeId>;
   #isRefused = false;
@@ -110,8 +116,9 @@ export class Passthrough {
   }
 
   /**
-   * Chooses the mode of a new handle: a backing id, `cached` or `direct` I/O. The caller must send
-   * the matching reply without awaiting anything else.
+   * Decides how the kernel does I/O on a newly opened handle. Returns a backing file id for
+   * passthrough, `cached` for the page cache, or `direct` for neither. The caller must reply to the
+   * open before awaiting anything.
    * @throws WeirError `Stale` to make the kernel repeat the lookup
    */
   enter(
@@ -131,8 +138,9 @@ export class Passthrough {
     const isFormer = node.generation !== this.generationOf(node.inode);
     if (existing !== undefined || isFormer) local?.release();
     if (isFormer) {
-      // The open uses an outdated node id. If that may come from the kernel's name cache, ESTALE
-      // forces a new lookup. Otherwise it comes from a /proc/PID/fd link and must be served as is.
+      // The open uses an outdated node id. If the id changed recently, the kernel may have cached
+      // the old one, so force a new lookup with ESTALE. Otherwise the file is being reopened
+      // through /proc/PID/fd, which involves no lookup, so serve the old node.
       if (this.#changedWithin(node.inode, this.#options.nameMs)) throw stale(node.inode);
       if (existing === undefined) return "direct";
       if (!isReader) throw stale(node.inode);

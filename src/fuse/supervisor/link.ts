@@ -1,4 +1,4 @@
-/** The serving process's side of its connection with the supervisor. */
+/** Lets the process that serves a FUSE mount communicate with its parent, the supervisor. */
 import { writeFileSync } from "node:fs";
 import {
   handoverVersion,
@@ -25,7 +25,10 @@ export function notifySupervisor(message: ToSupervisor): Promise<void> {
   });
 }
 
-/** Resolves when no other process serves the mount. */
+/**
+ * Tells the supervisor that this process is ready to take over the mount. Resolves with the
+ * inherited state once the previous process, if any, has exited.
+ */
 export function awaitTurn(): Promise<Inheritance> {
   return new Promise((resolve) => {
     process.once("message", resolve);

@@ -3,9 +3,10 @@
  * holds /dev/fuse and the mount's saved state, and passes both to each new serving process.
  *
  * Invariants
- * 1. At most one process reads the device. A successor starts to serve only after its predecessor
- *    has exited and all of that one's saved state has arrived.
- * 2. A failure never unmounts: programs would write to the local directory below.
+ * 1. At most one process reads /dev/fuse. A new one starts serving only after the old one has
+ *    exited and the supervisor has received all of its saved state.
+ * 2. A failure never causes an unmount, because programs would then write to the local directory
+ *    under the mount point.
  * 3. The supervisor never accesses the mount.
  */
 import { type ChildProcess, spawn } from "node:child_process";
@@ -28,7 +29,10 @@ import {
   type ToSupervisor,
 } from "./protocol.ts";
 
-/** Pause after a successor failed to start. Calls fail with EIO until one succeeds. */
+/**
+ * Delay before trying again when a replacement process fails to start. Until one succeeds, calls on
+ * the mount fail with EIO.
+ */
 const retryDelayMs = 1000;
 /**
  * This many crashes within this time count as a crash loop, probably caused by a request that the
@@ -58,7 +62,7 @@ export class Supervisor {
   #backlog = emptyBacklog();
   /** Set once the first process has mounted. */
   #mount: Serving | undefined;
-  /** The process that may read the device. */
+  /** The child process that currently serves the mount, the only one allowed to read /dev/fuse. */
   #active: Server | undefined;
   #successor: Server | undefined;
   readonly #restartWaiters: ((outcome: RestartOutcome) => void)[] = [];
@@ -210,8 +214,9 @@ export class Supervisor {
   }
 
   /**
-   * Exits once the dead libfuse mount has been unmounted. Exiting earlier would make a service
-   * manager remount it, which briefly exposes the local directory to running programs.
+   * Handles a crash under libfuse, whose mounts no other process can take over: waits until someone
+   * unmounts, then exits. Exiting at once would make a service manager remount, briefly exposing
+   * the directory under the mount point to running programs.
    */
   #awaitUnmount({ mountPoint, device }: Serving): void {
     const hint = "run `weir fuse umount`, then mount again";

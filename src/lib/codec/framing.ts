@@ -41,7 +41,7 @@ let spare: { readonly block: Buffer; readonly from: number } | undefined;
  */
 export class FrameGatherer {
   #block: Buffer = noBlock;
-  /** The batch consists of `#pieces`, followed by [#from, #to) of the block. */
+  /** The finished buffers of the current batch. Bytes [#from, #to) of `#block` follow them. */
   #pieces: Uint8Array[] = [];
   #from = 0;
   #to = 0;
@@ -52,7 +52,10 @@ export class FrameGatherer {
     return this.#bytes;
   }
 
-  /** Adds a frame with the payload `head` + `body`. A large body must not change afterwards. */
+  /**
+   * Adds a frame whose payload is the first `headBytes` of `head`, followed by `body`. A large body
+   * is not copied, so the caller must not modify it afterwards.
+   */
   add(head: Uint8Array, headBytes: number, body: Uint8Array): void {
     const length = headBytes + body.length;
     const isCopied = body.length <= copiedBytes;
@@ -110,14 +113,15 @@ export class FrameGatherer {
 }
 
 /**
- * Splits a byte stream into payloads. A payload within one chunk is a view of that chunk.
+ * Splits a byte stream into frame payloads. A payload that arrives in a single chunk is returned
+ * without copying.
  * @throws WeirError `ProtocolError` from `push` for an oversized or corrupt frame
  */
 export class FrameReader {
   readonly #maxBytes: number;
   /** Number of upcoming frames that are limited to `untrustedFrameBytes`. */
   #untrustedFrames: number;
-  /** The beginning of a frame that is not complete. */
+  /** The bytes received so far of an incomplete frame. */
   #chunks: Buffer[] = [];
   #buffered = 0;
   /** Total size of the incomplete frame, or the header size until the header has arrived. */

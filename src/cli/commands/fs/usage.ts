@@ -26,7 +26,7 @@ export function registerUsage(command: AddCommand, context: CliContext): void {
     .option("-a, --all", "Show files as well as directories")
     .addHelpText(
       "after",
-      "\nA hard-linked file counts once, under its primary link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.",
+      "\nA file with several hard links counts once, under its first link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.",
     )
     .action((paths: string[], options: CommonOptions & { depth: number; all?: true }) =>
       withClient(context, options, async (client, output) => {

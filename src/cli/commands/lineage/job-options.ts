@@ -37,7 +37,7 @@ export function withJobOptions(command: Command): Command {
     .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
     .option(
       "--directory <path>",
-      "Working directory, relative to the job's scratch directory or mount point",
+      "Working directory, relative to --mount-point if given, else to the job's scratch directory",
     )
     .option(
       "--mount-point <dir>",

@@ -33,7 +33,7 @@ export interface Header {
   readonly unique: number;
   readonly opcode: number;
   readonly node: InodeId;
-  /** Generation part of the node id. */
+  /** The generation number from the high bits of the node id; see nodes.ts. */
   readonly generation: number;
   readonly uid: number;
   readonly gid: number;
@@ -56,7 +56,7 @@ export interface SetattrBody {
   readonly killsSetId: boolean;
 }
 
-/** `offset` counts bytes in a file and entries in a directory. */
+/** A file or directory read. `offset` is in bytes for a file, and in entries for a directory. */
 export interface ReadBody {
   readonly kind: "read" | "readdir" | "readdirplus";
   readonly handle: number;
@@ -68,7 +68,10 @@ export interface WriteBody {
   readonly kind: "write";
   readonly handle: number;
   readonly offset: number;
-  /** Write at the current end of the file. `offset` is the kernel's possibly stale file size. */
+  /**
+   * True for an O_APPEND write. It goes to the real end of the file rather than to `offset`, which
+   * the kernel takes from its cached and possibly stale file size.
+   */
   readonly isAppended: boolean;
   /** The data must be durable before the call returns. */
   readonly isSynchronous: boolean;
@@ -104,7 +107,7 @@ export interface LockBody {
   readonly kind: "getlk" | "setlk";
   readonly handle: number;
   readonly family: "flock" | "fcntl";
-  /** Opaque id of 8 latin1 characters. */
+  /** The kernel's opaque 64-bit lock owner id, as a string with one character per byte. */
   readonly owner: string;
   readonly start: number;
   readonly end: number;

@@ -51,7 +51,7 @@ export async function connectBlocks(options: ConnectBlocksOptions): Promise<Bloc
 }
 
 export class BlockConnection {
-  /** Credit for everything that is received over this connection. */
+  /** The flow control budget, shared by all streams that receive data over this connection. */
   readonly credit: CreditPool;
   readonly #options: ConnectBlocksOptions;
   readonly #closing = new AbortController();
@@ -62,7 +62,7 @@ export class BlockConnection {
     live?: Subscription | undefined;
   }>();
   readonly #inboxes = new Map<string, InboxHandler>();
-  /** The function that ends the subscription of each inbox root. */
+  /** Maps each subject prefix used for inboxes to the function that unsubscribes from it. */
   readonly #inboxRoots = new Map<string, () => void>();
   readonly #broken = new Set<(error: WeirError) => void>();
   /**
@@ -203,7 +203,10 @@ export class BlockConnection {
     };
   }
 
-  /** Creates an inbox under `root`, once connected. Inboxes of a root share one subscription. */
+  /**
+   * Creates a reply subject for one stream under the subject prefix `root`. Call it only once
+   * connected. All inboxes with the same prefix share one NATS subscription.
+   */
   openInbox(root: string, handler: InboxHandler): Inbox {
     if (!this.#inboxRoots.has(root)) {
       const unsubscribe = this.subscribe(`${root}.${this.#id}.*`, (message) => {

@@ -1,10 +1,10 @@
 /**
- * Hedged reads: if the first byte from one source is late, the next replica is asked too. The first
- * to respond wins and the other is cancelled.
+ * Hedged reads: if one worker is slow to send the first byte, the next replica is requested too.
+ * The first worker to respond wins, and the other request is cancelled.
  *
  * Invariants
- * 1. At most two sources are read at once, the second only if `Replicas` allows it.
- * 2. The slower source has not failed, and is retried if no other is left.
+ * 1. At most two requests run at once, the second only if the hedging budget allows it.
+ * 2. The slower worker does not count as failed. It is tried again if all others fail.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -98,8 +98,8 @@ class Reading {
 }
 
 /**
- * Yields chunks from one source until it ends or fails. Removes used sources from `places`, which
- * must not be empty.
+ * Yields chunks from the first worker to respond, until its read ends or fails. `places` lists the
+ * candidate workers and must not be empty; those that were used are removed from it.
  */
 export async function* hedgedRead(
   places: ReadSource[],

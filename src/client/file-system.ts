@@ -36,7 +36,10 @@ export interface AttributeChanges {
   readonly gid?: number | undefined;
   readonly atime?: Timestamp | undefined;
   readonly mtime?: Timestamp | undefined;
-  /** Sets both times to the masters' clock. Needs write access; explicit times need ownership. */
+  /**
+   * Sets atime and mtime to the masters' current time. This needs only write permission, whereas
+   * setting explicit times requires owning the file.
+   */
   readonly touch?: boolean | undefined;
 }
 
@@ -49,7 +52,10 @@ export interface RenameOptions {
 
 /** The state that another process needs to resume a handle in the same session. Plain JSON. */
 export interface HandleState {
-  /** The handle has uncommitted writes or has failed. Once resumed, every call on it fails. */
+  /**
+   * The handle has uncommitted writes or has failed. If another process takes over such a handle,
+   * every call on it fails.
+   */
   readonly isDirty: boolean;
   readonly wrote: boolean;
   readonly draft?: FileStatus["draft"];
@@ -136,7 +142,10 @@ export interface FileBytes {
   readonly length: number;
 }
 
-/** Consumes a byte range and returns whether it got all of it. Must not keep the descriptor. */
+/**
+ * A callback that reads a byte range from a file descriptor and returns whether it read all of it.
+ * It must not use the descriptor after it returns.
+ */
 export type BytesTaker = (bytes: FileBytes) => boolean;
 
 /** Lets a writer borrow the caller's buffer instead of copying it. */
@@ -276,9 +285,15 @@ export interface FileSystem {
   unlock(inode: InodeId, range: LockRange): Promise<void>;
   /** Returns a conflicting lock, if any. Its `process` is 0 if another client holds it. */
   testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined>;
-  /** Records a symbolic link read for atime. File and directory reads are recorded implicitly. */
+  /**
+   * Records that a symbolic link was read, so that its atime is updated. Reads of files and
+   * directories need no such call.
+   */
   wasRead(status: FileStatus): void;
-  /** Returns whether this client created all versions in (from, to]. */
+  /**
+   * Returns whether every change to the file after version `from`, up to version `to`, was made by
+   * this client.
+   */
   isOwn(inode: InodeId, from: number, to: number): boolean;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;

@@ -95,7 +95,10 @@ export interface JobOptions {
   readonly timeoutMs?: number | undefined;
   /** Write the program's standard output to output 0. Default: false. */
   readonly captureStdout?: boolean | undefined;
-  /** Working directory, created if missing. Relative to the default, the attempt's directory. */
+  /**
+   * Working directory, created if missing. Relative to `mountPoint` if that is set, otherwise to
+   * the job's scratch directory.
+   */
   readonly directory?: string | undefined;
   /**
    * The workers' `fuse.mountPoint`. If set, the job sees its own files (and no others) under this
@@ -463,13 +466,13 @@ export class Weir {
     return this.#client.lineages.get(lineage as LineageInfo["id"]).then(decodeLineage);
   }
 
-  /** Returns the jobs upstream and downstream of a file, each after its `parents`. */
+  /** Returns the jobs upstream and downstream of a file, in dependency order. */
   lineageGraph(path: string): Promise<readonly LineageNode[]> {
     return this.#client.lineages.graph(fromText(path)).then(decodePaths);
   }
 
   /**
-   * Returns the jobs that `recover` would run, each after its `parents`; none for an intact file.
+   * Returns the jobs that `recover` would run, in dependency order. Empty if the file is intact.
    */
   recoveryPlan(path: string): Promise<readonly LineageNode[]> {
     return this.#client.lineages.plan(fromText(path)).then(decodePaths);

@@ -62,7 +62,10 @@ export class HiddenFiles {
     throw new WeirError("NotEmpty", `Cannot remove inode ${directory}: ${reason}`);
   }
 
-  /** Runs `open` and returns its handle, which holds a reference to `name` if that is hidden. */
+  /**
+   * Calls `open` and returns its handle. If `name` is a `.fuse_hidden…` name tracked here, the name
+   * stays valid until that handle is closed.
+   */
   async open(name: string, open: () => Promise<number>): Promise<number> {
     const file = this.#files.get(name);
     if (file === undefined) return open();

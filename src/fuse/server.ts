@@ -42,12 +42,15 @@ const readAheadKiB = { kernel: 4096, native: 1024 } as const;
 type Transport = "kernel" | "native";
 
 export interface StartOptions extends Supervision {
-  /** Fail rather than unmount a dead mount that the transport cannot mount over. */
+  /**
+   * libfuse cannot mount over a mount left by a killed process. If this is set, fail in that case
+   * instead of unmounting the old mount.
+   */
   readonly keepsDeadMount?: boolean | undefined;
 }
 
 export interface RunningMount {
-  /** Undefined with the native transport, whose connection cannot be handed over. */
+  /** The /dev/fuse connection. Undefined with libfuse, which cannot pass it to another process. */
   readonly connection: KernelConnection | undefined;
   readonly mountPoint: string;
   readonly transport: Transport;

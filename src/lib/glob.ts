@@ -85,7 +85,10 @@ function tokensOf(pattern: string): Token[] {
   return tokens;
 }
 
-/** Marks the slash after `**`. It matches no character and is skipped at the start of a name. */
+/**
+ * Stands for the slash that follows `**` in a pattern. It consumes no character, and matching can
+ * pass it only at the start of a path component.
+ */
 const never = () => false;
 
 function isStart(tokens: readonly Token[]): boolean {

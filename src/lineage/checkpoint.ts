@@ -42,12 +42,18 @@ export interface Bound {
   readonly slots: number;
 }
 
-/** Returns a job's recovery time limit. Before its first run, its ancestors get half the bound. */
+/**
+ * Returns a job's recovery time limit. A job that has never run gets half of `maxMs` for its
+ * ancestors, which leaves the other half for its own, still unknown, duration.
+ */
 function limitOf({ durationMs }: UnpersistedJob, { maxMs }: Bound): number {
   return durationMs === undefined ? maxMs / 2 : maxMs;
 }
 
-/** Returns whether a job may start: its ancestors can be recomputed within its `limitOf`. */
+/**
+ * Returns whether a job may start, which requires that its inputs could be recomputed within the
+ * recovery time limit (`limitOf`).
+ */
 export function mayRun(jobs: UnpersistedJobs, id: LineageId, bound: Bound): boolean {
   const job = jobs.get(id);
   if (job === undefined) return true;
@@ -139,7 +145,10 @@ function remainingTimes({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
   return remainingMs;
 }
 
-/** Picks, on each ancestor path, the first persistable job with `remainingMs` >= `placeMs`. */
+/**
+ * Chooses a set of jobs to checkpoint. Walking from the target job towards its ancestors, it picks
+ * on each path the first persistable job that is followed by at least `placeMs` of recomputation.
+ */
 function cutAt(
   { jobs }: Recovery,
   remainingMs: ReadonlyMap<LineageId, number>,

@@ -1,13 +1,13 @@
 /**
- * Supports jobs that expect their files under a mount point. The files are staged in the attempt's
- * directory and bind-mounted there for the job only. A real mount would show current inputs instead
- * of recorded ones, and would expose partial outputs.
+ * Supports jobs that expect their files under a mount point. The files are placed in a scratch
+ * directory, which is bind-mounted at that point for the job only. A real Weir mount would show
+ * current inputs instead of the recorded versions, and would expose partial outputs.
  */
 import { join, relative } from "node:path";
 import type { JobAttempt } from "./runner.ts";
 
 /**
- * The directory with a job's staged files (`tree`), and the path where the job sees it (`point`).
+ * The scratch directory with a job's files (`tree`), and the path where the job sees it (`point`).
  * Both are absolute host paths.
  */
 export interface MountTree {

@@ -22,7 +22,7 @@ export interface JobAttempt {
    * inputs, the outputs and `directory`.
    */
   readonly root: string;
-  /** Absolute path of the job's existing home. The job starts there or in a subdirectory. */
+  /** Absolute path of the job's home directory, which must exist. The job starts in or below it. */
   readonly directory: string;
   /** If set, the job runs under strace(1), which logs to this host path below `root`. */
   readonly traceLog?: string;

@@ -112,7 +112,9 @@ export class Replicas {
     await this.#paths.execute({ kind: "drainWorker", worker, end, bytesPerSecond }, operation);
   }
 
-  /** Stops waiting for a lost worker. Data that only it held is lost. Superuser only. */
+  /**
+   * Declares a lost worker permanently gone. Data with no other replica is lost. Superuser only.
+   */
   async forget(worker: WorkerId): Promise<void> {
     const operation = `Cannot forget worker ${worker}`;
     await this.#paths.execute({ kind: "forgetWorker", worker }, operation);

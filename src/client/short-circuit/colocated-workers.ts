@@ -1,9 +1,9 @@
 /**
- * Tracks co-located workers. The client proves that it shares a worker's storage by reading the
- * nonces in the tier directories. It may then access tier files under leases, which are renewed
- * here.
+ * Tracks the workers whose tier directories this client can access directly. The client proves its
+ * access by reading a random value (nonce) from each directory and sending it to the worker. It may
+ * then use block files under leases, which are renewed here.
  *
- * Invariant: the proof and the leases belong to one connection and are lost with it.
+ * Invariant: after a reconnect, the client must prove its access and take its leases again.
  */
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
@@ -19,7 +19,7 @@ import type { Workers } from "../workers.ts";
 export const callTimeoutMs = 3000;
 /** Delay before retrying a lost worker or a missing block file. */
 export const refusalMs = 1000;
-/** Delay before rechecking a worker that shares no storage. */
+/** Delay before checking again a worker whose tier directories this process could not access. */
 const foreignMs = 30_000;
 /** Maximum lease renewal interval. Renewals also detect a lost worker. */
 const renewEveryMs = 2000;
@@ -126,13 +126,16 @@ export class ColocatedWorkers {
     return proof;
   }
 
-  /** Whether it was proved before that the worker shares its storage. */
+  /** Returns whether an earlier `prove` call found the worker's tier directories accessible. */
   isProven(id: WorkerId): boolean {
     const address = this.#options.workers.get(id)?.address;
     return address !== undefined && this.#proofs.get(address)?.link !== undefined;
   }
 
-  /** Returns whether `shared` still belongs to the current connection, so its leases are valid. */
+  /**
+   * Returns whether the leases taken through `shared` are still valid, which they are until the
+   * connection to that worker is dropped.
+   */
   async isHeld(shared: ColocatedWorker): Promise<boolean> {
     return (await this.#proofs.get(shared.connection.address)?.proof) === shared;
   }
@@ -150,7 +153,7 @@ export class ColocatedWorkers {
     });
   }
 
-  /** Drops the proof and leases of a failed connection. */
+  /** Drops the leases of a failed connection, and forgets that its worker is co-located. */
   forget(connection: RpcClient): void {
     if (!this.#proofs.has(connection.address)) return;
     this.#proofs.set(connection.address, {

@@ -1,13 +1,13 @@
 /**
- * Short-circuit reads: reads block files directly from tiers whose nonce this process can read.
- * Host names are never used to decide whether storage is shared.
+ * Short-circuit reads: reads block files directly from a co-located worker's tier directories. A
+ * worker counts as co-located if this process can read those directories, whatever its host name.
  *
  * Invariants
  * 1. Files are read only through descriptors opened under a block lease. Committed bytes never
  *    change and stay readable after an unlink. If the leases are lost, the descriptors are soon
  *    closed to free tier memory.
- * 2. At most `openFiles` descriptors are open, not counting held ones. None is closed during a
- *    read.
+ * 2. At most `openFiles` descriptors are open, not counting those that `hold` has handed to
+ *    callers. None is closed during a read.
  * 3. Idle files are released within seconds, because a lease prevents eviction and demotion.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -59,7 +59,7 @@ interface Hold {
 interface Entry {
   readonly blockFile: BlockFileId;
   readonly shared: ColocatedWorker;
-  /** Undefined when the block file, or the block, is not here. */
+  /** Resolves with the open file, or with undefined if the data is not available locally. */
   readonly opened: Promise<LocalBlockFile | undefined>;
   /** The settled value of `opened`. */
   local: LocalBlockFile | undefined;
@@ -69,9 +69,9 @@ interface Entry {
   /** Used since the last idle check. */
   wasUsed: boolean;
   retryAtMs: number;
-  /** External users of the descriptor. */
+  /** Callers that obtained the descriptor from `hold` and have not released it yet. */
   readonly holds: Set<Hold>;
-  /** A pending request for the block's loaded length. */
+  /** A pending request that waits for the worker to load more of this block. */
   growing?: Promise<boolean> | undefined;
 }
 
@@ -237,7 +237,9 @@ export class LocalStorage {
     await Promise.all(entries.map(async (entry) => (await entry.opened)?.retire()));
   }
 
-  /** Leases and opens a file. A miss is cached for `refusedMs`. */
+  /**
+   * Takes a lease on a block file and opens it. If that fails, it is not retried for `refusedMs`.
+   */
   async #open(
     name: string,
     blockFile: BlockFileId,
@@ -268,7 +270,10 @@ export class LocalStorage {
     return entry.local;
   }
 
-  /** Updates a loading block's length. Returns false if the open file will not receive the rest. */
+  /**
+   * Waits for the worker to load more of a block, then updates the readable length. Returns false
+   * if the request fails or the worker now stores the block in a different file.
+   */
   async #grow(
     name: string,
     entry: Entry,
@@ -321,7 +326,10 @@ export class LocalStorage {
     return new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
   }
 
-  /** Leases a held block file at its current location. */
+  /**
+   * Opens a block file that a reader still needs, wherever it is stored now, and takes a lease on
+   * it.
+   */
   async #take(hold: Hold): Promise<LocalBlockFile | undefined> {
     const { blockFile, locations, length } = hold;
     const local = await this.open(blockFile, locations, length);

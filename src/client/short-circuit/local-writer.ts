@@ -20,7 +20,10 @@ import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { WritableTierFile } from "./tier-file.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";
 
-/** Maximum space to reserve ahead. Also limited to the amount already written. */
+/**
+ * Maximum space to reserve beyond the current write. The extra space also never exceeds the number
+ * of bytes written so far, so small files reserve little.
+ */
 const maxAheadBytes = 16 * 1024 * 1024;
 /** Timeout of a worker call, which may have to sync or move a whole block file. */
 const attemptTimeoutMs = 300_000;
@@ -33,7 +36,7 @@ interface LocalWriterParts {
   readonly shared: ColocatedWorker;
   readonly blockFile: BlockFileId;
   readonly begun: Begun;
-  /** The writer for the rest of the chain. */
+  /** Writes the same data to the other workers in the replication chain. */
   readonly next: BlockFileWriter | undefined;
   /** Called once, with the first error of the worker or its file. */
   readonly onFailure: () => void;

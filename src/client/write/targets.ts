@@ -35,7 +35,10 @@ export interface WriteTargets {
   hasOthers(chain: readonly WorkerId[]): Promise<boolean>;
   /** Whether any of these workers has just refused a write for lack of space. */
   isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
-  /** Asks the leader whether full workers will get space for this file. */
+  /**
+   * Asks the leader whether the workers, which are full, can be expected to free space for this
+   * file.
+   */
   spaceOutlook(inode: InodeId): Promise<SpaceOutlook>;
   /** Asks workers to move a block file of `length` bytes to a disk tier; returns those that did. */
   moveToDisk(
@@ -52,11 +55,17 @@ export interface WriteTargets {
   recoverIfLost(inode: InodeId): Promise<void>;
   /** Write ids of failed writers whose lease may still be held. They must not be reused. */
   readonly spent: Set<WriteId>;
-  /** Called after this client's commit or truncation. `from` is the last version it knew. */
+  /**
+   * Called after this client commits to or truncates a file. `from` is the last file version that
+   * the client knew before the change.
+   */
   onCommitted(status: FileStatus, at: ResponseFreshness, from: number): void;
   /** Called when the lease is acquired, to move open handles to the current version. */
   onLeased(status: FileStatus): void;
-  /** Returns whether lease recalls can be received now. */
+  /**
+   * Returns whether this client would currently be notified if another client asked for its write
+   * lease.
+   */
   receivesRecalls(): boolean;
   /** Registers a background task to await when the client closes. */
   inBackground(work: Promise<void>): void;

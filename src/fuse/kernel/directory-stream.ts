@@ -31,13 +31,19 @@ export class DirectoryStream {
   #before: string | undefined;
   #inherited: Cursor | undefined;
 
-  /** `list` yields names after a given one. `inherited` is the previous process's last reply. */
+  /**
+   * `list` yields the entries that follow a given name. After a restart of the FUSE process,
+   * `inherited` holds the names in the old process's last readdir reply, so the listing can resume.
+   */
   constructor(list: (after?: string) => AsyncIterable<DirectoryEntry>, inherited?: Cursor) {
     this.#list = list;
     this.#inherited = inherited;
   }
 
-  /** Returns the names needed to continue at any position in [from, to], which were just read. */
+  /**
+   * Returns the names that a restarted FUSE process would need to resume the listing at any
+   * position in [from, to]. Those positions must just have been read.
+   */
   cursor(from: number, to: number): Cursor {
     const [start, end] = [from - this.#start, to - this.#start];
     const names = this.#entries.slice(Math.max(0, start - 1), end).map(({ name }) => name);
@@ -84,7 +90,7 @@ export class DirectoryStream {
     return undefined;
   }
 
-  /** Restarts the listing at the last mark before the position. */
+  /** Restarts the listing from the nearest name saved in `#marks` before `position`. */
   #goTo(position: number): void {
     const nearest = Math.min(Math.floor(position / markEvery), this.#marks.length);
     this.#before = this.#marks[nearest - 1];

@@ -9,7 +9,7 @@ export interface EngineJob {
   /** A unique DNS label that starts with the owner's name and `-`. */
   readonly name: string;
   readonly command: readonly string[];
-  /** Directory that must be visible on the node at this path. */
+  /** The job's directory on the worker. The node that runs the job must see it at the same path. */
   readonly root: string;
   /**
    * The user to run the job as. Default: `EngineOwner.user`. Only Kubernetes supports other users.

@@ -44,7 +44,10 @@ export function differsFromRecord(action: string): WeirError {
   return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${action}; ${hint}`);
 }
 
-/** @throws WeirError `JobFailed` if a run on the real mount could have had another result */
+/**
+ * Checks the strace log of a re-run for file accesses that the job's record does not cover.
+ * @throws WeirError `JobFailed` if the job might have produced other output had it seen all files
+ */
 export async function verifyRerun(rerun: Rerun): Promise<void> {
   const { mount, inputs, staged, made } = rerun;
   const listed = new Set(mount.trace?.listed);

@@ -1,7 +1,7 @@
 /**
  * Steps shared by compaction and garbage collection, which copy file data into new block files.
  *
- * Invariant: the new block file is used only if it has as many holders as its sources.
+ * Invariant: a new block file is used only if it has as many replicas as the ones it replaces.
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -60,7 +60,8 @@ export async function commit(rewriter: BlockFileRewriter, command: Command, oper
 }
 
 /**
- * Writes bytes [from, to) of a layout to the block file `writeId` and returns its holders.
+ * Copies bytes [from, to) of a file into the new block file `writeId`. Returns the workers that
+ * store it.
  * @throws WeirError `Unavailable` if there are too few workers, or one fails
  */
 export async function rewriteToBlockFile(

@@ -243,7 +243,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const node = access === undefined ? undefined : inodeOf(metastore, inode);
     if (node !== undefined) requireOpenable(metastore, caller, node, access!);
     if (length > 0) requireReadable(metastore, caller, inode, opened ?? false);
-    // A missing inode passes the checks above, and could be created while this call waits.
+    // The permission checks above are skipped for a missing inode. Fail now, or an inode created
+    // while this call waits would be returned unchecked.
     if (caller !== undefined) existingInode(metastore, inode);
     const leader = await parts.leader(signal);
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
@@ -253,8 +254,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
       const layout = await leader.layouts.layoutOf(inode, offset, length, max);
-      // Read permission was not checked for an empty range, so it must not yield a token. Only a
-      // reader gets the UFS fingerprint, which on S3 is a hash of the content.
+      // Read permission was not checked for an empty range, so return no block access token. Also
+      // hide the UFS fingerprint from callers without read permission: on S3 it is a hash of the
+      // content.
       if (length === 0) {
         const mayRead = may(metastore, caller, existingInode(metastore, inode), permission.read);
         const ufs = mayRead ? layout.ufs : undefined;
@@ -340,7 +342,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       appliedIndex: readAtIndex,
       treeOps: shown.map(({ id, op }) => {
         const info = treeOpInfoOf(metastore, id, op);
-        // The tree may have been moved into a private directory since the operation began.
+        // Omit the path if the tree has since been moved into a directory that the caller cannot
+        // access.
         return caller !== undefined && isHidden(metastore, caller, op.root)
           ? { ...info, path: undefined }
           : info;
@@ -538,8 +541,9 @@ function missing(code: Missing, operation: string, caller: Caller | undefined): 
 }
 
 /**
- * Returns the capacity and usage of the tiers or, given an inode, of the storage available there.
- * Only unevictable data counts as used. Files that can spill are limited by their UFS instead.
+ * Returns capacity and usage for statfs. Only data that cannot be evicted counts as used. The
+ * capacity is that of the workers' tiers, unless files written at `inode` can overflow to a UFS; it
+ * is then based on the free space of that UFS.
  */
 async function spaceAt(
   parts: MasterParts,

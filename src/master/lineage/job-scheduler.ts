@@ -23,13 +23,16 @@ export interface JobHost {
   readonly limitsJobs: boolean;
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs: boolean;
-  /** Path at which jobs see their files as a mount. "" if none, undefined if unsupported. */
+  /**
+   * The mount point under which this worker can show jobs their files. "" if it has none, and
+   * undefined if the worker does not support this.
+   */
   readonly mountPoint?: string | undefined;
 }
 
 export interface JobNeeds {
   readonly job: Job;
-  /** The job belongs to an ordinary user. */
+  /** The job must run in a sandbox, because its owner is not an admin. */
   readonly needsIsolation?: boolean;
 }
 
@@ -73,7 +76,7 @@ export class JobScheduler {
 
   constructor(options: {
     hosts: () => readonly JobHost[];
-    /** Returns whether a worker with the needed abilities may return soon. */
+    /** Returns whether a currently unavailable worker that could run the job may come back soon. */
     expectsWorkerFor: (needs: JobNeeds) => boolean;
     clock: Clock;
     leaderTerm: Pick<LeaderTerm, "signal">;

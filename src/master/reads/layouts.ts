@@ -148,7 +148,8 @@ export class Layouts {
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
-    // Unchanged bytes are read from the target path or, for a new hard link, from `action.reads`.
+    // Choose the UFS path that supplies the file's unmodified bytes. That is normally the object
+    // being replaced. A new hard link has no object yet, so `action.reads` names one.
     const reads = arrival === undefined ? action.path : action.reads;
     const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
@@ -299,7 +300,10 @@ export class Layouts {
     return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
   }
 
-  /** Returns the live workers with the extent: holders, then caches, unresponsive ones last. */
+  /**
+   * Returns the live workers that have the extent's data. Those with a dirty replica come first,
+   * then those with a cached one. Unresponsive workers come last.
+   */
   #workersWith(inode: InodeId, extent: Extent, blockStart: number): WorkerId[] {
     const { writeId, blockIndex, offset, length } = extent;
     const reach = blockStart + offset + length;

@@ -77,7 +77,7 @@ export class Replicator {
   readonly copier: BlockFileCopier;
   /** Scans that take priority over the periodic round. */
   readonly #urgent: (() => Files)[] = [];
-  /** Time of the next scan for dirty data with too few holders. */
+  /** Time of the next scan for under-replicated dirty data. */
   #holdersAtMs = 0;
   #short = new Map<InodeId, string>();
   #nextShort = new Map<InodeId, string>();
@@ -198,7 +198,7 @@ export class Replicator {
     }
   }
 
-  /** Yields dirty files that may have too few holders and for which more workers are available. */
+  /** Yields the dirty files that may be under-replicated and could be copied to more workers. */
   async *#underReplicated(): Files {
     const { reader, targets, locations } = this.#options;
     yield* this.#throttled(new Set(locations.atRisk.inodes()));
@@ -290,8 +290,8 @@ export class Replicator {
   }
 
   /**
-   * Releases replicas on draining workers and failing disks once enough other holders exist. The
-   * target is capped by the number of remaining live workers, reachable or not.
+   * Releases the replicas on draining workers and failing disks once enough other workers have the
+   * data. It never requires more replicas than there are live workers left, reachable or not.
    */
   async #releaseLeaving(
     inode: InodeId,

@@ -27,7 +27,8 @@ const checkTimeoutMs = 8000;
 export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | undefined {
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
-    // Already mounted, perhaps by an earlier attempt of this request. The state machine decides.
+    // Skip the check if the path is already a mount point. This may be a retry of a request that
+    // succeeded, which only the state machine can tell.
     if (existing !== undefined && inodeOf(reader, existing.child)?.mountPoint === true) return;
     const ufs = ufsSpecOfCommand(command);
     return validateLayers(ufs) === undefined ? ufs : undefined;

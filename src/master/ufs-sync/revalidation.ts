@@ -43,7 +43,10 @@ export interface RevalidationOptions {
   readonly logger: Logger;
 }
 
-/** Returns the name to check before modifying a file; undefined unless the file is clean. */
+/**
+ * Returns the directory entry to compare with the UFS before a file is modified. Returns undefined
+ * if the file has changes that are not in the UFS yet.
+ */
 export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | undefined {
   const file = inodeOf(reader, inode);
   return file !== undefined && isRefreshable(file) ? primaryLinkOf(reader, inode) : undefined;

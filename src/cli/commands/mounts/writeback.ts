@@ -70,7 +70,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
   });
   registerRetryOrDiscard(command, context, {
     description:
-      "Discard failed operations; a file whose new name the UFS rejected is named weir-renamed-N instead",
+      "Discard failed operations. If the UFS rejected a file's new name, the file is renamed to weir-renamed-N",
     examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",

@@ -1,9 +1,9 @@
 /**
- * The write-behind overlay holds changes that are applied but not yet on disk. One active
- * generation receives writes, and sealed generations wait to be flushed. Pure.
+ * Buffers metastore changes that are applied but not yet on disk. Changes are grouped into batches
+ * called generations. The active one receives writes; older ones are sealed (closed to writes) and
+ * wait to be flushed. This module does no I/O.
  *
- * Invariant: generations end on log entry boundaries, so flushing one produces the state at exactly
- * one applied index.
+ * Invariant: a batch never splits a log entry, so each flush leaves the state of one log index.
  */
 import assert from "node:assert/strict";
 import type { Cell } from "./cell.ts";
@@ -27,7 +27,7 @@ export class Overlay {
   readonly #savepoints = new Savepoints();
   #appliedIndex: number;
   #appliedTerm: number;
-  /** Last log index covered by a sealed generation or by the state on disk. */
+  /** Last log index whose changes are on disk or in a batch that is queued for flushing. */
   #sealedIndex: number;
   #isWithinEntry = false;
 
@@ -71,7 +71,9 @@ export class Overlay {
     return this.#appliedIndex > this.#sealedIndex && !this.#isWithinEntry;
   }
 
-  /** Adds a cell to the active generation. Must be called before the cell is changed. */
+  /**
+   * Adds a cached row to the current batch of changes. Must be called before the row is changed.
+   */
   begin(cell: Cell): void {
     this.#isWithinEntry = true;
     const { generation } = cell;
@@ -88,7 +90,7 @@ export class Overlay {
     return this.#sealed.find(({ generation }) => generation.number === number)?.generation;
   }
 
-  /** Accounts for a change in a cell's size, which may be negative. */
+  /** Adds `bytes`, which may be negative, to the memory size of the current batch of changes. */
   grew(bytes: number): void {
     this.#active.weight += bytes;
   }
@@ -117,7 +119,10 @@ export class Overlay {
     this.#active = new Generation(generation.number + 1);
   }
 
-  /** Drops the oldest generation after its flush. Returns the keys that are not worth caching. */
+  /**
+   * Drops the oldest batch of changes after its flush. Returns the keys to evict from the cache:
+   * those that were deleted or are unlikely to be read again.
+   */
   removeFirst(): string[] {
     const { generation } = this.#sealed.shift()!;
     const evictable: string[] = [];
@@ -129,12 +134,12 @@ export class Overlay {
     return evictable;
   }
 
-  /** Returns all generations, oldest first. The last one is active. */
+  /** Returns all unflushed batches of changes, oldest first. The last one still receives writes. */
   generations(): Generation[] {
     return [...this.#sealed.map(({ generation }) => generation), this.#active];
   }
 
-  /** Yields every dirty cell at least once. */
+  /** Yields every cached row with unflushed changes, possibly more than once. */
   *cells(): Generator<Cell> {
     for (const { cells } of this.generations()) {
       for (const cell of cells) if (cell.generation !== 0) yield cell;

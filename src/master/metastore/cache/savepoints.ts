@@ -26,7 +26,10 @@ export class Savepoints {
     this.#undo.push({ cell, schema, value, chunk, start, end, weight, generation });
   }
 
-  /** Opens a savepoint. `active` must remain the active generation until it ends. */
+  /**
+   * Opens a savepoint. `active` is the current batch of changes, which must not be closed for
+   * flushing until the savepoint is committed or rolled back.
+   */
   open(active: Generation): { rollback(): void; commit(): void } {
     this.#openCount++;
     const mark = this.#undo.length;

@@ -8,7 +8,9 @@ import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
 
-/** The reason for denying access. `detail` follows `Cannot VERB "OBJECT": `. */
+/**
+ * The reason for denying access. `detail` becomes the part of the error message after the colon.
+ */
 interface XattrRefusal {
   readonly code: ErrorCode;
   readonly detail: string;

@@ -1,14 +1,15 @@
 /**
- * Applies changes to file content. A file is in source form (identical to its UFS object, the
- * "source") or extent form. After a partial overwrite, the source remains visible between the
- * extents. Persisting returns the file to source form.
+ * Applies changes to file content. A file's UFS object is called its source. A file is either
+ * identical to that object ("source" form) or described by extents ("extents" form). After a
+ * partial overwrite, the gaps between extents are read from the object. Persisting returns the file
+ * to source form.
  *
  * Invariants
  * 1. `extentCount` is the number of extent rows. It is 0 in source form.
- * 2. Source bytes have the same offset in the file and in the object, whether they are visible
- *    between extents or referenced by one (`referencedSourceId`). A later upload of the file
- *    therefore has the same bytes at those offsets.
- * 3. If the source is visible between extents, no extent references it.
+ * 2. Unmodified bytes never change offset, so a newer upload can replace the UFS object without
+ *    rewriting any extent.
+ * 3. A file uses its UFS object either to fill gaps or through extents that point to it, never
+ *    both.
  * 4. A command touches the rows it adds plus a bounded number of others. Larger deletions run
  *    incrementally (truncation.ts). Larger overwrites continue when the command is resent.
  */
@@ -59,7 +60,9 @@ interface Affected {
   readonly extents: readonly Extent[];
   /** The change truncates more extents than one command can delete. */
   readonly isTailLong: boolean;
-  /** File offset at which the change exceeds `replaceLimit`. */
+  /**
+   * Set if the change replaces too many extents for one command: the file offset at which to stop.
+   */
   readonly until?: number | undefined;
 }
 
@@ -153,7 +156,10 @@ export function changeContent(
   return { isWhole };
 }
 
-/** Reports a change to a job input. Returns inode fields that let jobs find the old version. */
+/**
+ * Call when a file's content changes. If recorded jobs use the file as input, emits `inputChanged`.
+ * Returns the inode fields with which those jobs can still find the previous version.
+ */
 export function keepForJobs(
   context: Context,
   inode: Inode,
@@ -182,7 +188,7 @@ function formerObject(inode: Inode): Inode["former"] {
   return inode.persistedVersion === inode.version ? { writeId, fingerprint, size } : undefined;
 }
 
-/** Excludes the extents of a truncated tail that awaits deletion. */
+/** Filters out extents that a truncation has cut off but that are not deleted yet. */
 function liveExtents(inode: Inode, extents: readonly Extent[]): readonly Extent[] {
   const end = inode.cleared?.tailFrom;
   return end === undefined ? extents : partBefore(extents, end);
@@ -193,7 +199,10 @@ function holeBytes(data: number, size: number): number | undefined {
   return data >= size ? undefined : size - Math.max(0, data);
 }
 
-/** Fails with `Busy` if new extents overlap a truncated tail that awaits deletion. */
+/**
+ * Fails with `Busy` if new extents reach into a truncated range whose old extents are still being
+ * deleted.
+ */
 function requireOutsideTail(inode: Inode, added: readonly Extent[]): void {
   const from = inode.cleared?.tailFrom;
   const last = added[added.length - 1];
@@ -259,12 +268,14 @@ export function setContent(
 }
 
 /**
- * Records that the UFS object now holds `persisted.version`. If that version is current, the file
- * takes source form, and content from a single write keeps its id so that cached blocks stay valid.
- * Otherwise references to the old object move to the new one (invariant 2), under a new write id
- * because whole blocks differ.
+ * Records that the upload of `persisted.version` to the UFS has finished.
  *
- * The upload replaces the object atomically after reading it, so readers never see a mixture.
+ * If the file has not changed since, its extents are dropped and it is backed by the object alone.
+ * If one write produced all of the content, the object takes that write's id, so cached blocks stay
+ * valid. If the file has changed, its unmodified bytes are now read from the new object, which gets
+ * a new write id because its blocks differ from the cached ones.
+ *
+ * The upload replaces the object atomically, so readers never see a mix of old and new.
  */
 export function markPersisted(
   context: Context,
@@ -307,8 +318,8 @@ export function moveSource(
 }
 
 /**
- * Returns a write id that the UFS object can reuse, if any. The write must be finished and its
- * block file identical to the file.
+ * Returns the write id of a finished block file that equals the whole file, if there is one. The
+ * uploaded object can take that id, so that the block file serves as its cached replica.
  */
 function adoptableWrite(context: Context, inode: Inode): WriteId | undefined {
   if (inode.form === "source") return inode.source!.writeId;

@@ -21,8 +21,9 @@ import { inodeOf } from "../core/queries.ts";
 type Cleared = Inode["cleared"];
 
 /**
- * Hides the extents from offset `from` and schedules their deletion. Offset 0 starts a new
- * generation, which accepts new extents at once. Returns the inode's new `cleared` field.
+ * Hides the extents from offset `from` on and schedules their deletion. If `from` is 0, the file
+ * switches to a fresh key range (generation) for its extents, so that writes need not wait for the
+ * deletion. Returns the inode's new `cleared` field.
  */
 export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
   const { generation = 0, pending = 0 } = inode.cleared ?? {};
@@ -53,7 +54,7 @@ export function clearExtents(context: Context, inode: Inode, except?: WriteId): 
   return inode.cleared;
 }
 
-/** Returns the scan of the extents that one `clearExtents` command deletes. */
+/** Returns the key range and row limit for the extents that one `clearExtents` command deletes. */
 export function clearingStep(step: { inode: InodeId; generation: number; from: number }) {
   const { inode: id, generation, from } = step;
   return { ...extentRange({ id, cleared: { generation } }, from), limit: clearStepLimit };

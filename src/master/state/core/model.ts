@@ -72,7 +72,10 @@ export const cluster = struct({
 });
 export type Cluster = Infer<typeof cluster>;
 
-/** `meta/clock`: both times are monotonic. `meta/ttlClock`: an earlier snapshot of them. */
+/**
+ * The replicated clock, stored at `meta/clock`. Neither time ever decreases. `meta/ttlClock` holds
+ * an earlier reading, which TTL expiry uses to detect clock jumps.
+ */
 export const stateClock = struct({ clusterTimeMs: unsigned(), wallTime: timestamp });
 export type StateClock = Infer<typeof stateClock>;
 
@@ -139,27 +142,34 @@ export const inode = struct({
       fingerprint: text,
       size: unsigned(),
       /**
-       * In extent form, object bytes [0, shown) fill the gaps between extents. If absent, only
-       * object bytes referenced by extents belong to the file.
+       * For a partly overwritten file: gaps between extents below this offset are read from the UFS
+       * object. If absent, the file uses the object only where an extent points to it.
        */
       shown: appended(unsigned()),
       /**
-       * The older write id by which extents reference the object, if it has since been replaced.
-       * The referenced bytes are unchanged.
+       * The write id that the file's extents use for this object. Set when an upload gave the
+       * object a new id, so that the extents need not be rewritten.
        */
       named: appended(writeId),
       /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
       since: appended(unsigned()),
-      /** Lower bound on the object's hole bytes that are still part of the file, for `du`. */
+      /**
+       * How many of the bytes that the file uses from this object are known to be holes. Used for
+       * `du`.
+       */
       holes: appended(unsigned()),
     }),
   ),
   /**
-   * `source`: the content equals the UFS object and has no extents. `extents`: the content is the
-   * extents, with gaps filled by the visible part of the source, or else by holes.
+   * `source`: the content equals the UFS object, and there are no extents. `extents`: extents
+   * describe the content. Gaps are read from the UFS object up to `source.shown`, and are otherwise
+   * holes.
    */
   form: word("source", "extents"),
-  /** Number of extent rows in the current generation, including those past `tailFrom`. */
+  /**
+   * Number of extent rows in the file's current key range (`cleared.generation`), including
+   * truncated extents that are not deleted yet.
+   */
   extentCount: unsigned(),
   /** The write lease. If its session has ended, another session may take it. */
   lease: optional(
@@ -168,7 +178,10 @@ export const inode = struct({
       writeId,
       /** Cluster time at which another session first requested the lease. */
       recalledAtMs: appended(unsigned()),
-      /** A partly applied commit: `of` is its base version and `is` the resulting version. */
+      /**
+       * Set while a commit too large for one command is applied in parts. `of` is the file version
+       * before the commit, and `is` the version after the parts applied so far.
+       */
       part: appended(struct({ of: unsigned(), is: unsigned() })),
     }),
   ),
@@ -189,7 +202,10 @@ export const inode = struct({
   /** State of incremental extent deletion, if the file has ever needed it. */
   cleared: appended(
     struct({
-      /** Current extent generation. Earlier generations are deleted or await deletion. */
+      /**
+       * Selects the key range of the file's extents. Incrementing it empties the file at once; the
+       * rows in earlier ranges are deleted in the background.
+       */
       generation: unsigned(),
       /** Extents from this offset are hidden and await deletion. None may be added there. */
       tailFrom: optional(unsigned()),
@@ -199,7 +215,9 @@ export const inode = struct({
   ),
   /** Usage totals of the directory's subtree. Absent means zero. */
   usage: appended(usage),
-  /** One bit per `policyKeys` entry set in `policy/<id>`. Absent without a policy. */
+  /**
+   * Bit mask of the policy settings on this inode, in `policyKeys` order. Absent if it has none.
+   */
   policies: appended(unsigned()),
   /** The queued operation that removes an unlinked file's UFS object. */
   removeOp: appended(unsigned<WritebackOpId>()),
@@ -236,7 +254,10 @@ export const inode = struct({
   producedVersion: appended(unsigned()),
   /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
   readers: appended(unsigned()),
-  /** The unlinked file's content was reclaimed. Reading it triggers recomputation. */
+  /**
+   * The file was deleted and its data freed, but a recorded job still lists it as an input. Reading
+   * it recomputes the data from lineage.
+   */
   isHollow: appended(boolean),
   /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
   movedAt: appended(timestamp),
@@ -280,24 +301,33 @@ export const inode = struct({
    * (master/state/mounts/pending-attributes.ts).
    */
   attributesPending: appended(boolean),
-  /** Write-back waits for this session to finish the file: see master/state/writeback/drafts.ts. */
+  /**
+   * Set while a session is creating or overwriting the file. Write-back waits until the session has
+   * finished (master/state/writeback/drafts.ts).
+   */
   draft: appended(
     struct({
       session: sessionId,
       kind: word("new", "overwrite"),
-      /** The file's version when the draft began. */
+      /** The file's version when the create or overwrite began. */
       version: unsigned(),
       /** Another session has written to the file too. */
       isShared: boolean,
     }),
   ),
-  /** The UFS object of a file whose content no longer refers to it (`source` is absent). */
+  /**
+   * The outdated object that is still in the UFS after the file was completely overwritten or
+   * truncated. Set only while `source` is absent.
+   */
   oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
   /** Set while the file waits for upload `persistOp` to end before reverting to the UFS version. */
   pendingRestore: appended(struct({ keepsBytes: boolean })),
-  /** The directory that held the last link of an unlinked file. It decides who may still see it. */
+  /**
+   * For an unlinked file, the directory that last contained it. That directory's permissions decide
+   * who may still access the inode.
+   */
   lastParent: appended(unsigned<InodeId>()),
 });
 export type Inode = Infer<typeof inode>;
@@ -313,7 +343,10 @@ export const xattrValue = bytes;
 export const edge = struct({ child: inodeId, kind: fileKind });
 export type Edge = Infer<typeof edge>;
 
-/** `parent/<inode>`: links not stored inline. The first, the primary link, sets the UFS path. */
+/**
+ * `parent/<inode>`: the inode's hard links, unless its only link is stored in `Inode.link`. The
+ * first is the primary link, which determines the file's path in the UFS.
+ */
 export const links = list(struct({ parent: inodeId, name }));
 export type Links = Infer<typeof links>;
 export type Link = Links[number];
@@ -336,15 +369,18 @@ export const blockFile = struct({
   /** Committed length in bytes. */
   size: unsigned(),
   holders: list(workerId),
-  /** Only file versions in [since, until) reference it. `until` is set once it is unreferenced. */
+  /**
+   * Only file versions in [since, until) use this block file. `until` is set when its last extent
+   * is removed.
+   */
   since: appended(unsigned()),
   until: appended(unsigned()),
   /**
-   * Target number of holders (default 1). With fewer, the block file is indexed as
-   * under-replicated. Lost workers still count as holders.
+   * Target number of replicas (default 1). If `holders` lists fewer workers, including lost ones,
+   * the block file is indexed as under-replicated.
    */
   wanted: appended(unsigned()),
-  /** The staging object that stores the data. A staged block file has no holders. */
+  /** Set if the data was moved from the workers to a hidden UFS object. `holders` is then empty. */
   staged: appended(stagedObject),
 });
 export type BlockFile = Infer<typeof blockFile>;
@@ -356,7 +392,7 @@ export type BlockFile = Infer<typeof blockFile>;
 export const staging = struct({ path: name, mount: mountTarget });
 export type Staging = Infer<typeof staging>;
 
-/** `reading/<inode>`: the distinct (session, version) pairs held by readers. Never empty. */
+/** `reading/<inode>`: which sessions are reading which versions of the file. Never empty. */
 export const readings = list(struct({ session: sessionId, version: unsigned() }));
 export type Readings = Infer<typeof readings>;
 
@@ -391,8 +427,8 @@ export const account = struct({ user, tokens: list(storedToken) });
 export type Account = Infer<typeof account>;
 
 /**
- * `answers/<session>/<sequence / 16>`: cached responses for deduplicating retries. Empty `results`
- * are found in `result/<session>/<sequence>`, unless the request had no commands.
+ * `answers/<session>/<sequence / 16>`: cached responses for deduplicating retries. A large response
+ * has empty `results` here and is stored at `result/<session>/<sequence>` instead.
  */
 const allAnswers = list(
   struct({ sequence: unsigned(), position: unsigned(), results: list(commandResult) }),
@@ -480,7 +516,10 @@ export const writebackOpAction = union({
     of: appended(word("file", "directory")),
     /** The file whose object is replaced, if this was its last link. */
     replaces: appended(inodeId),
-    /** Set by `discardWriteback`: a target name that the UFS refuses may be replaced by another. */
+    /**
+     * If the UFS rejects the target name, use a generated name instead. Set when an operator
+     * discards the failed rename.
+     */
     maySubstitute: appended(boolean),
   },
   mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
@@ -534,15 +573,19 @@ export const writebackOp = struct({
       code: appended(text),
     }),
   ),
-  /** The name being added for an inode that is already in the UFS under another name. */
+  /** The directory entry that a rename or a new hard link is about to create in the UFS. */
   arrival: appended(struct({ directory: inodeId, name })),
-  /** Other operations with the same `tombstone` or `arrival` (writeback/pending-names.ts). */
+  /**
+   * Links to the other queued operations that remove (`tombstoneChain`) or create (`arrivalChain`)
+   * the same name. See writeback/pending-names.ts.
+   */
   tombstoneChain: appended(neighbours),
   arrivalChain: appended(neighbours),
   /** For a persist: the uploaded object is then renamed over another file. */
   precedesReplacement: appended(boolean),
   /**
-   * For a persist: later renames of this object that would overwrite another file's only object.
+   * For an upload: the queued renames that will move the uploaded object over another file,
+   * destroying that file's only copy in the UFS.
    */
   replacements: appended(list(unsigned<WritebackOpId>())),
   /** For a rename whose source was never fully uploaded: delete the source and keep the target. */

@@ -62,7 +62,10 @@ export function mayMigrate(inode: Inode): boolean {
   );
 }
 
-/** Returns whether a copy run must defer a changed file because it is not yet persisted. */
+/**
+ * Returns whether a policy that copies files must leave this file for its next run, because the
+ * file has changes that are not in the UFS yet.
+ */
 export function isDeferred(inode: Inode, work: Migrate): boolean {
   if (!work.migration.keep || work.isDryRun || inode.kind !== "file") return false;
   const isInTransit = inode.lease !== undefined || inode.persistOp !== undefined;

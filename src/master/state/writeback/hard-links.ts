@@ -26,7 +26,7 @@ export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1)
   if (mount !== undefined) patchMount(context, mountId, { hardLinks: mount.hardLinks + delta });
 }
 
-/** Returns the names of a file whose objects are copies of its last persisted version. */
+/** Returns the file's hard links whose UFS objects are copies of its last persisted version. */
 export function currentLinkObjects(
   reader: PointReader,
   file: Inode,

@@ -139,8 +139,8 @@ export class BlockConnection {
   }
 
   /**
-   * Waits until the server has all subscriptions that were made before. @throws WeirError
-   * `Unavailable` as `ready`
+   * Waits until the NATS server has registered all earlier subscriptions.
+   * @throws WeirError `Unavailable` if there is no connection within `waitMs`
    */
   async subscribed(waitMs: number): Promise<void> {
     await this.ready(waitMs);

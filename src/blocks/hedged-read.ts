@@ -13,7 +13,10 @@ import type { BlockRead } from "./types.ts";
 export interface ReadSource {
   readonly worker: WorkerId;
   readonly ufs: BlockRead["ufs"];
-  /** The worker had a replica according to the layout. Otherwise it must read the UFS. */
+  /**
+   * Whether the master listed this worker as having a replica. If not, the worker must read the
+   * UFS.
+   */
   readonly hasReplica: boolean;
 }
 

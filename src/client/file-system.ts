@@ -84,8 +84,9 @@ export interface OpenOptions {
   /** Number of replicas of unpersisted data. Default: the path policy or the configuration. */
   readonly writeReplicas?: number | undefined;
   /**
-   * Switch to the new version when another client shrinks the file. FUSE needs this because the
-   * kernel limits reads to the last reported size.
+   * If another client truncates the file, read the new version from then on. FUSE needs this,
+   * because the kernel cuts reads off at the latest size, which would yield only part of the old
+   * version.
    */
   readonly followsCuts?: boolean | undefined;
 }
@@ -196,7 +197,10 @@ export interface FileHandle {
   truncate(size: number): Promise<void>;
   /** Grows the file to at least `size`; never shrinks it. @throws WeirError as `write` */
   extend(size: number): Promise<void>;
-  /** Returns a local file with the whole content; undefined if none exists or during writes. */
+  /**
+   * Returns a file on this machine that holds the whole content, for direct reading. Returns
+   * undefined if there is none, or while the file is being written.
+   */
   localFile(): Promise<LocalFile | undefined>;
   /**
    * Leases the first block from a co-located worker to speed up the first read. Loads nothing,
@@ -276,8 +280,9 @@ export interface FileSystem {
   truncate(inode: InodeId, size: number): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
   /**
-   * Acquires a cluster-wide flock(2) or fcntl(2) lock. Returns the status under the lock and moves
-   * open handles to that version. If the `follow` callback fails, the previous locks are restored.
+   * Acquires a cluster-wide flock(2) or fcntl(2) lock. Returns the file's status as of the grant,
+   * and makes this client's open handles read that version. If the `follow` callback fails, the
+   * previous locks are restored.
    * @throws WeirError `Locked`; with `waits`, `Deadlock` or `Cancelled`; errors of `follow`
    */
   lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus>;

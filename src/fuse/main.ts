@@ -1,4 +1,6 @@
-/** Runs one mount: a supervisor, which passes its arguments to the serving process (serve.ts). */
+/**
+ * Entry point of a FUSE mount. Starts a supervisor, which runs serve.ts with the same arguments.
+ */
 import { createLogger } from "../lib/logger.ts";
 import { Supervisor } from "./supervisor/supervisor.ts";
 

@@ -56,7 +56,8 @@ export async function prepareMountPoint(
   logger: Logger,
   ifDead: "cover" | "remove" | "refuse",
 ): Promise<void> {
-  // A stack of dead mounts is possible: each start that failed to clean may have left one.
+  // Several killed processes may each have left a dead mount on this directory, one on top of
+  // another.
   for (let layers = 0; layers < 8; layers++) {
     const mounted = await mountedAt(directory);
     if (mounted === undefined) break;

@@ -62,7 +62,10 @@ export class SessionFile {
   }
 }
 
-/** Returns a file's record if its process ran on this system and has died. */
+/**
+ * Reads a session file. Returns its contents only if the process that wrote it has died, and ran in
+ * this boot and PID namespace.
+ */
 function orphanAt(path: string): SessionRecord | undefined {
   try {
     const record = JSON.parse(readFileSync(path, "utf8")) as SessionRecord;

@@ -1,15 +1,16 @@
 /**
- * Chooses job outputs to checkpoint to the UFS, following Tachyon's Edge algorithm (Li et al. 2014,
- * section 4.1). The order is: outputs about to become unrecoverable, those needed to bound recovery
- * time, leaves of the graph, then widely read outputs. Others are persisted only to free space.
+ * Chooses job outputs to checkpoint to the UFS, so that any lost output can be recomputed within a
+ * time limit. Follows Tachyon's Edge algorithm (Li et al. 2014, section 4.1). The order is: outputs
+ * about to become unrecoverable, those needed to meet the limit, leaves of the graph, then widely
+ * read outputs. Others are persisted only to free space.
  *
- * The bound holds because a job first runs only when its ancestors can be recomputed in half the
- * bound (`mayRun`). A job shorter than the other half is therefore within the bound at once.
+ * A new job starts only when its ancestors can be recomputed in half the limit (`mayRun`). If the
+ * job itself takes less than the other half, its outputs meet the limit without a checkpoint.
  * Outputs of longer jobs, and ancestors of a deleted checkpoint, are persisted first.
  *
  * Invariants
- * 1. Pure: the same jobs give the same choices.
- * 2. Once all choices are persisted, every persistable output is recoverable within the bound.
+ * 1. The same jobs always give the same choices.
+ * 2. Once the chosen outputs are persisted, every output that can be persisted meets the limit.
  */
 import type { LineageId } from "../lib/ids.ts";
 import {
@@ -132,7 +133,10 @@ function canPersist({ bytes, isStorable }: UnpersistedJob): boolean {
   return bytes > 0 && isStorable;
 }
 
-/** Returns, for each job, the minimum time from its end to the end of the recovery. */
+/**
+ * Returns, for each job in a recovery, how long the jobs downstream of it must still run after it
+ * ends (the longest path).
+ */
 function remainingTimes({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
   const remainingMs = new Map<LineageId, number>();
   for (const { job, ownMs } of jobs) {

@@ -35,7 +35,10 @@ export interface JournalState {
 export interface Journal {
   /** The state at opening. Updated by `initialize`, `compact` and `reset`, but not by `append`. */
   readonly state: JournalState;
-  /** True while free space is below the reserve. Only hard state can then be appended. */
+  /**
+   * True while free disk space is below the configured reserve. Log entries are then refused, but
+   * the Raft hard state can still be written.
+   */
   readonly diskFull: boolean;
   /** Writes the identity as the first record of an empty journal. */
   initialize(identity: JournalIdentity): Promise<void>;

@@ -6,7 +6,9 @@ import { quorumValue } from "./configuration.ts";
 import type { State } from "./state.ts";
 import type { Message } from "./types.ts";
 
-/** Number of election timeouts that a leader's local read may wait for a heartbeat round. */
+/**
+ * How long a read on the leader waits for a quorum to confirm its leadership, in election timeouts.
+ */
 const ownReadTimeouts = 10;
 
 /** Starts a local read. It fails immediately if no leader is known. */
@@ -52,7 +54,7 @@ export function onReadReply(state: State, message: Extract<Message, { kind: "rea
   }
 }
 
-/** Answers the reads whose round a quorum has confirmed. */
+/** Completes the reads for which a quorum has confirmed that this node is still the leader. */
 export function confirmReads(state: State): void {
   if (!state.reads.isInFlight) return;
   const token = quorumValue(state.configuration, (id) =>

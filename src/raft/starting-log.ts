@@ -8,9 +8,9 @@ export interface StartingLog {
 }
 
 /**
- * Returns the journal's log if it contains the last applied entry. After a crash during snapshot
- * installation it may not, and an empty log based at that entry is returned. The caller must reset
- * the journal if the base changed.
+ * Returns the log to start with, normally the journal's. After a crash during snapshot
+ * installation, the journal may lack the last applied entry. The result is then an empty log that
+ * starts after that entry, and the caller must reset the journal to match.
  */
 export function startingLog(
   journal: StartingLog,

@@ -48,7 +48,7 @@ export class AuditLog {
   readonly hasFileOperations: boolean;
   readonly #logger: Logger;
   readonly #files: Record<AuditCategory, RotatingFile> | undefined;
-  /** Number of denials of each source in the current window. */
+  /** Number of denied requests per principal or host in the current rate limit interval. */
   readonly #denials = new Map<string, number>();
   #window: NodeJS.Timeout | undefined;
 

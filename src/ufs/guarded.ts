@@ -297,7 +297,10 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#step(operation, this.#limits.callMs, control.signal, changing).promise;
   }
 
-  /** Runs a long change without a timeout, and aborts it if a health probe fails. */
+  /**
+   * Runs a UFS modification that may take arbitrarily long. Instead of applying a timeout, it
+   * probes the UFS periodically and aborts if a probe fails.
+   */
   async #longChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
     const controller = new AbortController();
@@ -403,7 +406,7 @@ export class GuardedUfs implements UnderFileSystem {
     return { promise: guard(), settled };
   }
 
-  /** Runs a step under the concurrency limit. */
+  /** Runs one UFS call once the concurrency limit allows it. */
   async #withSlot<T>(
     operation: string,
     signal: AbortSignal | undefined,
@@ -429,7 +432,7 @@ export class GuardedUfs implements UnderFileSystem {
     else next();
   }
 
-  /** Waits until another call releases its slot. */
+  /** Waits until a running call ends, so that this one fits within the concurrency limit. */
   #waitForSlot(operation: string, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const end = (settle: () => void) => {
@@ -455,7 +458,9 @@ export class GuardedUfs implements UnderFileSystem {
   }
 }
 
-/** Write timeout that is suspended while the write waits for its source or for shared memory. */
+/**
+ * A timeout for a UFS write. It does not run while the write waits for input data or buffer memory.
+ */
 class WriteTimeout {
   readonly #clock: Clock;
   readonly #limitMs: number;
@@ -471,7 +476,10 @@ class WriteTimeout {
     this.#start();
   }
 
-  /** Wraps the source so that the timeout runs only while the UFS processes a chunk. */
+  /**
+   * Wraps the stream of data to write, so that the timeout runs only while the UFS processes a
+   * chunk.
+   */
   async *over(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     this.#cancel();
     const chunks = source[Symbol.asyncIterator]();

@@ -40,7 +40,7 @@ interface OpenOptions {
   readonly readOnly: boolean;
   readonly options: Readonly<Record<string, string>>;
   readonly warn?: Warn;
-  /** Limits a `file://` UFS. By default it may be any directory. */
+  /** Restricts which host directories a `file://` UFS may use. Default: no restriction. */
   readonly boundary?: HostBoundary | undefined;
 }
 

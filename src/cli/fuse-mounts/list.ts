@@ -14,7 +14,7 @@ export interface FuseMountStatus {
   readonly source: string;
   /** `unresponsive`: the process is hung or cannot be found. `dead`: it has exited. */
   readonly state: "running" | "unresponsive" | "dead";
-  /** The serving process; its parent is the supervisor. */
+  /** Pid of the process that serves the mount's FUSE requests, not of its supervisor. */
   readonly pid?: number;
   readonly cluster?: string;
   readonly transport?: string;

@@ -1,14 +1,14 @@
 /**
  * Short-circuit writes: writes directly to a co-located worker's block file and reports progress to
- * that worker. The rest of the chain is written concurrently through another writer.
+ * that worker. The other replicas are written concurrently through another writer.
  *
  * Invariants
- * 1. Writes go only to space that the worker reserved after the file was opened, so the file cannot
- *    belong to another writer.
+ * 1. The client opens the file first and then has the worker reserve space in it. The reservation
+ *    confirms that the open file still belongs to this writer.
  * 2. The end of the write is reported only after the last write has finished and the file is
  *    closed.
- * 3. Errors are sticky. Uncommitted data then goes to another worker, or to the same one over NATS,
- *    which lets it diagnose its own disk.
+ * 3. After an error, every call fails. The caller resends uncommitted data to another worker, or to
+ *    the same one over NATS, so that the worker sees any disk error itself.
  */
 import { GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blocks/types.ts";

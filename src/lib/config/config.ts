@@ -37,7 +37,7 @@ const tier = z.strictObject({
   medium: z.enum(["MEM", "SSD", "HDD"]),
   /** Absolute paths of the directories that hold the tier's block files. */
   directories: z.array(z.string().startsWith("/")).min(1),
-  /** Capacity of the tier. For `MEM`, leave half of the file system free. */
+  /** Capacity of the tier. For `MEM`, use at most half the size of its file system. */
   quotaBytes: bytes.default(1024 ** 3),
 });
 export type TierConfig = z.infer<typeof tier>;
@@ -276,7 +276,10 @@ export const configSchema = z
         readType: z.enum(["CACHE", "CACHE_PROMOTE", "NO_CACHE"]).default("CACHE"),
         /** Number of replicas of unpersisted data, if there are enough workers. */
         writeReplicas: z.number().int().min(1).max(8).default(2),
-        /** Makes fsync and close time out rather than succeed with fewer replicas. */
+        /**
+         * If fewer than `writeReplicas` replicas can be written, fsync and close wait and then time
+         * out, instead of succeeding.
+         */
         strictWriteReplicas: z.boolean().default(false),
         /**
          * Selects workers for writes. `local` prefers a co-located worker, `space` the most free
@@ -335,7 +338,10 @@ export const configSchema = z
           .prefault({}),
         /** Lifetime of block access tokens. Server clocks must differ by less than half of it. */
         blockTokenLifetimeMs: z.int().min(1000).default(300_000),
-        /** Uids that bypass file permissions on trusted mounts. They are not admins. */
+        /**
+         * Uids that bypass file permissions on trusted mounts, that is, mounts that authenticate
+         * with a certificate and report each caller's uid. They get no admin rights.
+         */
         superusers: z.array(userId).default([0]),
         /** Gid of a group whose members are superusers on trusted mounts. */
         supergroup: userId.optional(),
@@ -348,7 +354,10 @@ export const configSchema = z
         groupCacheMs: milliseconds.default(60_000),
         /** Maps each uid to its gids, with the primary group first. */
         staticGroups: z.record(z.string().regex(/^\d{1,10}$/), z.array(userId).min(1)).default({}),
-        /** Callers on trusted mounts who become anonymous: none, uid 0, or all but superusers. */
+        /**
+         * Which callers on trusted mounts are mapped to the anonymous user, as in NFS: nobody
+         * (`none`), uid 0 (`root`), or everyone except superusers (`all`).
+         */
         squash: z.enum(["none", "root", "all"]).default("none"),
         /** Uid of the anonymous user. */
         anonymousUid: userId.default(65_534),

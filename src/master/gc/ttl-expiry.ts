@@ -37,8 +37,8 @@ import { TreeWalk } from "../reads/tree-walk.ts";
 
 const intervalMs = 1000;
 /**
- * Entries per batch, and the sleep after a batch as a multiple of its duration. Scans use at most a
- * fifth of the leader's time.
+ * A scan handles `namesPerTurn` entries, then sleeps `restFactor` times as long as that took. It
+ * therefore uses at most a fifth of the leader's time.
  */
 const namesPerTurn = 200;
 const restFactor = 4;
@@ -79,10 +79,13 @@ export class TtlExpiry {
   readonly #suspended = new Map<InodeId, TreeWalk>();
   /** Unprocessed TTLs from the current page of policies. */
   readonly #found: Found[] = [];
-  /** The last policy that was read in this round. */
+  /** Where to resume paging through the path policies: the inode of the last policy read. */
   #after: InodeId | undefined;
   #isRoundRead = false;
-  /** Time of each subtree's next scan, as computed in the previous and the current round. */
+  /**
+   * When each subtree is next scanned. Each pass over the policies reads `#due` and fills
+   * `#nextDue`.
+   */
   #due = new Map<InodeId, number>();
   #nextDue = new Map<InodeId, number>();
   #clockLookMs = 0;

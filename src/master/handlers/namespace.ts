@@ -295,7 +295,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     const user = ordinaryUserOf(principal);
     if (user !== undefined) {
-      // Health reports are left out, because their errors may name other users' files.
+      // Ordinary users get no UFS health reports, because the error texts may name other users'
+      // files.
       const open = mountsOf(metastore).filter(({ root }) => mayTraverse(metastore, user, root));
       return { mounts: open.map((mount) => mountInfoOf(metastore, mount)) };
     }

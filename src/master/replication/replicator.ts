@@ -43,7 +43,9 @@ import {
 import { diskNeed } from "./disk-replicas.ts";
 import type { Part } from "./under-replicated-ranges.ts";
 
-/** Bounds for the pause between rounds, which otherwise equals the last round's duration. */
+/**
+ * After each full scan, the replicator pauses for as long as the scan took, within these bounds.
+ */
 const shortestRestMs = 2000;
 const longestRestMs = 60_000;
 /** Throttles scans to 5,000 entries per second. */
@@ -317,8 +319,8 @@ export class Replicator {
   }
 
   /**
-   * Returns cached replicas beyond `max`, partial or draining ones first. Dirty replicas count
-   * towards `max` but are never returned.
+   * Returns the cached replicas to drop so that at most `max` remain. Prefers incomplete replicas
+   * and those on draining workers. Dirty replicas count towards `max` but are never dropped.
    */
   #surplusOf(node: Inode, max: number): readonly CachedReplica[] {
     const { reader, locations } = this.#options;

@@ -22,7 +22,9 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
-/** After a failed check, the mount's checks pause for this multiple of that check's duration. */
+/**
+ * After a UFS check fails, checks on that mount are skipped for this many times as long as it took.
+ */
 const backoffFactor = 4;
 /** Maximum hard links to check at open. Write-back detects outside changes to the others. */
 const maxCheckedLinks = 16;

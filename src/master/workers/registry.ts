@@ -1,13 +1,14 @@
 /**
- * Soft state from worker heartbeats, and the long polls that deliver tasks. Every master maintains
- * it, so workers need not register again after a leader change.
+ * Holds the in-memory state built from worker heartbeats. A heartbeat carries a numbered report of
+ * replica changes, and also serves as a long poll for tasks. Every master keeps this state, so
+ * workers need not register again after a leader change.
  *
  * Invariants
- * 1. A worker's locations reflect an unbroken sequence of reports since its last full report. After
- *    a gap they are frozen until the requested full report begins.
+ * 1. A worker's replica locations come from its last full report and every report since. If one is
+ *    missed, later ones are ignored until a new full report begins.
  * 2. A worker has at most one open poll, and each poll gets exactly one response.
- * 3. A worker creates report n + 1 only after the response to report n. Report n + 1 therefore
- *    covers everything that the worker had when report n arrived here.
+ * 3. A worker builds report n + 1 only after the response to report n, so its contents are newer
+ *    than anything that happened before report n arrived here.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
@@ -32,7 +33,7 @@ export interface Poll {
   answer(tasks: readonly Task[]): void;
 }
 
-/** Report progress of a worker that has completed a full block report. */
+/** How far a worker's block reports have advanced since it completed a full report. */
 export interface ReportProgress {
   /**
    * Changes with each full report. Sequence numbers are comparable only while it stays the same.
@@ -40,7 +41,7 @@ export interface ReportProgress {
   readonly generation: number;
   /** Sequence of the next report. */
   readonly nextSequence: number;
-  /** Sequence of the last report that left no changes unreported. */
+  /** Sequence number of the last report after which the worker had no more changes to send. */
   readonly completeSequence: number;
 }
 
@@ -50,7 +51,10 @@ type UnhealthyAt = Omit<UnhealthyMount, "mount"> & { readonly worker: WorkerId }
 
 interface WorkerReport {
   incarnation: string;
-  /** Sequence of the next report; undefined after a gap, until a full report begins. */
+  /**
+   * The report sequence number expected next. Undefined after a missed report, until a new full
+   * report begins.
+   */
   nextSequence: number | undefined;
   generation: number;
   completeSequence: number | undefined;
@@ -142,7 +146,10 @@ export class WorkerRegistry {
     return true;
   }
 
-  /** Tries to grant a full-report slot. Returns undefined if the worker did not request one. */
+  /**
+   * Returns whether the worker may send its full block report now; only a few workers may do so at
+   * a time. Returns undefined if the worker did not ask.
+   */
   takeSlot({ worker, slot }: Heartbeat): boolean | undefined {
     return slot === "wanted" ? this.#slots.take(worker) : undefined;
   }
@@ -152,7 +159,7 @@ export class WorkerRegistry {
    * when a newer heartbeat arrives, or when `signal` is aborted.
    */
   poll(beat: Heartbeat, connection: number, signal: AbortSignal): Promise<readonly Task[]> {
-    // A cancelled heartbeat must not displace the current poll.
+    // If this heartbeat was already cancelled, leave the worker's existing long poll open.
     if (signal.aborted) return Promise.resolve([]);
     const state = this.#reports.get(beat.worker) ?? this.#firstOf(beat);
     state.poll?.answer([]);
@@ -247,7 +254,10 @@ export class WorkerRegistry {
     return [...(state.latest.ending ?? []), ...state.stillRunning.keys()];
   }
 
-  /** Marks an operation as still running, even if the heartbeat already in flight omits it. */
+  /**
+   * Records that a write-back operation is still running on the worker. The next heartbeat may have
+   * been sent before this was known, so omitting the operation there does not clear the record.
+   */
   isStillRunning(worker: WorkerId, op: WritebackOpId): void {
     this.#reports.get(worker)?.stillRunning.set(op, 1);
   }
@@ -297,7 +307,7 @@ export class WorkerRegistry {
     return dirtyBytes ?? usedBytes.reduce((sum, each) => sum + each, 0);
   }
 
-  /** Returns the worker's pinned replicas that are not in their requested medium. */
+  /** Returns the worker's replicas that are pinned to one storage medium but stored on another. */
   misplaced(worker: WorkerId): readonly MisplacedPins[] {
     return this.#reports.get(worker)?.latest.misplaced ?? [];
   }
@@ -308,7 +318,10 @@ export class WorkerRegistry {
     return !unhealthy.some((each) => each.mount === mount && each.layer === undefined);
   }
 
-  /** Returns a mount's outage reports from the workers with a heartbeat within `withinMs`. */
+  /**
+   * Returns the reports that a mount's UFS is unreachable. Ignores workers that have sent no
+   * heartbeat within `withinMs`.
+   */
   unhealthyAt(mount: MountId, withinMs: number): UnhealthyAt[] {
     return [...this.#reports].flatMap(([worker, { latest }]) => {
       const silentMs = this.silentMs(worker);

@@ -1,7 +1,10 @@
 /** Samples the log's cumulative size, so that compaction can retain roughly a given byte count. */
 import type { Index } from "../types.ts";
 
-/** Number of samples across the retained bytes, which determines the precision. */
+/**
+ * The log size is sampled this many times per `retainedBytes` of log. More samples are more
+ * precise.
+ */
 const markCount = 16;
 
 interface Mark {

@@ -136,7 +136,10 @@ export class SnapshotReceiver {
     await socket.next(stallTimeoutMs).catch(() => undefined);
   }
 
-  /** Receives and installs a snapshot. Returns false if it consists of unusable files. */
+  /**
+   * Receives and installs a snapshot. Returns false if it was sent as database files that cannot be
+   * used here, in which case the sender must send it again as rows.
+   */
   async #take(socket: FramedSocket, from: NodeId, header: SnapshotHeader): Promise<boolean> {
     const { driver, logger, machine } = this.#options;
     const { index, indexTerm: term, hash, isFiles } = header;

@@ -1,13 +1,13 @@
 /**
  * The RPC client: one TCP connection to one address, opened and reopened on demand. It never
- * retries; an error's `outcome` shows whether the caller safely can.
+ * retries; an error's `outcome` tells the caller whether a retry is safe.
  *
  * Invariants
  * 1. Every call ends by its deadline, whatever the peer does.
- * 2. A call that fails before connecting is `notApplied`; after that it is `unknown`.
+ * 2. A call that fails before connecting has the outcome `notApplied`; after that, `unknown`.
  * 3. While calls are pending, the peer is pinged. The connection closes after `silenceProbes`
- *    missed pings, or `firstFrameProbes` before the first frame. `watched` calls detect silence
- *    sooner.
+ *    unanswered pings, or `firstFrameProbes` if the peer has never responded. Calls made with
+ *    `watched` also trigger the `onSilent` callback, after about 300 ms.
  */
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -153,7 +153,10 @@ export class RpcClient {
   #link: Link | undefined;
   #closed = false;
 
-  /** `onSilent` is called once each time the peer is silent for 300 ms during a watched call. */
+  /**
+   * `onSilent` is called when the peer sends nothing for 300 ms while a call made with the
+   * `watched` option is pending.
+   */
   constructor(options: Target & { logger: Logger; onSilent?: () => void }) {
     this.#target = options;
     this.#logger = options.logger;
@@ -306,7 +309,9 @@ class Link {
   #silentProbes = 0;
   #prober: NodeJS.Timeout | undefined;
   readonly #onSilent: () => void;
-  /** Requests queued behind the handshake; undefined if none is in progress. */
+  /**
+   * Requests waiting for authentication to finish. Undefined if no authentication is in progress.
+   */
   #held: { readonly id: number; readonly request: RequestStart }[] | undefined;
   /** Whether a frame arrived since the last silence check. */
   #wasHeard = false;

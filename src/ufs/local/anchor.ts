@@ -47,7 +47,10 @@ export async function openAnchor(root: string, path: string, operation: string):
 
 let openat2: Promise<(path: Buffer) => Promise<number>> | undefined;
 
-/** Opens a path without symbolic links in one call. Returns -1 on any error, or if unsupported. */
+/**
+ * Opens a directory with one openat2(2) call that rejects symbolic links. Returns -1 on any error,
+ * or if the call is unsupported.
+ */
 function openAtOnce(path: Buffer): Promise<number> {
   openat2 ??= import("koffi").then(({ default: koffi }) => {
     const [SYS_openat2, AT_FDCWD, O_CLOEXEC, RESOLVE_NO_SYMLINKS] = [437, -100, 0o2000000, 4];
@@ -60,8 +63,9 @@ function openAtOnce(path: Buffer): Promise<number> {
 }
 
 /**
- * Opens a directory, following no symbolic link. Checking the descriptor's path afterwards would
- * not do: a link into /proc/PID/root reaches a mount namespace whose owner chooses all paths.
+ * Opens a directory without following any symbolic link. Opening first and checking the resolved
+ * path afterwards would be unsafe: a link through /proc/PID/root leads into another mount
+ * namespace, where an attacker can give any directory the expected path.
  */
 async function openDirectory(path: Buffer, operation: string): Promise<number> {
   let fd = await openAtOnce(path);

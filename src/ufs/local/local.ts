@@ -262,7 +262,8 @@ export class LocalFileSystem implements UnderFileSystem {
             await check();
             await retainRenameTarget(changes, targetAnchor.child(target.name), aside.path);
           }
-          // Move the retained previous version first: a retry after the rename would miss it.
+          // Weir may keep the file's previous version under a hidden name. Move that first, because
+          // a retry that finds the rename already done would leave it behind.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
           requirePermit(options, operation);

@@ -74,9 +74,9 @@ async function removeExpected(
 }
 
 /**
- * Deletes and returns the objects whose fingerprints a listing confirms. Each page is deleted right
- * after it is listed, because some servers ignore conditions and a delay would put concurrent
- * outside writes at risk.
+ * Lists the bucket to check the objects' fingerprints, then deletes and returns those that match.
+ * Some servers ignore conditions on deletes, so each page is deleted right after it is listed,
+ * leaving little time for another program to overwrite an object.
  */
 async function removeKnown(
   bucket: Bucket,

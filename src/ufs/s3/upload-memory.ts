@@ -20,7 +20,7 @@ export class UploadMemory {
     this.#parent = parent;
   }
 
-  /** Creates the share for one bucket. */
+  /** Creates a budget for one bucket, which may use up to two thirds of this budget. */
   ofBucket(): UploadMemory {
     return new UploadMemory(Math.floor((2 * this.#limitBytes) / 3), this);
   }

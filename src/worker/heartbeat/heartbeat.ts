@@ -37,11 +37,11 @@ export interface HeartbeatOptions {
   readonly limitsJobs: boolean;
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs?: boolean;
-  /** The mount point that the worker can emulate for jobs, if any. */
+  /** The mount point under which this worker can show jobs their input and output files, if any. */
   readonly jobMountPoint?: string | undefined;
   /** Returns the mounts whose UFS is unreachable. */
   readonly unhealthy: () => readonly UnhealthyMount[];
-  /** Returns the pinned data that is outside its required medium. */
+  /** Returns the data that is pinned to one storage medium but stored on another. */
   readonly misplaced: () => readonly MisplacedPins[];
   readonly blockSizeBytes: number;
   readonly logger: Logger;

@@ -11,7 +11,8 @@ import { lru } from "../../lib/collections/lru.ts";
 /** Blocks up to this size are always loaded, because latency dominates their read time. */
 const smallBlockBytes = 1024 * 1024;
 /**
- * Contiguous bytes, from a block's start or over several reads, that indicate a sequential scan.
+ * A reader counts as sequential after this many contiguous bytes, read either from the start of a
+ * block or in several consecutive reads.
  */
 const streamBytes = 128 * 1024;
 const worthwhilePart = 1 / 8;

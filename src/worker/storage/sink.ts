@@ -100,8 +100,9 @@ export class BlockFileWriters {
   }
 
   /**
-   * Syncs a block file in a disk tier, with or without a writer. `toDisk` first moves it to one.
-   * @throws WeirError `NotFound` if it is missing or not held dirty up to `end`; `NoSpace`;
+   * Fsyncs a block file if it is in a disk tier, whether or not it is open for writing. With
+   * `toDisk`, a block file in memory is first moved to disk.
+   * @throws WeirError `NotFound` if it is missing or has fewer than `end` dirty bytes; `NoSpace`;
    *   `Unavailable`
    */
   sync(id: BlockFileId, end?: number, { toDisk = false } = {}): Promise<void> {
@@ -262,7 +263,10 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     });
   }
 
-  /** Syncs on behalf of another caller. Returns false if the writer has already closed. */
+  /**
+   * Flushes and fsyncs this writer's data for a sync request that did not come through its stream.
+   * Returns false if the writer has already closed.
+   */
   syncUnlessEnded({ toDisk }: { toDisk: boolean }): Promise<boolean> {
     return this.#serialized(async () => {
       if (this.#ended) return false;
@@ -412,7 +416,10 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     return new WeirError("InvalidArgument", `${this.#operation}: ${reason}`);
   }
 
-  /** Publishes the appended data, or the short-circuit client's `written` blocks. */
+  /**
+   * Makes the appended data visible to readers. For a short-circuit write, `written` lists the
+   * blocks that the client wrote directly.
+   */
   async #flush(
     options: { sync: boolean },
     written?: ReadonlyMap<number, BlockInfo>,
@@ -436,8 +443,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     const releasedBytes = this.#length + this.#lentBytes - state.length;
     if (releasedBytes === 0) return;
     if (state.length < this.#length) {
-      // If the old sidecar was synced, sync the new one too. Otherwise a power failure could bring
-      // back a sidecar that lists the truncated data.
+      // If the block file's metadata file was fsynced before, fsync its replacement too. Otherwise
+      // a power failure could restore metadata that lists the truncated data.
       const sync = blockFile.syncedRevision > 0;
       if (sync) await syncData(blockFile, this.#file);
       blockFile.rollBackTo(state.blocks);
@@ -458,8 +465,9 @@ class StoreSink implements BlockFileSink, LentBlockFile {
 }
 
 /**
- * Replaces the data file with a copy of its published bytes. Open readers keep the old file.
- * This fences a former short-circuit writer, which may only be paused and still has the file open.
+ * Replaces the data file with a copy of its flushed bytes. A stalled short-circuit writer that
+ * still has the old file open can then no longer corrupt the replica. Open readers keep the old
+ * file.
  * @throws WeirError `NoSpace`, or a disk error
  */
 async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {

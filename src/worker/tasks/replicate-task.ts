@@ -92,7 +92,8 @@ async function cache(
   const blockFile = { inode, writeId };
   const { blockSizeBytes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
-  // Drop an incomplete replica that a client wrote: UFS blocks cannot be added to such a file.
+  // A replica written by a client cannot be completed from the UFS. If it is partial, drop it and
+  // load it again.
   const isPart = found?.loaded === false && found.prefixLength < size;
   const mustDrop = isPart && !found.kept && found.writers === 0;
   if (mustDrop) blockStore.drop(found);

@@ -110,14 +110,18 @@ export class TierDirectory {
     return this.#calls.hangs || this.#failure === hanging;
   }
 
-  /** Disables the directory until restart, because it hung before its contents were known. */
+  /**
+   * Disables the directory until the worker restarts. Used when the disk hangs during startup,
+   * before its block files have been scanned.
+   */
   disableUntilRestart(): void {
     this.#failure ??= hanging;
   }
 
   /**
-   * Runs file I/O under the disk timeout, which is longer with `syncs`.
-   * @throws WeirError `Unavailable` on timeout; the action may still complete, before any later one
+   * Runs file I/O under the disk timeout. Set `syncs` for an fsync, which gets a longer timeout.
+   * @throws WeirError `Unavailable` on timeout. The I/O may still complete, and no new I/O starts
+   *   until it does.
    */
   async call<T>(action: () => Promise<T>, options?: { readonly syncs: boolean }): Promise<T> {
     this.#requireEnabled();

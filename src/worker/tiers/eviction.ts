@@ -26,7 +26,9 @@ export function isEvictable(candidate: Candidate): boolean {
   return !candidate.kept && isMovable(candidate);
 }
 
-/** Whether a move would free space now. A leased file stays in place for its readers. */
+/**
+ * Returns whether a block file can leave its tier now, that is, it has no leases and no writers.
+ */
 export function isMovable({ leases, writers }: Candidate): boolean {
   return leases === 0 && writers === 0;
 }

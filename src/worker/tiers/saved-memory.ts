@@ -1,6 +1,6 @@
 /**
- * The parts of a worker's memory tiers that must outlive a reboot: its identity if it has no disk
- * tier, and the dirty block files that fitted no disk tier when it stopped.
+ * Saves to disk, and restores, the parts of a worker's memory tiers that must survive a reboot: the
+ * worker's id if it has no disk tier, and dirty block files that fit in no disk tier at shutdown.
  */
 import { existsSync } from "node:fs";
 import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
@@ -38,7 +38,8 @@ export async function saveBlockFiles(
 
 /**
  * Copies saved files back into the first tier, before the block store is opened. Returns whether
- * there were block files; call `discardSavedBlockFiles` once the worker can save them again.
+ * any block files were saved. If so, call `discardSavedBlockFiles` later, once the worker has
+ * started far enough that a shutdown would save them again.
  */
 export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Promise<boolean> {
   const directories = tiers.flatMap((tier) => tier.directories);

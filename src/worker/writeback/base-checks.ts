@@ -72,7 +72,10 @@ export class BaseChecks {
     );
   }
 
-  /** Whether `target` equals `source`, as after an interrupted rename in an object store. */
+  /**
+   * Returns whether `target` has the same content as `source`. An object store renames by copying
+   * and deleting, so an interrupted rename leaves such a pair.
+   */
   async isCopy(target: Seen, source: Seen): Promise<boolean> {
     if (await this.#isVersion(target, source.fingerprint)) return true;
     if (source.kind === "symlink") return source.target === target.target;
@@ -83,7 +86,10 @@ export class BaseChecks {
     return this.#ufs.read(path, { offset: 0, length, fingerprint, signal: this.#attempt.signal });
   }
 
-  /** Whether moving `source` onto `target` would replace anything but copies of its own files. */
+  /**
+   * Returns whether moving `source` onto `target` would destroy data. Files at the target that are
+   * identical to their counterparts in `source` do not count.
+   */
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
     if (source.kind !== "directory") return !(await this.isCopy(target, source));
@@ -123,8 +129,9 @@ export class BaseChecks {
   }
 
   /**
-   * After the UFS rejects a path's name, returns the prefix that needs a substitute name: the first
-   * missing ancestor, or else the path itself. Skips names that are already substitutes.
+   * When the UFS rejects a path as invalid, finds the component to rename. Returns the path of the
+   * first ancestor missing from the UFS, or else `path` itself. Skips components that Weir has
+   * already renamed for this reason.
    */
   async refusedPath(path: string): Promise<string | undefined> {
     for (const each of prefixesOf(path)) {

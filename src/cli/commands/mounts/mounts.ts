@@ -63,7 +63,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     )
     .option(
       "--overlap",
-      "Allow the UFS to overlap another mount's; neither mount sees the other's changes",
+      "Allow mounting storage that another mount also covers; neither mount sees the other's changes",
     )
     .action((path: string, uri: string | undefined, options: MountFlags) => {
       const layerNames = Object.keys(options.layer ?? {});
@@ -116,7 +116,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       ),
     )
     .option("--private", "Allow access only to the mount's owner and the superuser")
-    .option("--overlap", "Allow the UFS to overlap another mount's")
+    .option("--overlap", "Allow this mount to cover storage that another mount also covers")
     .option("--add-layer <name=uri>", "Add a layer with the lowest priority", collectPairs)
     .option("--remove-layer <name>", "Remove a layer; its files stay in the UFS", collectNames)
     .option("--order <names>", "Comma-separated layers, highest priority first", (text: string) =>

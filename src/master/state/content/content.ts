@@ -47,7 +47,10 @@ import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 
-/** Number of extents in each changed range that do not count towards `replaceLimit`. */
+/**
+ * `replaceLimit` caps how many extents one command may replace. This many extents per written range
+ * are exempt from that cap.
+ */
 const rowsPerRange = 3;
 
 /** All stored extents of a file. */

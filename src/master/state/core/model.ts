@@ -245,7 +245,10 @@ export const inode = struct({
   height: appended(unsigned()),
   /** The latest queued attribute update. The UFS fingerprint may change until it completes. */
   attributesOp: appended(unsigned<WritebackOpId>()),
-  /** Bytes in holes, excluding those of the UFS object. May be too low after a large truncation. */
+  /**
+   * Bytes in holes, not counting holes inside the file's UFS object (`source.holes`). May be an
+   * underestimate after a large truncation.
+   */
   holes: appended(unsigned()),
   /**
    * The version that a job produced, saved when the file loses its lineage. Downstream jobs
@@ -322,7 +325,9 @@ export const inode = struct({
   oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
-  /** Set while the file waits for upload `persistOp` to end before reverting to the UFS version. */
+  /**
+   * The file is to revert to its UFS version as soon as the upload in flight (`persistOp`) ends.
+   */
   pendingRestore: appended(struct({ keepsBytes: boolean })),
   /**
    * For an unlinked file, the directory that last contained it. That directory's permissions decide
@@ -662,11 +667,14 @@ export const dataPolicy = struct({
   /** Wall time of the next scheduled run. */
   nextRunAt: optional(timestamp),
   running: optional(unsigned<TreeOpId>()),
-  /** For a copy policy: files last modified up to this time have been copied. */
+  /** For a policy that copies files: all files last modified up to this time have been copied. */
   copiedUpTo: optional(timestamp),
   /** The last 20 runs at most, oldest first. */
   runs: list(dataPolicyRun),
-  /** For a copy policy: inodes from this id on are new, regardless of their timestamps. */
+  /**
+   * For a policy that copies files: inodes with this id or higher appeared after the last run, and
+   * must be copied even if their timestamps are older.
+   */
   newInodesFrom: appended(inodeId),
 });
 export type DataPolicy = Infer<typeof dataPolicy>;

@@ -62,7 +62,10 @@ export function expire(context: Context, command: CommandOf<"expire">): CommandR
   return { ok: true, id: removed };
 }
 
-/** Returns true for a mutable file with no writer, or an empty directory with no policy. */
+/**
+ * Returns whether TTL expiry may delete the inode. It must not be immutable. A file must have no
+ * writer, and a directory must be empty and have no policy of its own.
+ */
 function isExpendable(context: Context, inode: Inode): boolean {
   if (isMarkedImmutable(context.state, inode)) return false;
   if (inode.kind !== "directory") {

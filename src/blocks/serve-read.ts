@@ -1,4 +1,4 @@
-/** The sender of a block read, limited by the reader's credit. */
+/** Streams a block to a reader. The reader grants credit: the number of bytes it can accept. */
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { partOf, bufferChecksumOf } from "../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "./credit.ts";
@@ -7,8 +7,8 @@ import type { ServerStream } from "./server-stream.ts";
 import { type BlockService, blockFileName } from "./types.ts";
 
 /**
- * Serves one read until it is sent, failed or cancelled. Never rejects. `fairBytes` limits the size
- * of one piece, because the reader can claim any credit.
+ * Streams the requested range until it is sent, fails or is cancelled. Never rejects. `fairBytes`
+ * caps each read from storage, so that a reader cannot tie up memory by granting a huge credit.
  */
 export async function serveRead(
   service: BlockService,

@@ -43,8 +43,8 @@ export interface BlockRead {
 }
 
 /**
- * Waits until the consumer is ready and returns how many bytes it accepts. A chunk is valid only
- * until the consumer requests the next.
+ * Waits until the reader can accept more data, and returns how many bytes. The previous chunk's
+ * buffer may be reused once the reader asks for the next chunk.
  */
 export type Demand = () => Promise<number>;
 
@@ -57,8 +57,8 @@ export interface BlockService {
    */
   read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array>;
   /**
-   * Opens a block file for appending; one writer at a time, the latest wins. `resumeAt` must equal
-   * its length.
+   * Opens a block file for appending, displacing any earlier writer. `resumeAt` must equal the
+   * block file's current length.
    */
   openBlockFile(
     blockFile: BlockFileId,
@@ -74,7 +74,10 @@ export interface BlockFileSink {
   append(chunk: Uint8Array): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;
-  /** `keep: false` discards everything appended since opening, which must be uncommitted. */
+  /**
+   * Ends the write. `keep: false` discards everything appended since opening, so use it only if
+   * none of that data was committed.
+   */
   close(options: { keep: boolean }): Promise<void>;
   /** Ends a write that was not closed, keeping only flushed data. */
   abort(): Promise<void>;
@@ -88,7 +91,7 @@ export interface BlockFileWriter {
   readonly length: number;
   /** Appends a chunk. The caller must not reuse the buffer until the promise resolves. */
   write(chunk: Uint8Array): Promise<void>;
-  /** Vectored `write`, provided where it is faster. */
+  /** Appends several chunks at once. Implemented only where that is faster than `write`. */
   writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
   flush(options: FlushOptions): Promise<void>;

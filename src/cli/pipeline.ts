@@ -124,7 +124,10 @@ function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
   return { place: issue.path, message: `"${shown}" is ${input}: ${issue.message}` };
 }
 
-/** Returns the source offset of the deepest key along `place` that exists in the document. */
+/**
+ * Locates a key path in the YAML text, for error messages. Returns the character offset of the key,
+ * or of its nearest ancestor if the key is missing.
+ */
 function keyOffset(contents: unknown, place: Place): number {
   let at = contents;
   let offset = 0;

@@ -235,7 +235,10 @@ export class InodeClient implements FileSystem {
     this.#files.missed();
   }
 
-  /** Flushes every open handle without completing its overwrite, then throws the first error. */
+  /**
+   * Flushes every open handle, then throws the first error, if any. This does not count as a final
+   * close, so a file that is being overwritten is still treated as unfinished.
+   */
   async flushAll(): Promise<void> {
     const handles = [...this.#shared.files.values()].flatMap((file) => [...file.handles]);
     const flushes = handles.map((handle) => handle.flush(async () => false));
@@ -243,7 +246,10 @@ export class InodeClient implements FileSystem {
     await Promise.all(flushes);
   }
 
-  /** Commits pending writes and closes short-circuit files. Write errors go only to the handles. */
+  /**
+   * Commits pending writes and releases the client's resources. A failed write is reported through
+   * the file's handles, not thrown here.
+   */
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     await this.#files.close();

@@ -14,7 +14,7 @@ const escaped = /[\uF780-\uF7FF]/;
 const ambiguous = /[\uF780-\uF7FF\uFFFD]/;
 const escapeBase = 0xf700;
 
-/** Converts a name (a latin1 string of bytes) to a string for the binding. */
+/** Converts a file name (one latin1 character per byte) to the string that fuse-native expects. */
 export function textOf(name: string): string {
   if (ascii.test(name)) return name;
   const bytes = Buffer.from(name, "latin1");
@@ -35,8 +35,8 @@ export function textOf(name: string): string {
 }
 
 /**
- * Converts a string from the binding to a name.
- * @throws WeirError `InvalidArgument` if the binding replaced invalid bytes
+ * Converts a string from fuse-native to a file name (one latin1 character per byte).
+ * @throws WeirError `InvalidArgument` if the original name was not valid UTF-8
  */
 export function nameOf(text: string): string {
   if (ascii.test(text)) return text;

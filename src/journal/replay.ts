@@ -2,9 +2,10 @@
  * Replays journal records into the state that a node starts with. Pure.
  *
  * Invariants
- * 1. Entries are contiguous and start right after the base. A gap makes opening fail.
+ * 1. Entries are contiguous and start right after the base, the index up to which the log was
+ *    compacted. A gap makes opening fail.
  * 2. After old segments are deleted, replay may see a gap between the base and the first entry. A
- *    later base record must close that gap.
+ *    later `base` record must close that gap.
  */
 import {
   type Entry,

@@ -129,7 +129,10 @@ export class Segments {
     if (segment.end * 2 > segment.header.sizeBytes) this.#prepareNext();
   }
 
-  /** Rolls over to the next segment. Its first frame holds `head`, a link and `records`. */
+  /**
+   * Switches to the next segment. Its first frame holds the `head` records, a `link` record that
+   * identifies the previous segment, and then `records`.
+   */
   async roll(
     head: readonly JournalRecord[],
     records: readonly JournalRecord[],

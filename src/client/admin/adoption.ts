@@ -11,8 +11,8 @@ import type { FileStatus, Job, LineageInfo } from "../../rpc/protocol/namespace.
 import type { WeirClient } from "../client.ts";
 
 /**
- * Verifies and records the job. On failure deletes the record, unless the masters are unreachable
- * or an output has already replaced its file.
+ * Records the job and verifies it with a trial run. If that fails, the job's record is deleted
+ * again, unless the masters are unreachable or a trial output has already replaced a file.
  * @throws WeirError `JobFailed` if the job fails or its output differs; `Stale` on a concurrent
  *   write; `NotSupported` for hard links, xattrs or ACLs; the signal's reason; errors of `Lineages`
  */

@@ -118,7 +118,7 @@ export class PathPolicies {
     return await this.#paths.read(masterApi.ttlClock, {});
   }
 
-  /** Accepts the current time as correct, so that files expired by it are deleted. */
+  /** Tells the masters to trust the current wall clock time, so that TTL expiry resumes. */
   async acceptClock(): Promise<void> {
     const command = { kind: "setTtlClock", accept: true } as const;
     await this.#paths.execute(command, "Cannot accept the clock");

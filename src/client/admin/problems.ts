@@ -46,7 +46,10 @@ async function askLeader(masters: MasterConnection, deadlineMs: number): Promise
   }
 }
 
-/** Checks only the configured mount point: a dead mount elsewhere may be another cluster's. */
+/**
+ * Reports a problem if the configured FUSE mount does not respond. Other mount points are not
+ * checked, because they may belong to another cluster.
+ */
 async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
   const mounted = mountAt(mountPoint);
   if (mounted === undefined || !isWeirMount(mounted)) return [];

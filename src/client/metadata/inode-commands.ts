@@ -140,15 +140,18 @@ export class InodeCommands {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
         if (!mayBeTooDeep || !mayRetry || attempt === maxRenames) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
-        // The masters check the depth limit against stored subtree heights, which may be too high,
-        // so recompute them. Retry once even if they were right, because another client may just
-        // have corrected them.
+        // The rename may have hit the directory depth limit only because the masters overestimate
+        // the depth of the moved tree. Recompute that estimate. Retry once even if it was right,
+        // because another client may just have corrected it.
         mayRetry = await this.#wereTooHigh(moved).catch(() => false);
       }
     }
   }
 
-  /** Commits the source file's pending writes, because the rename may replace a file in the UFS. */
+  /**
+   * Commits pending writes of the file being renamed. The rename may replace a file in the UFS, and
+   * must not replace it with incomplete content.
+   */
   async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
     if (this.#files.size === 0) return;
     const source = await this.#metadata.lookup(parent, name).catch(() => undefined);
@@ -156,7 +159,7 @@ export class InodeCommands {
     await this.#files.get(source.inode)?.writer?.flush({ release: false, sync: false });
   }
 
-  /** Recomputes the heights of these trees. Returns whether any was overestimated. */
+  /** Recomputes the masters' depth estimate for each tree. Returns whether any was too high. */
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
     const lowered = places.map(async ({ parent, name }) => {
       const { inode } = await this.#metadata.lookup(parent, name);
@@ -166,8 +169,9 @@ export class InodeCommands {
   }
 
   /**
-   * The masters keep an upper bound on each subtree's height, which renames only raise. Recomputes
-   * it bottom-up. Returns whether any bound was too high, or may be because of concurrent changes.
+   * Recomputes, bottom-up, the masters' estimate of how many directory levels lie below `top`.
+   * Renames raise that estimate but never lower it. Returns true if an estimate was lowered, or if
+   * a concurrent change interrupted the work.
    */
   async #lowerHeights(top: FileStatus): Promise<boolean> {
     const { kind, nlink, inode: directory } = top;

@@ -21,7 +21,10 @@ import type { PersistProgress } from "../write/until-persisted.ts";
 const listPageSize = 500;
 
 export class InodeMetadata {
-  /** See `callerToMasters`. Undefined for the superuser. */
+  /**
+   * The user whose permissions the masters will check: undefined for the superuser, or "unknown" if
+   * the client cannot tell. See `callerToMasters`.
+   */
   readonly caller: Caller | undefined | "unknown";
   readonly #masters: MasterConnection;
   readonly #cache: MetadataCache;
@@ -49,7 +52,8 @@ export class InodeMetadata {
         throw new WeirError("NotFound", text);
       }
       const cached = this.#cache.status(known);
-      // A link count of 0 shows that the cached name is stale, even before the feed reports it.
+      // A link count of 0 means that the file was deleted, so ignore the cached name even if its
+      // invalidation has not arrived yet.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
     const mark = this.#cache.mark();
@@ -181,7 +185,9 @@ export class InodeMetadata {
     return this.#files.get(status.inode)?.overlay(status) ?? status;
   }
 
-  /** Sends a read to a master allowed by `client.reads`. */
+  /**
+   * Sends a read-only RPC to the leader or to any master, as the `client.reads` setting selects.
+   */
   read<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
     const { operationTimeoutMs: deadlineMs, reads: from } = this.#config.client;
     return this.#masters.call(method, request, { deadlineMs, idempotent: true, from });

@@ -1,8 +1,9 @@
 /**
- * A worker's tier file, opened by this process for short-circuit writes.
+ * A file in a local worker's storage that this client writes directly (a short-circuit write).
  *
  * Invariants
- * 1. It is in a directory proved to be shared, and is opened with O_NOFOLLOW.
+ * 1. The file is in a directory that client and worker have verified they both see, and is opened
+ *    with O_NOFOLLOW.
  * 2. Every call has a timeout. A hung disk blocks some pool threads, but not the caller.
  * 3. The descriptor stays open while I/O is in flight, so a late write cannot reach another file.
  */
@@ -13,7 +14,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { openGuarded, type TierFile, untilFree } from "../../lib/os/guarded-file.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";
 
-/** Smaller writes to a memory tier are faster synchronously than in the thread pool. */
+/** Writes to a memory tier below this size are synchronous, which beats using the thread pool. */
 const syncWriteLimitBytes = 256 * 1024;
 
 export interface Place {

@@ -1,12 +1,11 @@
 /**
- * Uploads a write log to a block file on a chain of workers, with failover.
+ * Uploads a file's buffered writes (the write log) to a block file on a chain of workers.
  *
  * Invariants
  * 1. Data leaves the log only after it is committed. If a worker dies, the data is resent to
  *    another chain under a new write id.
- * 2. A commit lists the requested number of holders, or all that are available; failed workers are
- *    replaced first if possible. The leader adds missing replicas later. With `isStrict`, too few
- *    holders fail the commit.
+ * 2. Failed workers are replaced before a commit if possible. If there are still too few replicas,
+ *    the commit proceeds and the leader adds the rest later; with `isStrict`, it fails instead.
  * 3. Data on workers is discarded only if its commit is certain never to be applied.
  */
 import { backoffMs } from "../../lib/backoff.ts";
@@ -23,18 +22,21 @@ import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
 
-/** Polling interval while strict replication waits for another worker. */
+/** How often to look for another worker when a write may not proceed with too few replicas. */
 const othersPauseMs = 200;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
 /**
- * A block file whose data is mostly overwritten is sealed (closed for good) so that its space can
- * be reclaimed, but not below this size, because each new block file adds metadata.
+ * Minimum size at which a mostly overwritten block file is sealed (closed for good) so that its
+ * space can be reclaimed. Sealing smaller ones would create too much metadata.
  */
 const minSealBytes = 64 * 1024 * 1024;
-/** A randomly written block file is sealed at this size, because much of it may be obsolete. */
+/**
+ * With random writes, start a new block file at this size, so that overwritten data in the old one
+ * can be reclaimed.
+ */
 const maxScatteredBytes = 256 * 1024 * 1024;
 
 interface BlockFile {
@@ -56,7 +58,7 @@ interface BlockFile {
 interface Flush {
   /** Fsync the data if it is on a disk tier. */
   readonly sync: boolean;
-  /** Nothing more is written under this write id. */
+  /** Whether this is the last commit to the block file. */
   readonly isLast: boolean;
 }
 
@@ -86,9 +88,12 @@ export class BlockFileUpload {
   /** Log positions [0, #sent) were sent to workers; [0, #published) are committed. */
   #sent = 0;
   #published = 0;
-  /** A failed open may have written data, so its write id must not be reused. */
+  /**
+   * Set if the open request carried data. Even a failed request may have stored it, so a retry
+   * needs a new write id.
+   */
   #isWriteIdSpent = false;
-  /** The current write id's block file is sealed; the next block file needs a new id. */
+  /** Set once the block file is closed for good. Further writes need a new write id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
   /**
@@ -124,24 +129,24 @@ export class BlockFileUpload {
     return this.#log.end - this.#published;
   }
 
-  /** Whether some published data may not be on disk. */
+  /** Whether some committed data may not be on disk yet. */
   get hasUnsynced(): boolean {
     return this.#hasUnsyncedSealed || this.#blockFile?.unsynced === true;
   }
 
-  /** Records that all sealed block files are on disk or no longer needed. */
+  /** Records that the block files closed earlier are all on disk or no longer needed. */
   markSealedSynced(): void {
     this.#hasUnsyncedSealed = false;
   }
 
-  /** Sends the log up to `to`, full chunks only. */
+  /** Sends buffered data up to log position `to`. A partly filled last chunk stays buffered. */
   send(to: number): Promise<void> {
     return this.#send(to, undefined);
   }
 
   /**
-   * Sends and flushes the log up to `to`, then commits `pieces`. If the masters reject the holders
-   * (`Stale`), resends the data to other workers and commits again.
+   * Sends and flushes buffered data up to log position `to`, then commits the ranges in `pieces`.
+   * If the masters reject the workers that stored it (`Stale`), retries with other workers.
    */
   async publish<T>(
     pieces: readonly Piece[],
@@ -211,7 +216,7 @@ export class BlockFileUpload {
     }
   }
 
-  /** The next chunks of the log that begin before `to`, and where they end. */
+  /** Returns the next batch of unsent chunks that start before log position `to`, and its end. */
   #unsent(to: number, { sealing }: { sealing: boolean }): { chunks: Uint8Array[]; end: number } {
     const chunks: Uint8Array[] = [];
     let end = this.#sent;
@@ -224,7 +229,10 @@ export class BlockFileUpload {
     return { chunks, end };
   }
 
-  /** Flushes the chain. @throws WeirError `Unavailable` or `NoSpace` to retry for more replicas */
+  /**
+   * Flushes the data on all workers of the chain and checks that there are enough replicas.
+   * @throws WeirError `Unavailable` or `NoSpace` if the caller should retry to get more replicas
+   */
   async #flushed(flush: Flush, endMs: number, spaceWait?: SpaceWait): Promise<void> {
     if (this.#blockFile === undefined) return;
     const { writer, chain } = this.#blockFile;
@@ -253,7 +261,7 @@ export class BlockFileUpload {
     throw new WeirError("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);
   }
 
-  /** Converts log pieces to block file extents. */
+  /** Converts ranges of the write log to extents of the current block file. */
   async #extentsOf(pieces: readonly Piece[]): Promise<Extent[]> {
     const blockSizeBytes = await this.#targets.blockSizeBytes(this.#inode);
     const { base } = this.#blockFile!;
@@ -326,9 +334,9 @@ export class BlockFileUpload {
   }
 
   /**
-   * Seals the block file after a commit if it is twice the file's `size` or fills much of a tier.
-   * An open block file cannot be garbage-collected or spilled, so a long-running database would
-   * otherwise retain everything it ever wrote.
+   * Closes the block file for good once it has grown to twice the file's `size` or fills much of a
+   * tier. Later writes start a new one. Space in an open block file cannot be reclaimed, so a
+   * long-running database would otherwise retain everything it ever wrote.
    */
   sealIfLong(size: number): void {
     if (this.#blockFile === undefined) return;
@@ -456,7 +464,10 @@ export class BlockFileUpload {
     this.#lease.used();
   }
 
-  /** Reopens the block file on the downstream workers. Returns whether they synced it. */
+  /**
+   * Syncs the block file through the rest of the chain after its first worker has failed. Returns
+   * whether that succeeded.
+   */
   async #syncHolders(blockFile: BlockFile): Promise<boolean> {
     const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
@@ -483,7 +494,10 @@ async function writeChunks(writer: BlockFileWriter, chunks: readonly Uint8Array[
   else for (const chunk of chunks) await writer.write(chunk);
 }
 
-/** Drops a block file without waiting. The leader's orphan sweep removes unreferenced data. */
+/**
+ * Abandons a block file without waiting. Flushed data stays if a commit may refer to it; the leader
+ * deletes it later if none does.
+ */
 function discard({ writer, named }: BlockFile): void {
   const gone = named ? writer.abort() : writer.close({ keep: false });
   gone.catch(() => undefined);

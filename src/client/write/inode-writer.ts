@@ -3,9 +3,10 @@
  * write, appends all data to a block file regardless of file offset, and publishes it with commits.
  *
  * Invariants
- * 1. Leasing, upload, commit and truncation run one at a time. Writes only append to the log; they
- *    wait for the lease and for space in the log, but for nothing else.
- * 2. A job's output is recovered before a partial change, after which it could not be recomputed.
+ * 1. Leasing, upload, commit and truncation run one at a time. Writes only append to an in-memory
+ *    log; they wait for the lease and for space in the log, but for nothing else.
+ * 2. If the file is a job's output and its data is lost, it is recomputed before being modified in
+ *    part. Once modified, it can no longer be recomputed.
  * 3. After a failure, all uncommitted data is dropped, writes are rejected and handles get the
  *    error.
  */
@@ -25,13 +26,13 @@ import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
 
 const chunkBytes = 1024 * 1024;
-/** Fraction of its memory share at which a writer starts a background commit. */
+/** A background commit starts when a writer has filled this fraction of its buffer allowance. */
 const commitAheadPart = 2 / 3;
 /** Maximum age of uncommitted data, so that files that are never flushed still become visible. */
 const uncommittedLimitMs = 5000;
 /** Maximum number of written ranges per commit. Applying a larger one would stall the masters. */
 const pendingPiecesLimit = 500;
-/** How long a file counts as contended after a lease recall. */
+/** How long a file counts as contended after another client has asked for its write lease. */
 const recalledMs = 10_000;
 
 type Commit = Extract<ClientCommand, { kind: "commit" }>;
@@ -45,7 +46,10 @@ export interface FlushOptions {
 export interface TruncateOptions {
   /** Also acquires the write lease, atomically with the truncation. */
   readonly lease?: boolean;
-  /** Identifies the truncating handle, which becomes the holder of the draft if `size` is 0. */
+  /**
+   * The handle that truncates. If `size` is 0, write-back is deferred until this handle has
+   * finished writing the new content.
+   */
   readonly holder?: object | undefined;
 }
 
@@ -61,22 +65,28 @@ export class InodeWriter {
   #pending = new PendingExtents();
   /** Monotonic time of the oldest pending write. */
   #pendingSinceMs = 0;
-  /** Pieces of the commit that is in flight: older than those of `#pending`. */
+  /** The written ranges that are being committed. `#pending` has the writes made since. */
   #committing: PendingExtents | undefined;
   #status: FileStatus;
   /** The replication policy returned with the last lease. */
   #policy: Pick<FileStatus, "writeReplicas" | "strictWriteReplicas">;
   #size: number;
-  /** An mtime set explicitly after the last write. The next commit sends it to preserve it. */
+  /**
+   * An mtime set explicitly after the last write. It is sent with the next commit, which would
+   * otherwise overwrite it.
+   */
   #mtime: Timestamp | undefined;
   /** True while a commit that releases the lease is in flight. New writes wait for a new lease. */
   #ending = false;
-  /** The file was truncated to zero, so its old content needs no recovery. */
+  /**
+   * Set once the file is truncated to zero. Lost content then need not be recomputed before a
+   * write.
+   */
   #isEmptied = false;
   #queue: Promise<unknown> = Promise.resolve();
   #pumping: Promise<void> | undefined;
   #committingAhead: Promise<void> | undefined;
-  /** The latest write that waits for commits; later ones queue behind it. */
+  /** The last write that is blocked until a commit makes space. Later writes queue behind it. */
   #throttled: Promise<void> | undefined;
   /** Bytes of the writes that wait for the lease. */
   #leasingBytes = 0;
@@ -92,7 +102,7 @@ export class InodeWriter {
    * fsync must then sync that content too.
    */
   #isBaseUnsynced: boolean;
-  /** Monotonic time of the last actual or suspected lease recall. */
+  /** Monotonic time at which another client last asked, or may have asked, for the write lease. */
   #recalledMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -154,7 +164,7 @@ export class InodeWriter {
     return this.#size;
   }
 
-  /** The committed version that pending writes overlay. */
+  /** The file's last committed status, without the pending writes. */
   get base(): FileStatus {
     return this.#status;
   }
@@ -169,12 +179,15 @@ export class InodeWriter {
     return this.dirty || this.#lease.held !== undefined;
   }
 
-  /** Whether all of the file is as durable as fsync promises, after a `flush` with `sync`. */
+  /**
+   * Whether the whole file is durable, including data from earlier writers. Check this after a
+   * `flush` with `sync`, which may not cover all of it.
+   */
   get isSynced(): boolean {
     return !this.#isBaseUnsynced && !this.#upload.hasUnsynced;
   }
 
-  /** Records that all data of `version`, including sealed block files, is on disk. */
+  /** Records that all data of `version` is on disk, including block files closed earlier. */
   synced(version: number): void {
     if (version !== this.#status.version) return;
     this.#isBaseUnsynced = false;
@@ -196,13 +209,15 @@ export class InodeWriter {
     }
   }
 
-  /** Whether the next commit still fits into the tiers with `bytes` more. */
+  /**
+   * Returns whether `bytes` more can be buffered without exceeding the size limit of one commit.
+   */
   #fits(bytes: number): boolean {
     const heldBytes = this.#upload.unpublishedBytes + this.#leasingBytes;
     return heldBytes + bytes <= this.#targets.budget.commitBytes;
   }
 
-  /** Splits a write only if it is too large for one commit. */
+  /** Commits buffered data to make space for a write. Splits the write if it exceeds one commit. */
   async #writeInParts(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
     const { budget } = this.#targets;
     await budget.refresh();
@@ -273,9 +288,9 @@ export class InodeWriter {
   }
 
   /**
-   * Publishes all that was written before. `release` ends the lease, so that the write type takes
-   * effect; `sync` puts the bytes on disk if possible (see `isSynced`). `endDraft` ends the file's
-   * draft with that outcome.
+   * Commits all earlier writes. `release` also gives up the write lease, which allows write-back.
+   * `sync` puts the bytes on disk if possible (see `isSynced`). `endDraft` tells the masters
+   * whether the writing of a new or overwritten file was completed or abandoned.
    */
   async flush(options: FlushOptions): Promise<void> {
     this.#throwFailure();
@@ -288,17 +303,19 @@ export class InodeWriter {
     this.#throwFailure();
   }
 
-  /** Commits pending writes, and also releases the lease if the file is contended. */
+  /**
+   * Commits pending writes. Also releases the lease if another client has recently asked for it.
+   */
   async publish(): Promise<void> {
     const release = this.#targets.clock.monotonicMs() - this.#recalledMs < recalledMs;
     if (this.dirty || (release && this.busy)) await this.flush({ release, sync: false });
   }
 
-  /** Changes the size, after publishing earlier writes. */
+  /** Commits earlier writes, then changes the file's size. */
   async truncate(size: number, options: TruncateOptions = {}): Promise<void> {
     const holder = size === 0 ? options.holder : undefined;
-    // Register the holder before any await. Otherwise another handle's close could end the draft,
-    // and the emptied file would be written back.
+    // Register this handle as overwriting the file before any await. Otherwise closing another
+    // handle could mark the overwrite as finished, and the empty file would be written back.
     if (holder !== undefined) this.draft.holders.add(holder);
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
@@ -339,7 +356,10 @@ export class InodeWriter {
     });
   }
 
-  /** Commits earlier writes, then runs a content command. `send` returns undefined for a no-op. */
+  /**
+   * Commits earlier writes, then calls `send` to truncate, extend or punch the file. `send` returns
+   * undefined if there was nothing to do.
+   */
   async #change(
     send: () => Promise<Changed | undefined>,
     { replacesAll = false }: { readonly replacesAll?: boolean } = {},
@@ -362,8 +382,8 @@ export class InodeWriter {
       // size.
       this.#size = Math.max(fresh.size, this.#pending.end);
       if (fresh.size === 0) this.synced(fresh.version);
-      // Pass `fresh.version` as the previous version, so that it is not recorded as created by this
-      // client. If the command changed nothing, another client may have created it.
+      // Do not record this version as our own: if the command changed nothing, another client may
+      // have created it. Passing it as the previous version too has that effect.
       this.#targets.onCommitted(fresh, at, fresh.version);
     });
   }
@@ -375,7 +395,9 @@ export class InodeWriter {
     this.#status = status;
   }
 
-  /** Rechecks whether a new base version, possibly from another client, is on disk. */
+  /**
+   * If the file's version has changed, rechecks whether its committed data is known to be on disk.
+   */
   #checkBaseSynced(status: FileStatus): void {
     if (status.version === this.#status.version) return;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);

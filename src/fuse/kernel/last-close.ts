@@ -1,7 +1,7 @@
 /**
- * Tells the last close(2) of a file from earlier ones. The kernel sends FLUSH for every duplicated
- * or inherited descriptor, and sends RELEASE only after close(2) has returned. That is too late for
- * write-through files, whose close must wait for the UFS, so their FLUSH looks in /proc.
+ * Detects whether a FLUSH comes from a file's last close(2), by searching /proc for other open
+ * descriptors. The last close of a write-through file must wait for the UFS, but the kernel does
+ * not identify it: FLUSH is sent for every close, and RELEASE only after close(2) has returned.
  */
 import { readdir, readFile } from "node:fs/promises";
 import type { InodeId } from "../../lib/ids.ts";

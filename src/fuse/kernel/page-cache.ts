@@ -8,8 +8,9 @@
  * 2. An open uses direct I/O while another handle still reads a different version.
  * 3. The sole, write-only handle of an empty file uses direct I/O to save a copy. So does any open
  *    while such a handle exists.
- * 4. An open under invariant 2 keeps pages that are being written, and the first open after a
- *    writer under invariant 3 drops none. See read-order.ts for how a drop races with a write.
+ * 4. Dropping pages can race with a write (read-order.ts), so two kinds of open skip it: an open of
+ *    a different version while another handle writes through the cache, and the first open of a
+ *    file that was written only with direct I/O.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -103,7 +104,7 @@ export class PageCache {
     return keepsPages ? openFlag.keepCache : 0;
   }
 
-  /** Registers a handle inherited from the previous serving process. */
+  /** Registers a handle that was opened before this process took over the mount. */
   restore(handle: number, inode: InodeId, use: Use & { readonly isDirect: boolean }): void {
     const mode = use.isDirect ? "filling" : "cached";
     const writes = use.writes === true ? mode : undefined;
@@ -127,7 +128,10 @@ export class PageCache {
     this.#cached.delete(inode);
   }
 
-  /** Unregisters a handle. Returns whether its direct writes may have left stale mapped pages. */
+  /**
+   * Unregisters a handle. Returns true if its writes bypassed the page cache and other handles are
+   * still open, since their memory mappings may now be stale.
+   */
   close(handle: number): boolean {
     const file = this.#files.get(handle);
     if (file === undefined) return false;

@@ -9,7 +9,7 @@ import type { FileBytes } from "../../client/file-system.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CLibrary } from "./libc.ts";
 
-/** O_CLOEXEC, F_SETPIPE_SZ. */
+/** The Linux constants O_CLOEXEC and F_SETPIPE_SZ. */
 const closesOnExec = 0o2000000;
 const setPipeBytes = 1031;
 /** Pipe sizes to try. A 1 MiB reply needs the larger one, which requires CAP_SYS_RESOURCE. */

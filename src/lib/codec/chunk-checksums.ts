@@ -2,7 +2,7 @@
  * Caches the CRC-32 of each 64 KiB chunk of a buffer. The CRC of the whole buffer follows cheaply
  * from those, so data is checksummed only once for both disk and network.
  *
- * Invariant: checksums are cached only for immutable buffers, which only their owner can ensure.
+ * Invariant: callers must not modify a buffer after caching its checksums.
  */
 import { crc32 } from "./crc32.ts";
 

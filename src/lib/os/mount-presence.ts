@@ -23,7 +23,10 @@ function socketName(device: string, pid: number): string {
   return `\0${`weir-mount-${device}-${pid}.`.padEnd(nameBytes, ".")}`;
 }
 
-/** Serves `presence` until the process exits. @throws WeirError `Unavailable` */
+/**
+ * Starts a socket server that describes this mount to other processes, until this one exits.
+ * @throws WeirError `Unavailable`
+ */
 export function announceMount(device: string, presence: MountPresence): Promise<void> {
   const server = createServer((socket) => {
     // Ignore socket errors, which only mean that the client disconnected early.
@@ -40,7 +43,10 @@ export function announceMount(device: string, presence: MountPresence): Promise<
   });
 }
 
-/** Maps the device of each mount to its serving pid, if that process is alive and visible. */
+/**
+ * Returns the pid of each mount's FUSE process, keyed by device number. Omits mounts whose process
+ * is dead or not visible.
+ */
 export async function servedMounts(
   mounts: readonly Pick<Mounted, "device" | "user">[],
 ): Promise<ReadonlyMap<string, number>> {
@@ -73,7 +79,7 @@ async function mayServe(pid: number, socket: string, user: number | undefined): 
   }
 }
 
-/** Queries a serving process. Returns undefined if it does not respond in time. */
+/** Asks a FUSE process to describe its mount. Returns undefined if it does not respond in time. */
 export function askAboutMount(
   device: string,
   pid: number,

@@ -22,7 +22,9 @@ export interface NodeReport {
   readonly runCount: number;
   /** The exit status, `late` after a timeout, or `abandoned` after the lease expired. */
   readonly end: number | "late" | "abandoned" | undefined;
-  /** All of the job's processes have exited, and its output tails are written. */
+  /**
+   * Whether all of the job's processes have exited and the `stdout` and `stderr` files are final.
+   */
   readonly isOver: boolean;
   /** The node's heartbeat counter, which keeps changing while the job runs. */
   readonly pulse: string;
@@ -59,7 +61,10 @@ export class Mailbox {
     await writeFile(path, `${++this.#renewalCount}\n`, { flag: "r+" }).catch(() => undefined);
   }
 
-  /** Stops the job within one heartbeat. Ignores errors, since the lease expires anyway. */
+  /**
+   * Deletes the lease file, so that the node kills the job at its next heartbeat. Ignores errors,
+   * since the lease expires anyway.
+   */
   revokeLease(): Promise<void> {
     return rm(join(this.#directory, "lease"), { force: true }).catch(() => undefined);
   }

@@ -1,6 +1,7 @@
 /**
- * Waits for a job on an engine. The mailbox is cheap and polled often. The shared engine is polled
- * with backoff, and immediately once the mailbox reports that the job has ended.
+ * Waits for a job on an external compute engine. The job's status files (mailbox.ts) are cheap to
+ * read and are polled often. The engine itself is polled with backoff, and immediately once those
+ * files show that the job has ended.
  */
 import { sleepOn, systemClock, timeoutSignal } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";

@@ -153,7 +153,7 @@ export class TableRows {
     this.#uuids.set(key, (this.#uuids.get(key) ?? 0) + id);
   }
 
-  /** Checks the id lists after all rows have been passed to `small`. */
+  /** Checks the stored mount, data policy and worker ids against the rows seen by `small()`. */
   endSmall(): void {
     const { mounts, workers } = this.#context.tables;
     const listed = (this.#meta.get(mountIdsKey) ?? []) as readonly MountId[];
@@ -223,7 +223,9 @@ export class TableRows {
     if (arrival !== undefined) known.add(facts.arrivalOf(op.id, arrival.directory, arrival.name));
   }
 
-  /** Checks that a row of the index of moves belongs to a queued operation. */
+  /**
+   * Checks that an entry in the index of pending UFS moves refers to a queued write-back operation.
+   */
   moveIndexRow(key: string): void {
     const { known } = this.#context;
     known.add(facts.indexedMove(key));
@@ -231,7 +233,10 @@ export class TableRows {
     this.#report("writeback", `row ${formatKey(key)}`, "indexes no queued move", "no such row");
   }
 
-  /** Checks, in a second pass, that a ufsop/, tombstone/ or arrival/ row has its counterpart. */
+  /**
+   * Second pass: cross-checks queued write-back operations (ufsop/) with the markers for names that
+   * they will remove from the UFS (tombstone/) or create there (arrival/).
+   */
   queueAgain(table: number, key: string, value: Uint8Array): void {
     const { known } = this.#context;
     if (table === 0) {
@@ -318,7 +323,10 @@ export class TableRows {
     if (row !== undefined) this.#context.known.add(facts.staging(inode, writeId, row.path));
   }
 
-  /** Records a row of the holder index (kept/) or the under-replication index (short/). */
+  /**
+   * Remembers an index row for cross-checking. kept/ lists the block files that each worker must
+   * retain, and short/ lists those with too few replicas.
+   */
   holderIndexRow(kind: "kept" | "short", key: string): void {
     const { inode, writeId } = blockFileOfKey(key);
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);

@@ -90,8 +90,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     const viewer = viewerOf(principal, caller);
     const { recovery } = await confirmedLeader(parts, signal);
     const { outputs } = infoOf(lineage, viewer);
-    // Error redaction finds the job through one of its outputs. Prefer an output that has not been
-    // overwritten, because only those still refer to the job.
+    // `withRedactedError` needs an output inode to find the job and decide which error details the
+    // user may see. Prefer one that has not been overwritten, since it still refers to the job.
     const { inode } =
       outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
     await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal));

@@ -16,7 +16,10 @@ export interface RecoverySurveyOptions {
   readonly reader: StateReader;
   /** Returns whether any part of the file is absent from all live workers and the UFS. */
   readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
-  /** Returns the layout of a modified input's recorded version, or undefined if unavailable. */
+  /**
+   * For an input that has changed since its job was recorded, returns the layout of the version
+   * that the job used, or undefined if that version is unavailable.
+   */
   readonly formerLayoutOf: (
     inode: InodeId,
     input: { readonly version: number },
@@ -24,7 +27,10 @@ export interface RecoverySurveyOptions {
   ) => FileLayout | undefined;
 }
 
-/** Returns how many extents to send per input so that all inputs fit in one layout page. */
+/**
+ * Returns the maximum number of extents to send to a worker for each job input. The inputs share
+ * the limit `layoutPageExtents` equally.
+ */
 export function extentsPerInput({ inputs }: Pick<Lineage, "inputs">): number {
   return Math.max(1, Math.floor(layoutPageExtents / inputs.length));
 }
@@ -81,7 +87,10 @@ export class RecoverySurvey {
     return path === undefined ? `file ${inode}` : shownPath(path);
   }
 
-  /** Also returns why files are unrecoverable, and the running jobs that produce missing ones. */
+  /**
+   * Walks the lineage graph upstream. Returns the recovery plan, the reason for each unrecoverable
+   * file, and the running jobs that are already producing missing files.
+   */
   async #walk(
     requested: readonly InodeId[],
     isInFlight: (lineage: LineageId) => boolean,
@@ -132,8 +141,8 @@ export class RecoverySurvey {
       for (const input of inputs) {
         const found = inodeOf(reader, input.inode);
         if (found !== undefined && !isAsRecorded(found, input)) {
-          // Check the input with the same extent limit that is used to start the job. Otherwise the
-          // plan could accept an input that the start rejects, and planning would repeat forever.
+          // Use the same limit on extents as the code that starts the job. Otherwise a planned job
+          // could fail to start and be planned again forever.
           const max = extentsPerInput(record);
           if (this.#options.formerLayoutOf(input.inode, input, max) !== undefined) continue;
           missing.add(input.inode);

@@ -1,9 +1,9 @@
 /**
  * Computes a file's target replica count from its policies, and its actual replica count.
  *
- * A minimum replica count and a pin apply to all data. Write replicas, whether set by the writer or
- * by policy, apply only to unpersisted data. An expired `free` TTL overrides the minimum for
- * persisted data, but does not override a pin.
+ * The `replication` minimum and `pin` policies apply to all data; `writeReplicas` applies only
+ * until the data is persisted. Once a TTL with the action `free` expires, persisted data needs no
+ * cached replicas, unless it is pinned.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileReplicas, Medium, Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -31,7 +31,7 @@ export interface TargetReplicas {
   readonly unstored: number;
   /** Maximum replica count. */
   readonly max: number | undefined;
-  /** The medium that a pin requests, if any. */
+  /** The storage medium that the file is pinned to, if any. */
   readonly medium: Medium | undefined;
 }
 
@@ -84,7 +84,10 @@ export function surplusReplicas(
   return replicas.filter((each) => each.writeId !== writeId || !isNeeded(each.worker));
 }
 
-/** Returns the pin to send to workers, or undefined if the file's replicas may be evicted. */
+/**
+ * Returns a pin if workers must not evict the file: either a policy pins it, or it has no more
+ * replicas than its minimum. Otherwise returns undefined.
+ */
 export function pinOf(reader: PointReader, locations: Locations, inode: InodeId): Pin | undefined {
   const policies = nearest(reader, inode, ["pin", "replication"]);
   const pin = policies.get("pin")?.policy.pin;
@@ -95,12 +98,17 @@ export function pinOf(reader: PointReader, locations: Locations, inode: InodeId)
   return holders.size <= min ? { medium: undefined } : undefined;
 }
 
-/** Returns the minimum replica count for a part. */
+/**
+ * Returns the minimum replica count for one block file, which depends on whether it is persisted.
+ */
 export function minOf({ isStored, wanted }: Part, target: TargetReplicas): number {
   return isStored ? target.stored : Math.max(target.unstored, wanted);
 }
 
-/** Returns the parts of a file's content, excluding the block file being written. */
+/**
+ * Returns the separately replicated parts of a file: its dirty block files and its UFS object.
+ * Skips a block file that is still being written.
+ */
 export async function partsOf(
   reader: StateReader,
   locations: Locations,

@@ -17,7 +17,7 @@ export class RateLimiter {
     return beginMs - nowMs;
   }
 
-  /** Time until all reservations have elapsed. */
+  /** Milliseconds until the next transfer could start. */
   get restMs(): number {
     return Math.max(0, this.#dueMs - this.#clock.monotonicMs());
   }

@@ -141,7 +141,7 @@ export const output = {
   dirent: { inode: 0, next: 8, nameBytes: 16, type: 20, bytes: 24 },
 } as const;
 
-/** FUSE_… flags of INIT: those from bit 32 on are in `flags2`. */
+/** Feature flags negotiated by INIT. Bits 32 and above are listed in `initFlag2`. */
 export const initFlag = {
   asyncRead: 1 << 0,
   /** Makes the kernel forward fcntl(2) locks. flock(2) locks have their own flag, `flockLocks`. */
@@ -177,7 +177,10 @@ export const setattrFlag = {
   killSetId: 1 << 11,
 } as const;
 
-/** FUSE_GETATTR_FH, FUSE_WRITE_CACHE, FUSE_WRITE_KILL_SUIDGID, FUSE_OPEN_KILL_SUIDGID. */
+/**
+ * Request flags. The kernel calls them FUSE_GETATTR_FH, FUSE_WRITE_CACHE, FUSE_WRITE_KILL_SUIDGID
+ * and FUSE_OPEN_KILL_SUIDGID, in this order.
+ */
 export const getattrByHandle = 1 << 0;
 export const writeIsOfPages = 1 << 0;
 export const writeKillsSetId = 1 << 2;
@@ -190,7 +193,7 @@ export const openKillsSetId = 1 << 0;
 export const releaseUnlocks = 1 << 1;
 export const isFlock = 1 << 0;
 
-/** F_RDLCK, F_WRLCK, F_UNLCK of fcntl(2), by their numbers. */
+/** Lock types, indexed by the values of F_RDLCK, F_WRLCK and F_UNLCK in fcntl(2). */
 export const lockTypes = ["read", "write", "unlock"] as const;
 export type LockType = (typeof lockTypes)[number];
 

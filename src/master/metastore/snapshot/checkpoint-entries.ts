@@ -21,8 +21,8 @@ export interface Run extends KeySpan {
 }
 
 /**
- * Returns one run per table and one for all logs, sorted by smallest key. `damaged` creates the
- * error that is thrown for a corrupt file.
+ * Returns a sorted run of entries for each LevelDB table file, and one for all write-ahead logs,
+ * ordered by smallest key. `damaged` creates the error that is thrown for a corrupt file.
  */
 export function runsOf(files: readonly HeldFile[], damaged: (reason: string) => Error): Run[] {
   const named = new Map(files.map((file) => [file.name, readerOf(file, damaged)]));

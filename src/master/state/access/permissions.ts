@@ -201,7 +201,10 @@ export function modeAfterWrite(context: Context, inode: Inode): number {
   return hasSetId && context.caller !== undefined ? withoutSetId(inode) : inode.mode;
 }
 
-/** Returns whether to believe a client's claim that it has read the inode or has it open. */
+/**
+ * Returns whether the caller could have opened the inode. Used to check untrusted clients that
+ * report a read or an open file.
+ */
 export function mayHaveOpened({ state, caller, isUntrusted }: Context, inode: Inode): boolean {
   if (caller === undefined || isUntrusted !== true) return true;
   const hasAccess = [permission.read, permission.write].some((bit) =>

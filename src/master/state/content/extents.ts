@@ -113,7 +113,10 @@ export function cut(
   });
 }
 
-/** Counts the bytes of sorted, disjoint `ranges` covered by extents or by the source [0, end). */
+/**
+ * Counts the bytes in the sorted, disjoint `ranges` that are not holes. A byte counts if an extent
+ * covers it or it lies in [0, end), the range backed by the file's UFS object.
+ */
 export function dataIn(
   ranges: readonly ByteRange[],
   extents: readonly Extent[],
@@ -192,8 +195,8 @@ export function reachOf(extents: readonly Extent[], blockSizeBytes: number): num
 }
 
 /**
- * Returns the write whose block file holds bytes [0, size) at the same offsets. Returns undefined
- * if the file is empty, has holes or combines several writes.
+ * If a single block file is a byte-for-byte image of the file, returns its write id. Returns
+ * undefined otherwise, including for empty and sparse files.
  */
 export function singleWriteOf(
   extents: readonly Extent[],

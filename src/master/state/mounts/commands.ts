@@ -208,8 +208,9 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
 export const maxLeasesSeen = 10_000;
 
 /**
- * Fails while the mount has queued write-back or open files that will need it. Usage totals cannot
- * show this: they include `MUST_CACHE` files and miss files truncated to zero.
+ * Fails if the mount has queued write-back operations, or open files that will need write-back. The
+ * count of unpersisted bytes is no substitute for this check: it includes `MUST_CACHE` files and
+ * misses files truncated to zero.
  */
 function requireNoPendingWrites({ state }: Context, { id, pendingOps }: Mount): void {
   if (pendingOps > 0) {
@@ -242,8 +243,8 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
 }
 
 /**
- * Rejects a command on behalf of the leader, which has checked it against the UFS. Logging the
- * rejection ensures that a retry gets the same result. The error code is not validated.
+ * Always fails with the given error, whose code is not validated. The leader logs this in place of
+ * a client command that the UFS cannot accept, so that retries get the same error.
  */
 export function refuseCommand(_: Context, { code, detail }: CommandOf<"refuseCommand">): never {
   throw new Refusal(code, detail);

@@ -1,6 +1,7 @@
 /**
- * Merges UFS listings into the namespace. A listing is always older than the state, so changes made
- * through Weir win, and a listing that may predate a completed write-back is rejected.
+ * Merges UFS listings into the namespace. A listing may be out of date by the time it is applied,
+ * so changes made through Weir take precedence. A listing that may predate a completed write-back
+ * is rejected.
  *
  * Invariant: only entries known to have been in the UFS are removed or replaced. Dirty files, files
  * being written, non-empty directories and names with queued write-back are kept.
@@ -136,7 +137,10 @@ export function isCacheDirectory(inode: Inode): boolean {
   return inode.kind === "directory" && !inode.mountPoint && !ufsMayHold(inode);
 }
 
-/** Returns whether the entry has the inode's kind and symlink target, both of which are fixed. */
+/**
+ * Returns whether the UFS entry matches the inode's file type and symlink target. An inode can
+ * change neither, so a mismatch requires a new inode.
+ */
 export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
   return inode.kind === entry.kind && (inode.kind !== "symlink" || inode.target === entry.target);
 }
@@ -260,8 +264,8 @@ function removeIfClean(
 }
 
 /**
- * Makes another hard link the primary link after the primary link's UFS object has disappeared.
- * Returns false while queued write-back of the other links still depends on that object.
+ * Switches a hard-linked file to the UFS object of another of its links, after the object that it
+ * was read from has disappeared. Returns false while write-back of other links is still queued.
  */
 function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;
@@ -285,9 +289,9 @@ function promoteHardLink(context: Context, file: Inode): boolean {
 }
 
 /**
- * Returns whether an inode must stay although the UFS lacks it. The caller checks for children. In
- * an object store a directory vanishes with its last object; if Weir removed that object, the
- * directory stays. `isReplaced` means that the UFS has something else under the name.
+ * Returns whether to keep an inode that is missing from the UFS, for example because it is dirty.
+ * Also keeps an S3 directory that vanished because Weir deleted its last object, unless something
+ * else now has its name (`isReplaced`). The caller must check for children.
  */
 export function survivesUfsRemoval(
   inode: Inode,

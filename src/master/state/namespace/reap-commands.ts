@@ -1,6 +1,6 @@
 /**
- * Reclaims garbage and trash in bounded steps. The leader proposes them after a grace period in
- * cluster time, and each step checks again that the item is unused.
+ * Frees deleted inodes, unused block files and removed directory trees in bounded steps. The leader
+ * proposes the steps after a grace period, and each checks again that the item is unused.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -44,7 +44,10 @@ import { dropXattrs } from "../access/xattrs.ts";
 /** Approximate number of rows that one `reapGarbage` deletes. The rest stays queued. */
 const reapedRows = 2000;
 
-/** Reclaims garbage up to the row limit. Skips unknown keys and requeues retained inodes. */
+/**
+ * Deletes the given items of the garbage queue, up to about `reapedRows` rows. Inodes that jobs may
+ * still need (`retained`) are queued again, and unknown keys are skipped.
+ */
 export function reapGarbage(context: Context, command: CommandOf<"reapGarbage">): CommandResult {
   let left = reapedRows;
   const retained = new Set(command.retained);
@@ -113,7 +116,10 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
   return { rows: inode.extentCount + 3 * blockFiles.length, isGone };
 }
 
-/** Keeps an empty inode for a job input, so that its lineage can recompute it. */
+/**
+ * Drops a deleted file's content but keeps its inode. A recorded job uses the file as input, so it
+ * may have to be recomputed later.
+ */
 function hollowOut(context: Context, { id }: Inode): void {
   patchInode(context, id, {
     ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
@@ -122,7 +128,10 @@ function hollowOut(context: Context, { id }: Inode): void {
   });
 }
 
-/** Returns the scan of a reclaimed inode's block files. One extra row shows whether more remain. */
+/**
+ * Returns the key range for the next batch of a deleted inode's block files. The limit includes one
+ * extra row, to detect whether more remain.
+ */
 export function blockFilesToReap(inode: InodeId): ScanRange {
   return { ...blockFileRange(inode), limit: clearStepLimit + 1 };
 }

@@ -1,8 +1,8 @@
 /**
- * Usage arithmetic. Pure.
+ * Adds and subtracts usage totals (bytes, files and directories). Pure.
  *
- * Invariant: a sum's `bytes` and `unpersistedBytes` are in [0, `usageCarryBytes`), with a signed
- * carry in the `…Above` fields. Sums of any size are therefore exact, and zero has one encoding.
+ * Invariant: each byte total is split into a low part in [0, `usageCarryBytes`) and a signed high
+ * part (the `…Above` field). This keeps totals exact beyond 2^53, with one encoding per value.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { type Usage, usageCarryBytes } from "../../../rpc/protocol/namespace.ts";

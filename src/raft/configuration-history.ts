@@ -67,7 +67,10 @@ export class ConfigurationHistory {
     this.#history.length = count;
   }
 
-  /** Drops history that is obsolete because the log up to `index` can no longer be truncated. */
+  /**
+   * Forgets old configurations that a log truncation can no longer restore, given that entries up
+   * to `index` are final.
+   */
   settle(index: number): void {
     let count = 0;
     while (count + 1 < this.#history.length && this.#history[count + 1]!.index <= index) count++;

@@ -1,6 +1,7 @@
 /**
- * Log replication (section 5.3): appends, heartbeats, their replies and the commit index. Appends
- * are built when the output is taken, so that all pending proposals are batched.
+ * Log replication (section 5.3 of the Raft paper): appends, heartbeats, their replies and the
+ * commit index. Appends are built only when the driver collects the outgoing messages, so that
+ * pending proposals are batched.
  */
 import assert from "node:assert/strict";
 import { quorumValue } from "./configuration.ts";
@@ -118,8 +119,8 @@ function acknowledged(state: State, progress: Progress, index: Index): void {
 function refused(state: State, progress: Progress, message: AppendReply): void {
   if (progress.state === "snapshot") return;
   if (progress.state === "replicate") {
-    // A rejection beyond `match` means that a pipelined append was lost, so go back to probing. Any
-    // other rejection is stale and is ignored.
+    // If the rejected index is past the follower's last acknowledged entry, an earlier append was
+    // lost, so search again for the point where the logs match. Ignore other rejections as stale.
     if (message.index > progress.match) progress.becomeProbe();
     return;
   }
@@ -145,13 +146,16 @@ export function onHeartbeatReply(state: State, message: HeartbeatReply): void {
   if (state.transferTarget === progress.id) handOver(state, progress);
 }
 
-/** Starts a heartbeat round for waiting reads, unless one is already in flight. */
+/** Sends heartbeats to confirm leadership for waiting reads, unless a confirmation is in flight. */
 export function startReads(state: State): void {
   const { reads, commitIndex, termStart } = state;
   if (reads.isWaiting && !reads.isInFlight && commitIndex >= termStart) broadcastHeartbeat(state);
 }
 
-/** Sends heartbeats to all followers, starting a round for waiting reads if allowed. */
+/**
+ * Sends heartbeats to all followers. Once this term has a committed entry, their replies also
+ * confirm leadership for waiting reads.
+ */
 export function broadcastHeartbeat(state: State): void {
   state.heartbeatElapsed = 0;
   if (state.commitIndex >= state.termStart) state.reads.startRound(state.commitIndex);

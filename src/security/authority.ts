@@ -58,7 +58,7 @@ export async function createAuthority(
 export interface CertificateRequest {
   readonly clusterName: string;
   readonly role: CertificateRole;
-  /** The holder's name in logs. Default: the role. */
+  /** The name that identifies the certificate's owner in logs. Default: the role. */
   readonly name?: string | undefined;
   /**
    * Host names and addresses to put in the certificate. Weir itself does not check them, but other
@@ -69,7 +69,7 @@ export interface CertificateRequest {
   readonly lifetimeMs?: number | undefined;
 }
 
-/** Issues a certificate with a new key, and returns both in one text. */
+/** Issues a certificate with a new private key, and returns both in one PEM string. */
 export async function issueCertificate(
   signer: string,
   request: CertificateRequest,
@@ -123,8 +123,8 @@ export async function initAuthority(directory: string, clusterName: string): Pro
 }
 
 /**
- * Creates a CA that signs from now on. Earlier ones stay trusted, and their keys are not needed.
- * Returns the paths written.
+ * Creates a new CA to sign future certificates. Earlier CAs stay trusted, and their private keys
+ * are not needed for this. Returns the paths written.
  * @throws WeirError `NotFound`
  */
 export async function rotateAuthority(directory: string, clusterName: string): Promise<string[]> {

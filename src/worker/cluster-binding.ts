@@ -19,7 +19,8 @@ export async function bindToCluster(
   for (const directory of directories) {
     const known = await directory.readText("cluster").catch((error: unknown) => {
       if (directory.failure === undefined) throw error;
-      // The directory's cluster is unknown, so its data must not be served if it recovers.
+      // The disk hung before its cluster id could be read. Keep it disabled even if it recovers,
+      // because its data may belong to another cluster.
       if (directory.hangs) directory.disableUntilRestart();
     });
     if (known === clusterId) continue;

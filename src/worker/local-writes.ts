@@ -32,7 +32,7 @@ export interface LocalWritesOptions {
 interface Writer {
   readonly connection: number;
   readonly blockFile: LentBlockFile;
-  /** Detaches the writer from the connection's leases. */
+  /** Unregisters the callback that aborts this write when the connection's leases end. */
   readonly release: () => void;
 }
 

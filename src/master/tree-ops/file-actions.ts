@@ -19,7 +19,10 @@ import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 
-/** Concurrent loads per worker: half of its background capacity, or more for small files. */
+/**
+ * Files that a job loads concurrently per worker. This leaves half of a worker's capacity for other
+ * background tasks. Small files have a higher limit.
+ */
 const loadsPerWorker = 8;
 const smallLoadsPerWorker = 28;
 const smallBytes = 1024 * 1024;
@@ -45,7 +48,7 @@ export class FileActions {
   readonly #signal: AbortSignal;
   readonly #onSlotFreed: () => void;
   readonly #rateLimit: RateLimiter;
-  /** Fraction of the concurrency budget in use. */
+  /** Fraction of the job's concurrency limit that the files in progress use, where 1 means full. */
   #share = 0;
   readonly #toDrop: CachedReplica[] = [];
   #dropping: Promise<unknown> | undefined;
@@ -55,7 +58,7 @@ export class FileActions {
     params: {
       readonly job: DataJob;
       readonly caller: Caller | undefined;
-      /** Called when part of the concurrency budget is released. */
+      /** Called when work finishes, so that another file may be started. */
       readonly onSlotFreed: () => void;
     },
     signal: AbortSignal,
@@ -135,7 +138,9 @@ export class FileActions {
     await copyFile(inode.id, request, this.#options);
   }
 
-  /** Rejects a count above the policy's maximum, since the surplus would be dropped again. */
+  /**
+   * Throws if `replicas` exceeds the path policy's maximum: the extra ones would be evicted again.
+   */
   #checkReplicaLimit({ id }: Inode, replicas: number): void {
     const nearest = replicaPolicyOf(this.#options.reader, id).get("replication");
     const max = nearest?.policy.replication?.max;
@@ -157,7 +162,9 @@ export class FileActions {
     return inode.size;
   }
 
-  /** Sends the drops collected during one event loop iteration. */
+  /**
+   * Collects replicas to evict for one event loop iteration, then sends them to workers in a batch.
+   */
   async #dropAll(): Promise<void> {
     await new Promise((resolve) => setImmediate(resolve));
     this.#dropping = undefined;

@@ -26,7 +26,10 @@ const namesPerPage = 1000;
 const failurePauseMs = 1000;
 
 export interface TreeRemovalOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {
-  /** Loads a directory from the UFS. Reloads it if it was since renamed in a union mount. */
+  /**
+   * Loads a directory's entries from the UFS. In a union mount, loads them again if the directory
+   * was renamed after the last load.
+   */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
 }

@@ -127,7 +127,7 @@ export class TreeOps {
     });
   }
 
-  /** Steps the open operations round-robin until all are done. */
+  /** Advances the active operations in round-robin order until all are done or suspended. */
   async #run(): Promise<void> {
     const { clock, leaderTerm, logger } = this.#options;
     while (this.#open.size > 0 && !leaderTerm.signal.aborted) {
@@ -152,7 +152,7 @@ export class TreeOps {
     await sleep(Math.min(Math.max(ms, 1), failurePauseMs), signal).catch(() => undefined);
   }
 
-  /** Proposes an operation's next steps. Returns false when it has no open directories left. */
+  /** Proposes an operation's next steps. Returns false once all its directories are finished. */
   async #turn(id: TreeOpId): Promise<boolean> {
     const { reader, propose, leaderTerm } = this.#options;
     const treeOp = treeOpOf(reader, id);
@@ -267,8 +267,8 @@ export class TreeOps {
   }
 
   /**
-   * Returns the first entries whose files take about one second at the operation's rate limit, and
-   * charges their size to that limit.
+   * Shortens `names` to the files that the rate limit allows to migrate in about one second, and
+   * counts their bytes against that limit.
    */
   #withinRateLimit(
     id: TreeOpId,

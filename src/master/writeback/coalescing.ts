@@ -1,12 +1,12 @@
 /**
- * Coalesces write-back. A UFS takes a file as a whole, so a burst of appends would upload it once
- * for each. The first change of a burst is uploaded at once. Later ones wait until the file has
- * been quiet for `delayMs`; an upload that is superseded meanwhile is dropped by the queue.
+ * Delays the write-back of files that change often. Files are uploaded whole, so a burst of appends
+ * would otherwise cause one full upload per append. The first change is uploaded at once. Later
+ * ones wait until the file has been unchanged for `delayMs`, and only the latest is uploaded.
  *
- * Only the leader's memory knows of delays, so a new leader uploads everything at once.
+ * Delays are not replicated, so a new leader starts all delayed uploads immediately.
  *
  * Invariants
- * 1. No change is held back for longer than `maxDelayFactor + 1` delays.
+ * 1. No change is delayed for longer than `(maxDelayFactor + 1) * delayMs`.
  * 2. A delay ends when a client or another operation waits for the upload.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -26,7 +26,7 @@ const maxRememberedFiles = 20_000;
 /** A series of closely spaced changes to one file. Times are monotonic. */
 interface Burst {
   changedMs: number;
-  /** The version in the UFS, and the time of the first change since it was persisted. */
+  /** The file version that is in the UFS. `dirtyMs` is the time of the first change after it. */
   persistedVersion: number;
   dirtyMs: number;
 }
@@ -40,7 +40,7 @@ interface Delay {
 export interface WritebackDelayOptions {
   readonly reader: PointReader;
   readonly clock: Clock;
-  /** 0 turns coalescing off. */
+  /** How long a file must stay unchanged before a delayed upload starts. 0 disables delays. */
   readonly delayMs: number;
   /** Whether unpersisted data is filling the cache. */
   readonly isCrowded: () => boolean;

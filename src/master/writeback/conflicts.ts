@@ -47,8 +47,8 @@ export function resync(
 ): void {
   const link = linkAt(reader, { mountId }, path);
   if (link === undefined || path === "" || isExchangePath(path)) return;
-  // Do not bring a name back into a tree that is being deleted. If the tree survives in the UFS,
-  // its root is synced later.
+  // Skip the sync inside a tree that is being deleted, because it could recreate a deleted entry.
+  // Anything that remains in the UFS is found when the tree's root is synced later.
   const above = new Set(ancestorsOf(reader, link.parent));
   const isBeingRemoved = (reader.read(treeOpIds, treeOpIdsKey) ?? []).some((id) => {
     const op = treeOpOf(reader, id);
@@ -69,7 +69,7 @@ const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
   notLinked: () => "not linked, because the file was changed or deleted in the UFS",
 };
 
-/** One page of conflicts; `next` is the `after` of the following page. */
+/** Returns one page of recorded conflicts. Pass the returned `next` as `after` to continue. */
 export async function conflictsPage(
   reader: StateReader,
   after: string | undefined,

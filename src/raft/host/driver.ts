@@ -23,13 +23,18 @@ import { Persister } from "./persister.ts";
 import { Ticker } from "./ticker.ts";
 import type { StateMachineHost } from "./node-options.ts";
 
-/** Multiple of `retainedBytes` held in memory for followers catching up from a snapshot. */
+/**
+ * While a follower catches up from a snapshot, the in-memory log may grow to this multiple of
+ * `retainedBytes`.
+ */
 const heldFactor = 2;
 /** Approximate memory per entry beyond its payload. */
 const entryOverheadBytes = 128;
 /** The log is compacted in steps of this fraction of `retainedEntries`. */
 const compactionStep = 0.1;
-/** Maximum reads released per event loop iteration, since each is served immediately. */
+/**
+ * Maximum reads to unblock per event loop iteration, so that serving them does not stall the loop.
+ */
 const readsPerTurn = 200;
 
 export interface DriverOptions {
@@ -40,7 +45,10 @@ export interface DriverOptions {
   readonly logger: Logger;
   readonly tickMs: number;
   readonly electionTicks: number;
-  /** Limits on the flushed entries retained for slow followers. The stricter limit applies. */
+  /**
+   * How much of the log to keep for slow followers after the state machine has flushed it to disk,
+   * in entries and in bytes. The stricter limit applies.
+   */
   readonly retainedEntries: number;
   readonly retainedBytes: number;
   /** Runs a callback after pending socket reads, like `setImmediate`. */
@@ -268,7 +276,7 @@ export class Driver {
     for (const to of output.snapshots) this.#options.sendSnapshot(to);
   }
 
-  /** Delivers read results, deferring any excess to the next cycle. */
+  /** Unblocks about `readsPerTurn` waiting reads. The rest are left for the next cycle. */
   #answerReads(): void {
     for (let count = 0; count < readsPerTurn; ) {
       const answer = this.#readResults.shift();
@@ -288,8 +296,8 @@ export class Driver {
   }
 
   /**
-   * Compacts flushed entries, retaining a tail for slow followers. If the disk is full, the tail is
-   * removed from the journal but stays in memory, so that followers still need no snapshot.
+   * Drops log entries that the state machine has flushed to disk, except for the latest ones, which
+   * slow followers may need. If the disk is full, those are kept in memory only.
    */
   #compact(): void {
     const { journal, machine, retainedEntries, snapshotFloor, overflow } = this.#options;

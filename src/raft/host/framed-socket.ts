@@ -31,7 +31,10 @@ export class FramedSocket {
   #frameError: WeirError | undefined;
   readonly #closeCallbacks: (() => void)[] = [];
 
-  /** Wraps a connected socket. The first `untrustedFrames` frames must be small (`FrameReader`). */
+  /**
+   * Wraps a connected socket. The first `untrustedFrames` frames have a lower size limit, because
+   * the peer is not identified yet (see `FrameReader`).
+   */
   constructor(socket: Socket, untrustedFrames = 0) {
     this.#socket = socket;
     this.#reader = new FrameReader(maxFrameBytes, untrustedFrames);

@@ -71,7 +71,10 @@ export class Link {
     return this.#socket !== undefined;
   }
 
-  /** The permanent rejection from the last attempt. Cleared when the peer connects to this node. */
+  /**
+   * The error with which the peer permanently rejected the last connection attempt, if it did.
+   * Cleared when the peer connects to this node.
+   */
   get refusal(): Error | undefined {
     return this.#refusal;
   }

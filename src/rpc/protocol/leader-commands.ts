@@ -36,7 +36,7 @@ export const ufsEntry = struct({
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
-/** Maximum number of names in one `expire`. */
+/** Maximum number of directory entries that one `expire` command removes. */
 export const maxExpired = 250;
 
 /** Maximum number of block files in one `holderGone` or `addHolder`. */
@@ -45,13 +45,19 @@ export const maxHolderBatch = 500;
 /** Maximum number of names in one `stepTreeOp`. */
 export const maxTreeStep = 200;
 
-/** An output written by a job attempt: extents of the block file (output inode, epoch). */
+/**
+ * An output file of a job attempt. Its extents refer to the block file whose write id is the
+ * attempt's `epoch`.
+ */
 export const attemptOutput = struct({
   inode,
   size: unsigned(),
   hash: text,
   extents: list(extent),
-  /** Fingerprint of the output's staging object, if it did not fit in the worker's storage. */
+  /**
+   * If the output did not fit on the worker: the fingerprint of the temporary UFS object holding
+   * it.
+   */
   staged: appended(text),
 });
 
@@ -63,16 +69,18 @@ export const filesDone = struct({
   /** Number and total size of the files that the job selected. */
   matched: unsigned(),
   matchedBytes: unsigned(),
-  /** Files now in the target state, and the total size of those that needed work. */
+  /**
+   * Number of files that were processed successfully, and the bytes moved for them. Files that
+   * needed no work add no bytes.
+   */
   done: unsigned(),
   movedBytes: unsigned(),
   failed: unsigned(),
   /** Details of the first `maxFailures` failures. */
   failures: list(struct({ inode, code: text, detail: text })),
   /**
-   * Partial progress on large files that are still being processed: the bytes of them already
-   * counted in `matchedBytes`, before (`was`) and after (`is`) this step. The step is rejected if
-   * `was` differs from the value stored for the directory.
+   * Bytes of unfinished large files that are already counted as progress, before (`was`) and after
+   * (`is`) this step. The step is rejected as stale if `was` differs from the stored value.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
 });
@@ -82,13 +90,16 @@ export const leaderCommands = {
   // Sessions
   /** Opens a client session. The result's `id` is the new session's id. */
   openSession: { clientName: text, timeoutMs: unsigned(), owner: appended(text) },
-  /** Extends the named sessions to now + their timeout (cluster time). Batched. */
+  /** Renews a batch of sessions, restarting the timeout of each. */
   touchSessions: { sessions: list(unsigned<SessionId>()) },
   /** Cleans up a closed or expired session in steps. The leader repeats it until `id` is 0. */
   closeSession: { session: unsigned<SessionId>() },
 
   // Workers
-  /** Binds a uuid to an id (the result's `id`) and makes a lost worker live again. */
+  /**
+   * Registers a worker by its UUID, or marks a lost worker as live again. The result's `id` is the
+   * worker id.
+   */
   registerWorker: {
     uuid: text,
     host: text,
@@ -102,10 +113,10 @@ export const leaderCommands = {
    */
   holderGone: { worker: workerId, blockFiles: list(struct({ inode, writeId })) },
   /**
-   * Adds the worker as a holder of up to `maxHolderBatch` dirty block files that it has fully
-   * replicated, replacing a lost or draining holder if any. Skips block files that changed size,
-   * are being written or are no longer needed. Result: `id` is the number that the worker now
-   * holds.
+   * Records that the worker has copied these dirty block files (at most `maxHolderBatch`) and must
+   * now retain them, in place of a lost or draining worker if there is one. Skips block files that
+   * changed size, are being written or are no longer needed. The result's `id` counts those
+   * accepted.
    */
   addHolder: {
     worker: workerId,
@@ -140,7 +151,10 @@ export const leaderCommands = {
     missing: appended(list(struct({ name, inode }))),
     /** Cluster time when the listing began. With `last`, it becomes the directory's sync time. */
     startedAtMs: appended(unsigned()),
-    /** The leader has left out every name that write-back may have changed since the listing. */
+    /**
+     * Set if the leader has left out all names that write-back may have changed since the listing.
+     * Such changes then do not cause the page to be rejected as stale.
+     */
     omitsChanged: appended(boolean),
   },
   /** Sets the attributes of inodes that still have `attributesPending`. */
@@ -212,7 +226,10 @@ export const leaderCommands = {
     worker: workerId,
     outputs: list(attemptOutput),
     durationMs: unsigned(),
-    /** Target number of holders for the outputs. Default: only the worker that ran the job. */
+    /**
+     * Number of workers that should keep a replica of the outputs. Default: only the one that ran
+     * the job.
+     */
     wanted: appended(unsigned()),
     /** The tail of the job's output, if it printed any. */
     log: appended(text),
@@ -228,7 +245,7 @@ export const leaderCommands = {
     /** Stops retries: the lineage stays `failed` until it is reset. */
     final: optional(boolean),
   },
-  /** Lets a failed lineage try again. */
+  /** Allows a job that has used up its attempts to run again. */
   resetLineage: { lineage: lineageId },
 
   // Mounts
@@ -254,12 +271,13 @@ export const leaderCommands = {
     retained: appended(list(inode)),
   },
   /**
-   * Advances a tree operation by up to `maxTreeStep` names after the cursor `after`, in byte order.
-   * `last` finishes the directory. `error` skips a directory that could not be listed.
+   * Applies a tree operation to up to `maxTreeStep` entries of a directory that follow the cursor
+   * `after` in byte order. `last` finishes the directory. `error` skips one that could not be
+   * listed.
    *
-   * For a removal, the names may be anywhere in the subtree or already gone, and the root comes
-   * last. `last` then reports the remaining names instead of retrying them. A step without names
-   * restarts the removal and clears its failures.
+   * Recursive removal uses no cursor: entries may be anywhere in the tree or already gone, and the
+   * root comes last. There, `last` reports entries that cannot be removed as failures instead of
+   * leaving them for a retry, and empty `names` restarts the removal and clears its failures.
    */
   stepTreeOp: {
     treeOp: unsigned<TreeOpId>(),

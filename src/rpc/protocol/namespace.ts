@@ -109,7 +109,9 @@ export const treeWork = union({
     policy: unsigned<DataPolicyId>(),
     migration,
     isDryRun: boolean,
-    /** Optional mtime window (after, before], fixed when the run starts. */
+    /**
+     * The run selects files with an mtime in (after, before]. The bounds are fixed when it starts.
+     */
     after: optional(timestamp),
     before: optional(timestamp),
     /**
@@ -264,8 +266,8 @@ export const postOpAttributes = struct({
   /** The inodes that were created or changed, and the affected parent directories. */
   statuses: list(fileStatus),
   /**
-   * Indexes of the request's commands whose directory entry still points to the inode in their
-   * result, so that the client may cache that entry.
+   * Which results the client may cache as directory entries: the indexes of the commands whose name
+   * still refers to the inode that they returned.
    */
   named: list(unsigned()),
 });
@@ -318,7 +320,7 @@ export const inodeUsage = struct({
 });
 export type InodeUsage = Infer<typeof inodeUsage>;
 
-/** A file's number of complete replicas, and the bounds that its policies set. */
+/** A file's number of complete replicas, and the minimum and maximum that its policies require. */
 export const fileReplicas = struct({
   present: unsigned(),
   min: unsigned(),
@@ -468,7 +470,7 @@ export type MisplacedPins = Infer<typeof misplacedPins>;
 export const diskTrouble = struct({
   /** Corrupt or unreadable blocks found since the worker started. */
   damagedBlocks: unsigned(),
-  /** Number of those blocks that were repaired from other workers. */
+  /** Number of corrupt blocks that were repaired from other workers. */
   repairedBlocks: unsigned(),
   /** Directories disabled by a failed or hung disk, with their remaining dirty block files. */
   failing: list(
@@ -588,16 +590,16 @@ export const job = struct({
       point: text,
       /** Weir directories to create besides the inputs' parents. Default: the outputs' parents. */
       directories: optional(list(text)),
-      /** Set for jobs recorded by `weir run --trace`. Paths are as in `directories`. */
+      /** Set for jobs recorded by `weir run --trace`. All paths are in the Weir namespace. */
       trace: appended(
         struct({
           /** Directories that the job listed and created. */
           listed: list(text),
           made: list(text),
           /**
-           * Files and directories that appear in the job's directory listings but are not its
-           * inputs or outputs, as of the last invalidation. Directory names end in "/". A rerun
-           * gets empty stand-ins for them, and fails if it uses one.
+           * Names that the job sees in directory listings but that are not its inputs or outputs.
+           * Updated when the job is invalidated. Directory names end in "/". A rerun gets empty
+           * stand-ins for them, and fails if it uses one.
            */
           placeholders: optional(list(text)),
         }),
@@ -645,13 +647,16 @@ export type LineageOutput = Infer<typeof lineageOutput>;
 export const lineageState = word("recorded", "running", "done", "failed");
 
 export const lineageAttempt = struct({
-  /** Position of the command that started the attempt; also the write id of its outputs. */
+  /**
+   * Identifies the attempt by the log position of the command that started it. Also used as the
+   * write id of its outputs.
+   */
   epoch: writeId,
   worker: workerId,
   startedMs: unsigned(),
   durationMs: optional(unsigned()),
   exitCode: optional(signed),
-  /** Why it failed, with the end of the job's standard error and output. */
+  /** Why the attempt failed, followed by the tail of the job's standard error and output. */
   error: optional(text),
   /** For a committed attempt: the tail of standard output, then the tail of standard error. */
   log: appended(text),

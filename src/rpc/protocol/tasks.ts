@@ -51,7 +51,7 @@ export type MountTarget = Infer<typeof mountTarget>;
 /** Mount id for a UFS that is not mounted yet. Workers cache no state for it. */
 export const unmountedId = 0 as MountId;
 
-/** Where to move an unlinked file's object while it may still have readers. */
+/** A hidden UFS path to which a deleted file's object is moved while clients may still read it. */
 const aside = struct({
   path: name,
   /** If false, move the object only if that is as cheap as deleting it. */
@@ -83,14 +83,19 @@ export const ufsAction = union({
     gid: unsigned(),
     mtime: timestamp,
     base: appended(baseVersion),
-    /** Writes zeros for ranges whose data was lost with the file's original UFS object. */
+    /**
+     * Write zeros for ranges that cannot be read because the file's previous UFS object is gone.
+     */
     salvage: appended(boolean),
     /**
      * UFS objects of the file's other hard links, to read from if `layout.ufs` no longer exists.
      */
     replicas: appended(list(struct({ path: name, fingerprint: text }))),
   },
-  /** Deletes the object that a persist replaced, once that persist is committed. */
+  /**
+   * Deletes the old object that was kept during an overwrite in case the upload had to be retried.
+   * Sent once the upload is committed.
+   */
   forgetReplaced: { path: name, fingerprint: text },
   /** Removes a file or an empty directory. Succeeds if it is already missing. */
   delete: {
@@ -99,7 +104,10 @@ export const ufsAction = union({
     base: appended(baseVersion),
     aside: appended(aside),
   },
-  /** Moves an object or tree. Succeeds if already moved. `aside` applies to a replaced target. */
+  /**
+   * Moves an object or tree. Succeeds if already moved. With `aside`, an existing target is moved
+   * to that hidden path instead of being overwritten.
+   */
   rename: {
     from: name,
     to: name,
@@ -167,7 +175,7 @@ export const task = union({
   /** Uploads one block file, described by `layout`, to the UFS as a staging object. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
-  /** Asks how many more bytes a UFS can take. */
+  /** Queries the free space of a UFS, in bytes. */
   freeSpace: { taskId: unsigned(), uri: text },
   runJob: {
     taskId: unsigned(),
@@ -364,7 +372,7 @@ export const heartbeat = struct({
   freeSlots: unsigned(),
   /** Long-poll time: how long the master may delay a response that has no tasks. */
   waitMs: unsigned(),
-  /** This is the last page, so the master is up to date as of this report. */
+  /** Set on the last page of a report: the master now knows all of the worker's block files. */
   complete: optional(boolean),
   /** False if the worker does not run jobs. */
   jobs: optional(boolean),
@@ -387,18 +395,21 @@ export const heartbeat = struct({
   /** Tasks that are running or whose results no leader has acknowledged. */
   taskIds: appended(list(unsigned())),
   /**
-   * A master limits how many workers send multi-page full reports at once, by granting slots.
-   * `wanted` asks for a slot and reports no block files. `held` keeps the slot, because more pages
+   * Only a few workers at a time may send a master a full report of several pages. `wanted` asks
+   * for permission and reports no block files. `held` keeps the permission, because more pages
    * follow.
    */
   slot: appended(word("wanted", "held")),
-  /** Block ranges that copy tasks from earlier terms may still be loading from the UFS. */
+  /** Block ranges that may still be loading from the UFS for tasks of an earlier leader. */
   arriving: appended(list(blockSpan)),
   /** Maximum number of concurrent jobs. */
   jobSlots: appended(unsigned()),
   /** The worker can enforce CPU and memory limits on jobs. */
   limitsJobs: appended(boolean),
-  /** The mount point that the worker can emulate for jobs; empty if unsupported. */
+  /**
+   * The path at which the worker can present a job's files as if Weir were mounted there. Empty if
+   * it cannot.
+   */
   jobMountPoint: appended(text),
   /** The worker can run ordinary users' jobs, as those users and isolated from itself. */
   isolatesJobs: appended(boolean),
@@ -412,7 +423,7 @@ export const heartbeatReply = struct({
   tasks: list(task),
   /** The master missed earlier reports and needs a full one. */
   resync: boolean,
-  /** The worker is unknown or was declared lost: register (again). */
+  /** Tells the worker to register, because it is unknown or was declared lost. */
   register: boolean,
   /**
    * Replicas reported as dirty that may now be evicted: as of `appliedIndex` they are persisted or

@@ -53,8 +53,9 @@ export const workerApi = {
     struct({ local: list(boolean) }),
   ),
   /**
-   * Takes a block lease, which keeps the block file in place until `leaseMs` after the last
-   * `renewLeases`. Returns no address if the file is missing or its directory is not shared.
+   * Leases a block file so that the client can read it directly. It stays in place until `leaseMs`
+   * after the last `renewLeases`. Returns no location if the file is missing or the client cannot
+   * access its directory.
    */
   leaseBlockFile: method(
     "leaseBlockFile",
@@ -67,8 +68,8 @@ export const workerApi = {
   ),
   /**
    * Leases one block of a persisted file for sequential reading, loading it if needed. Responds
-   * once bytes [0, end) are available, or after a second. Returns no address if the block is not
-   * being cached; a prefetch (`end` 0) may be declined in favour of waiting readers.
+   * once bytes [0, end) are available, or after a second. Returns no location if the worker is not
+   * caching the block. An `end` of 0 requests a prefetch, which a busy worker may decline.
    */
   leaseBlock: method(
     "leaseBlock",
@@ -116,8 +117,8 @@ export const workerApi = {
     }),
   ),
   /**
-   * Reserves at least `min` and at most `max` bytes of the file, and returns the reserved `end`. If
-   * the response names a different file, the data has moved: reopen it and call again.
+   * Reserves space for the file to grow to between `min` and `max` bytes, and returns the granted
+   * `end`. If the response names a different file, the data has moved: open that and call again.
    */
   growBlockFile: method(
     "growBlockFile",

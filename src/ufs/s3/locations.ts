@@ -12,7 +12,8 @@ export interface KeyLocation {
 }
 
 /**
- * Returns the key of a path under `root`. Only abbreviated long components need a request.
+ * Returns the S3 key of a path under `root`. Contacts S3 only to expand names that were abbreviated
+ * because they exceed 255 bytes (names.ts).
  * @throws WeirError `InvalidArgument` for an invalid path, `NameTooLong`
  */
 export async function locateKey(

@@ -163,7 +163,10 @@ export class MultipartUploads {
       .then(() => true, isNoSuchObject);
   }
 
-  /** Writes the upload's record. Ignores errors, as the record matters only after a crash. */
+  /**
+   * Writes the hidden object that lets workers find and abort this upload after a crash. Ignores
+   * errors, because the upload itself does not need it.
+   */
   async #record({ Bucket, Key, UploadId }: Part): Promise<void> {
     const { sdk, client } = this.#options;
     const Body = JSON.stringify({ key: Key, uploadId: UploadId });

@@ -24,7 +24,10 @@ import { bytesPrefix, partOf } from "../../lib/s3-limits.ts";
 import { hashOf, latin1Of, percentDecoded, percentEncoded, validTextOf } from "../paths.ts";
 
 const maxNameBytes = 255;
-/** Number of bytes, after escaping, that an abbreviated name keeps of a long part. */
+/**
+ * When an overlong key component is abbreviated, this many of its leading bytes (after escaping)
+ * are kept.
+ */
 const headBytes = 180;
 
 /** The key part that a file name denotes. Strings are Unicode, not latin1. */
@@ -37,25 +40,31 @@ export type ParsedName =
     }
   | {
       readonly kind: "long";
-      /** The start of the part. */
+      /** The leading characters of the key component that was abbreviated. */
       readonly head: string;
       readonly digest: string;
       readonly isObject: boolean;
     };
 
-/** Returns the file name of a directory, or of an object that collides with no directory. */
+/**
+ * Converts a component of an S3 key to a file name. For an object that has the same name as a
+ * directory, use `objectNameOf`.
+ */
 export function nameOf(part: string): string {
   const bytes = latin1Of(part);
   return bytesOf(bytes) ?? (isOrdinary(bytes) ? bytes : escaped(part, ""));
 }
 
-/** Returns the file name of an object that collides with a directory or has an empty part. */
+/**
+ * Returns the escaped file name for an object that has the same name as a directory, or whose key
+ * ends in a slash.
+ */
 export function objectNameOf(part: string): string {
   return escaped(part, "%");
 }
 
 /**
- * Returns the key part that a file name denotes.
+ * Converts a file name back to a component of an S3 key.
  * @throws WeirError `InvalidArgument` for an invalid escaped name
  */
 export function parseName(name: string, operation: string): ParsedName {
@@ -126,7 +135,10 @@ function unescaped(rest: string): string | undefined {
   return /%(?!00|25|2E)/.test(rest) ? undefined : validTextOf(percentDecoded(rest));
 }
 
-/** Decodes a `%B%` part to its original name. Returns undefined for any other part. */
+/**
+ * Decodes a key component with the prefix `%B%`, which is used to store non-UTF-8 file names.
+ * Returns undefined for any other component.
+ */
 function bytesOf(bytes: string): string | undefined {
   if (!bytes.startsWith(bytesPrefix)) return undefined;
   const name = percentDecoded(bytes.slice(bytesPrefix.length));

@@ -4,13 +4,15 @@
  * called a note, records these aliases.
  *
  * Invariants
- * 1. A note names the copy's fingerprint and applies to no other version. It cannot be object
- *    metadata, which is set before the ETag is known and which other tools carry over.
+ * 1. A note includes the copy's new fingerprint and applies only to that version. The copy's own
+ *    metadata cannot serve instead: it is set before the ETag is known, and other tools copy it.
  * 2. A note is written before the original is deleted, and only if the fingerprint changed. A
  *    leftover note is harmless.
- * 3. A hidden copy has its previous fingerprints in its own metadata, as only Weir writes it.
- * 4. An in-place copy destroys the original before the new ETag is known. A preliminary note
- *    therefore identifies the copy by a token in its metadata, until the final note is written.
+ * 3. A copy under one of Weir's hidden keys needs no note. No other tool writes there, so the old
+ *    fingerprints are stored in its own metadata.
+ * 4. Copying an object onto itself destroys the original before the new ETag is known. So a
+ *    preliminary note is written first, which identifies the copy by a random token in its
+ *    metadata.
  */
 import { randomUUID } from "node:crypto";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
@@ -97,7 +99,10 @@ export async function findKnown(
   return isIt ? { key, head } : undefined;
 }
 
-/** Copies an object to a hidden key, where all its fingerprints remain valid. */
+/**
+ * Copies an object to a hidden key. The copy's metadata lists the original's current and previous
+ * fingerprints, so that readers can still identify it by them.
+ */
 export async function retainHiddenCopy(
   bucket: Bucket,
   seen: ObjectHead,

@@ -1,9 +1,9 @@
 /**
  * Merges the listings of a union's layers, page by page.
  *
- * Invariant: a page contains all names up to its cursor, which is at most the smallest cursor of
- * any layer. Escaped names (lib/escaped-names.ts) sort differently in some layers. They may appear
- * in two pages but are never skipped, and their layer must be looked up.
+ * Invariant: no name is skipped, because a merged page ends no later than the page of any layer
+ * that has more entries. Escaped names (lib/escaped-names.ts) sort differently in some layers, so
+ * they may appear in two pages, and the caller must look up which layer provides them.
  */
 import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { escapedSortKey } from "../s3/names.ts";
@@ -13,7 +13,10 @@ import { inUnion, withLayerName, type UnionLayer } from "./layers.ts";
 export interface MergedNames {
   readonly names: readonly {
     readonly name: string;
-    /** The visible entry, or undefined if the caller must look it up. */
+    /**
+     * The entry from the highest-priority layer. Undefined if the listings cannot show which layer
+     * that is; the caller must then look the name up.
+     */
     readonly shown: UfsListEntry | undefined;
   }[];
   /** Cursor for the next page; undefined on the last page. */

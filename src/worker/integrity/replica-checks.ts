@@ -43,7 +43,7 @@ export class ReplicaChecks {
     this.#options = options;
   }
 
-  /** Blocks that were found damaged since the start. */
+  /** Number of corrupt blocks found since startup. */
   get damagedBlocks(): number {
     return this.#damagedBlocks;
   }

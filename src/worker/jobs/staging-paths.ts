@@ -17,7 +17,8 @@ interface RecordedFiles {
 type JobFiles = Pick<JobAttempt, "inputs" | "outputs">;
 
 /**
- * Creates `root`, its subdirectories and a traced job's placeholder files.
+ * Creates a job's scratch directory `root` and its subdirectories. For a job recorded with
+ * `--trace`, also creates empty stand-ins for files that it only saw in directory listings.
  * @throws WeirError `InvalidArgument` if a job with a mount point has a path that is not UTF-8
  */
 export async function createJobDirectories(
@@ -40,7 +41,10 @@ async function createTraversable(path: string): Promise<void> {
   await chmod(path, 0o711);
 }
 
-/** Assigns `<side>/<index>/<name>` paths. Names are preserved because programs inspect them. */
+/**
+ * Gives each file its own numbered subdirectory of `side`, the input or output directory. Files
+ * keep their base names, because programs may depend on them.
+ */
 async function inSeparateDirectories(
   side: string,
   files: RecordedFiles["inputs"],

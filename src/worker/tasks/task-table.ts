@@ -4,10 +4,11 @@
  * Invariants
  * 1. Tasks from an old term are rejected or cancelled, because the new leader may have issued
  *    conflicting ones. Only jobs continue (worker/jobs/running-jobs.ts).
- * 2. A write-back operation has one attempt at a time and needs the lease
- *    (worker/writeback/lease.ts). `ending` lists hung and old-term attempts, which the leader must
- *    wait for.
- * 3. A redelivered write-back task gets its cached result, since task and result may have crossed.
+ * 2. A write-back operation has one attempt at a time, and needs the worker's write-back lease
+ *    (worker/writeback/lease.ts). Attempts that are hung or from an old term are reported in
+ *    `ending`, so that the leader waits for them.
+ * 3. A finished write-back task that arrives again gets its cached result. The leader may have
+ *    resent it while the result was on its way.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -107,7 +108,7 @@ export class WorkerTasks {
       .map(([op]) => op);
   }
 
-  /** Advances to `term` if it is newer, which fences off earlier leaders. */
+  /** Advances to `term` if it is newer. Tasks from earlier leaders are rejected from then on. */
   follow(term: number): void {
     if (term > this.#term) this.#supersede(term);
   }

@@ -1,7 +1,8 @@
 /**
- * Opens a worker's tiers, limits their quotas and polls their free space, as disks may be shared.
+ * Opens a worker's tiers and limits their quotas. Also polls their free space, because other
+ * programs may use the same disks.
  *
- * Invariant: a MEM tier's quota is at most half of its usage plus half of the free space.
+ * Invariant: a MEM tier's quota is at most half of the space available to it (used plus free).
  */
 import type { TierConfig } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";

@@ -49,7 +49,10 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
   return reader.read(locks, lockKey(inode)) ?? none;
 }
 
-/** Acquires a lock and returns the file status. If it has to wait, the result has a wait `id`. */
+/**
+ * Acquires a lock and returns the file status. If the request is queued instead, the result's `id`
+ * identifies the queued request.
+ */
 export function lock(context: Context, command: CommandOf<"lock">): CommandResult {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
@@ -198,7 +201,7 @@ export function unlock(context: Context, command: CommandOf<"unlock">): CommandR
   return { ok: true };
 }
 
-/** Cancels a wait. Returns `id` 1 if the wait had already ended with the lock granted. */
+/** Cancels a queued lock request. The result's `id` is 1 if the lock was already granted. */
 export function endLockWait(context: Context, command: CommandOf<"endLockWait">): CommandResult {
   const { inode, wait } = command;
   const { held, waiting } = locksOf(context.state, inode);
@@ -261,12 +264,15 @@ function settle(
   put(context, inode, { held: held.all, waiting });
 }
 
-/** Returns whether a grant could exceed the limit. Splitting an existing lock adds two entries. */
+/**
+ * Returns whether granting one more lock could exceed the per-file limit. A grant that splits an
+ * existing lock adds two entries.
+ */
 function isNearlyFull(held: number): boolean {
   return held >= maxHeld - 1;
 }
 
-/** Returns whether any freed lock from index `from` conflicted with `own`. */
+/** Returns whether `own` conflicts with any of the released locks in `freed.slice(from)`. */
 function conflictsWithFreed(own: FileLock, freed: readonly FileLock[], from: number): boolean {
   for (let i = from; i < freed.length; i++) if (conflictsWithLock(freed[i]!, own)) return true;
   return false;

@@ -54,7 +54,9 @@ export function startTreeOp(context: Context, command: CommandOf<"startTreeOp">)
   return { ...statusResult(context, root.id), id } as CommandResult;
 }
 
-/** Starts a data job on a file or tree and returns the operation `id`. */
+/**
+ * Starts loading, replicating, freeing or persisting a file or tree. Returns the operation `id`.
+ */
 export function startDataJob(context: Context, command: CommandOf<"startDataJob">): CommandResult {
   const { job } = command;
   const root = requireInode(context, command.inode);
@@ -95,7 +97,10 @@ export function cancelTreeOp(context: Context, command: CommandOf<"cancelTreeOp"
   return { ok: true, id };
 }
 
-/** Applies one step. Returns the number of unfinished directories in `id`. */
+/**
+ * Applies a tree operation to the next entries of one directory. The result's `id` field holds the
+ * number of directories that are still unfinished.
+ */
 export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): CommandResult {
   const { treeOp: id, directory, after, names, upTo, scanned, last } = command;
   requireAtMost(Math.max(names.length, scanned), maxTreeStep, "names");
@@ -138,7 +143,10 @@ export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): 
   return { ok: true, id: progress.openDirectories };
 }
 
-/** A step's outcome: all names done, the directory abandoned, or an early stop after `upTo`. */
+/**
+ * The outcome of a step: `all` if every entry was processed, `isGone` if the rest of the directory
+ * is skipped, or `upTo`, the last name processed before an early stop.
+ */
 type StepOutcome = "all" | "isGone" | { readonly upTo: string };
 
 /** Processes the directory entries of one step. */
@@ -193,7 +201,10 @@ function mayEnter({ state, caller }: Context, directory: Inode): boolean {
   return isOwner(caller, directory) || may(state, caller, directory, listBits);
 }
 
-/** Runs `act` and records a rejection as a failure. `act` must not write before it rejects. */
+/**
+ * Runs `act` on one inode. If it throws a `Refusal`, records the failure and returns false. Nothing
+ * is rolled back, so `act` must finish its checks before it writes.
+ */
 function attempt(progress: TreeProgress, inode: InodeId, act: () => void): boolean {
   try {
     act();
@@ -212,7 +223,7 @@ function changeOne(context: Context, inode: Inode, change: TreeChange): void {
     change.mode === undefined || inode.kind === "symlink"
       ? undefined
       : changedMode(change.mode, inode.mode, inode.kind === "directory");
-  // A mode-only change skips a symbolic link, regardless of its owner.
+  // Nothing to change: this is a chmod on a symbolic link. Skip the ownership check too.
   if (mode === undefined && uid === undefined && gid === undefined) return;
   const isSame =
     (mode ?? inode.mode) === inode.mode &&

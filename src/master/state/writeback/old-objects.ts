@@ -34,9 +34,9 @@ function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
 }
 
 /**
- * Protects rename targets when an upload is dropped because its file was truncated to zero. The
- * renames queued after the upload would move an outdated object over their targets. Mark them as
- * outdated, so that the targets stay intact until the file's new content is uploaded.
+ * Called when a queued upload is dropped because its file was truncated to zero. Renames queued
+ * after that upload would now replace their targets with the file's old UFS object. Marks them as
+ * outdated, so that the targets stay intact until the new content is uploaded.
  */
 export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
   // Skip failed uploads, because the renames queued after them may already have run.

@@ -13,7 +13,10 @@ import { WeirError } from "../lib/errors.ts";
 /** A sender may wait for this much credit, so receivers must top up any stream that has less. */
 export const smallestChunkBytes = 32 * 1024;
 
-/** Returns the credit that a written chunk uses. The minimum limits the number of queued chunks. */
+/**
+ * Returns how much flow control credit a chunk of `length` bytes costs. Tiny chunks are charged 1
+ * KiB, so that a sender cannot queue a huge number of them.
+ */
 export function chunkCost(length: number): number {
   return Math.max(length, 1024);
 }
@@ -71,8 +74,8 @@ export class CreditPool {
   }): Promise<CreditShare> {
     options.signal?.throwIfAborted();
     const behind = options.behind ?? 0;
-    // A stream for which a slot is free may skip the queue. Any queued stream has more downstream
-    // workers and is waiting on a stricter limit, so it could not use this slot.
+    // If the limits allow this stream, open it without queueing. This is fair: any queued stream
+    // has a longer replication chain and is blocked by the stricter limit for such chains.
     if (this.#hasSpace(behind)) this.#count(behind, 1);
     else await this.#waitForSlot(behind, options);
     let held = 0;
@@ -182,7 +185,7 @@ export class CreditPool {
 
 /** The flow control credit that one stream holds from a `CreditPool`. */
 export interface CreditShare {
-  /** Bytes taken and not given back. */
+  /** Bytes of credit that the stream has taken from the pool and not yet returned. */
   readonly held: number;
   /** Takes up to `requested` bytes and returns the amount that may be granted to the sender. */
   take(requested: number): number;
@@ -191,7 +194,7 @@ export interface CreditShare {
   close(): void;
 }
 
-/** A sender's unused credit. */
+/** Tracks how many more bytes the receiver has allowed a sender to send. */
 export class SendWindow {
   #available: number;
   #wake: (() => void) | undefined;

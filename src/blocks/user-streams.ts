@@ -4,7 +4,10 @@ import { CreditPool } from "./credit.ts";
 
 export const maxStreamsPerUser = 4096;
 const maxStreamsOfAllUsers = 16_384;
-/** Three quarters of a worker's slots. Further writes of the user wait for one of these. */
+/**
+ * Maximum concurrent write streams per user: three quarters of the worker's total. Further writes
+ * wait until one of that user's streams ends.
+ */
 export const maxWritesPerUser = 384;
 
 export class UserStreams {
@@ -12,8 +15,9 @@ export class UserStreams {
   #count = 0;
 
   /**
-   * Counts a stream while `serve` runs. A write must hold a slot of `writes`. That pool grants no
-   * credit; it is used because its slots cannot deadlock replication chains.
+   * Runs `serve`, counting it against the user's stream limit. To write, `serve` must also open a
+   * stream in the pool `writes`. That pool only limits the user's concurrent writes, in a way that
+   * cannot deadlock replication chains.
    * @throws WeirError `Busy` if there are too many streams
    */
   async run(user: string, serve: (writes: CreditPool) => Promise<void>): Promise<void> {

@@ -16,7 +16,7 @@ export type OperationName =
   | readonly [verb: string, operand: string]
   | readonly [verb: string, operand: string, preposition: string, target: string];
 
-/** Runs `use` and prefixes any error with the operation, keeping its code and outcome. */
+/** Runs `use`. If it fails, rethrows the error with a prefix such as `Cannot create "/a": `. */
 export async function attempt<T>(operation: OperationName, use: () => Promise<T>): Promise<T> {
   try {
     return await use();

@@ -9,7 +9,10 @@ import { loadCredentials } from "../security/credentials.ts";
 /** A follower counts as up to date if it lags by at most this many entries. */
 const freshEntries = 1000;
 
-/** Runs `use` with a connection to the master named `from`, or to the best source by default. */
+/**
+ * Runs `use` with a connection to the master named `from`. Without a name, it picks an up-to-date
+ * follower, or else the leader.
+ */
 export async function withSourceMaster<T>(
   config: Config,
   from: string | undefined,

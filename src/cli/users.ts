@@ -28,7 +28,8 @@ export function parseOwnership(
 }
 
 /**
- * Parses a group. As in POSIX chgrp(1), an all-digit name takes precedence over an id.
+ * Converts a group name or number to a gid. As in chgrp(1), the text is first looked up as a name,
+ * even if it consists only of digits.
  * @throws WeirError `InvalidArgument` for an unknown name
  */
 export function parseGroup(text: string, users: Users): number {
@@ -39,7 +40,10 @@ function parseUser(text: string, users: Users): number {
   return users.uidOfName.get(text) ?? numberOf(text) ?? fail(text, "user");
 }
 
-/** Parses `USER`, which has that user's local groups, or `USER:GROUP[,GROUP…]`. */
+/**
+ * Parses `USER` or `USER:GROUP[,GROUP…]`. If no groups are given, the user's groups on this machine
+ * are used.
+ */
 export function parseCaller(text: string, users: Users): Caller {
   const [user = "", groups] = text.split(":", 2);
   const uid = parseUser(user, users);

@@ -1,6 +1,7 @@
 /**
- * The path-level client used by the CLI, the SDK and tests. File operations are methods;
- * administration is grouped in fields. Paths are absolute latin1 strings, one character per byte.
+ * The path-based client used by the CLI, the SDK and tests. File operations are methods of the
+ * client, and administrative ones are in members such as `mounts` and `policies`. Paths are
+ * absolute latin1 strings, one character per byte.
  */
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId, SessionId } from "../lib/ids.ts";
@@ -37,9 +38,15 @@ import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 
 export interface WriteFileOptions {
-  /** When a new file reaches the UFS. Default: the path policy, then `client.writeType`. */
+  /**
+   * Selects write-through, write-back or cache-only storage for a new file. Defaults to the path's
+   * policy, or else to `client.writeType`.
+   */
   readonly writeType?: WriteType | undefined;
-  /** Replicas of unpersisted data. Default: the path policy, then `client.writeReplicas`. */
+  /**
+   * How many workers store the data until it reaches the UFS. Defaults to the path's policy, or
+   * else to `client.writeReplicas`.
+   */
   readonly writeReplicas?: number | undefined;
   /** Permission bits of a new file. Default: 0o644. */
   readonly mode?: number | undefined;
@@ -246,7 +253,7 @@ export class WeirClient {
     return this.inodes.removeXattr((await this.#paths.stat(path)).inode, name);
   }
 
-  /** Returns the ACLs of a path. Without an ACL, `access` reflects the mode. */
+  /** Returns the ACLs of a path. If it has no access ACL, one is derived from its mode bits. */
   async getAcls(path: string): Promise<AccessLists & { readonly status: FileStatus }> {
     const status = await this.#paths.stat(path);
     return { status, ...(await readAcls(this.inodes, status)) };
@@ -311,8 +318,9 @@ export class WeirClient {
   }
 
   /**
-   * Syncs the metadata of a path, or with `recursive` a tree, from the UFS.
-   * @throws WeirError `NotFound`, `Cancelled`; a recursive sync only counts failed directories
+   * Refreshes the metadata of a path, or with `recursive` a whole tree, from the UFS. In a
+   * recursive sync, directories that fail are counted in the result and cause no exception.
+   * @throws WeirError `NotFound`, `Cancelled`
    */
   sync(path: string, options: TreeSyncOptions = {}): Promise<TreeSyncProgress> {
     return new TreeSync(this.#paths, options).run(splitPath(path));

@@ -18,7 +18,10 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { ResponseFreshness, PostOpAttributesListener } from "./metadata/cache.ts";
 
-/** Maximum span of outstanding sequence numbers. The masters keep 4,096 results. */
+/**
+ * How far a new sequence number may be ahead of the oldest unanswered one. This must stay below the
+ * 4,096 results that the masters remember per session to deduplicate retries.
+ */
 const maxOutstanding = 2048;
 
 /** A process that resumes a session starts this many sequence numbers after its predecessor. */
@@ -42,8 +45,8 @@ interface OpenSession {
 }
 
 /**
- * The results of a request and the log position of its first command. `requestedAtMs` is the time
- * of the first send, because a retry returns the original results.
+ * The results of a request and the log position of its first command. `requestedAtMs` is when the
+ * request was first sent, since the response to a retry may repeat results from that time.
  */
 export interface Mutated extends ResponseFreshness {
   readonly position: Position;
@@ -57,7 +60,10 @@ interface SessionOptions {
   readonly clientName: string;
   /** Called for each new session before it is used. */
   readonly onOpened?: ((ticket: SessionTicket) => void) | undefined;
-  /** Receives post-op attributes before the command's results are returned. */
+  /**
+   * Called with the updated inode attributes that the masters attach to a response, before the
+   * caller gets the command's results.
+   */
   readonly onPostOpAttributes?: PostOpAttributesListener;
   /** Deadline of one request, retries included. */
   readonly operationTimeoutMs: number;
@@ -193,9 +199,10 @@ export class Session {
   }
 
   /**
-   * Sends a request, retrying with the same sequence number. The first call omits `idempotent` to
-   * learn whether a failed request may have been applied. If so, a later `SessionExpired` must not
-   * be retried under a new session.
+   * Sends a request, retrying with the same sequence number. The first attempt is sent as
+   * non-idempotent, so that the RPC layer reports a lost response instead of silently retrying.
+   * After that, all errors are marked as "outcome unknown", which stops `mutate` from running the
+   * commands a second time under a new session.
    */
   async #send(
     open: OpenSession,

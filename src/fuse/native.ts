@@ -27,11 +27,17 @@ import type { Config } from "../lib/config/config.ts";
 
 /** A fuse-native callback. The first argument is a negative errno or the result. */
 type Reply = (result: number, ...values: unknown[]) => void;
-/** Resolves to an array of reply arguments. Any other result is reported as plain success. */
+/**
+ * The handler of one FUSE operation. If it resolves to an array, the elements are passed to the
+ * fuse-native callback. Any other result is reported as success.
+ */
 type PathOperation = (...values: never[]) => Promise<unknown>;
 type Handler = (...values: never[]) => void;
 
-/** Replies with a negative errno or a byte count, and returns the binding's buffer. */
+/**
+ * A fuse-native callback that completes a request. It takes a negative errno or a byte count, and
+ * the buffer that came with the request.
+ */
 type Signal = (result: number, buffer: ArrayBufferLike) => void;
 
 interface Fuse {
@@ -303,13 +309,16 @@ function namesOf(path: string): string[] {
     .map(nameOf);
 }
 
-/** The binding's opcode for utimens, and the time offsets in its thread-local record (LP64). */
+/**
+ * fuse-native's operation number for utimens, and the byte offsets of atime and mtime in its native
+ * request struct on 64-bit systems.
+ */
 const utimensOperation = 12;
 const recordOffsets = { atime: 104, mtime: 112 };
 
 /**
- * Works around fuse-native 2.2.6 passing atime twice. Reads mtime from the native record, after
- * checking the layout by comparing atime.
+ * Works around a bug in fuse-native 2.2.6, which passes atime in place of mtime. The real mtime is
+ * read from the native request struct, but only if atime is at its expected offset there.
  */
 function repairUtimens(fuse: Fuse): void {
   const original = fuse._handlers[utimensOperation];
@@ -339,9 +348,9 @@ function repairFgetattr(fuse: Fuse): void {
 }
 
 /**
- * Replaces the xattr handlers of fuse-native 2.2.6, which make libfuse read past a short buffer and
- * encode names as text. These return bytes, ERANGE for a short buffer, and the required size for an
- * empty one.
+ * Replaces the getxattr and listxattr handlers of fuse-native 2.2.6, which overrun small buffers
+ * and treat names as text. The replacements return raw bytes. As in getxattr(2), a buffer that is
+ * too small gives ERANGE, and an empty buffer gives the required size.
  */
 function repairXattrs(fuse: Fuse): void {
   const respond = (signal: Signal, target: Buffer) => (result: number, value?: Uint8Array) => {
@@ -363,7 +372,7 @@ function repairXattrs(fuse: Fuse): void {
   };
 }
 
-/** ERANGE. */
+/** The errno ERANGE, which means that the caller's buffer is too small. */
 const notEnoughSpace = -34;
 
 function firstLine(thrown: unknown): string {

@@ -1,12 +1,12 @@
 /**
- * Orders page reads after overlapping writes.
+ * Makes reads wait for overlapping writes, so that the kernel never caches stale data.
  *
- * The kernel copies written data into a cached page, unlocks it, and then sends WRITE. If an open
- * drops the page at that moment, the kernel rereads it and caches the result. Returning the old
- * data would make an appended line read as zeros (`fuse_fill_write_pages` in fs/fuse/file.c).
+ * The kernel copies written data into a cached page, unlocks it, and only then sends WRITE
+ * (`fuse_fill_write_pages` in fs/fuse/file.c). If an open(2) invalidates the page in between, the
+ * kernel reads it again. Answering with the old data would make appended bytes read as zeros.
  *
- * Invariant: a read reflects all overlapping writes that arrived before its reply, unless more than
- * `maxRepeats` overtook it. At most one cached write can, as the next waits for the page.
+ * Invariant: a read is repeated, up to `maxRepeats` times, if an overlapping write arrives before
+ * its reply. One repeat is enough for buffered writes, because further ones wait for the page lock.
  */
 import type { InodeId } from "../lib/ids.ts";
 

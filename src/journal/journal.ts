@@ -31,7 +31,7 @@ const maxGroupBytes = 8 * 1024 * 1024;
 const attestAfterMs = 100;
 
 export interface JournalOptions {
-  /** Created, with its parents, if missing. */
+  /** The journal's directory. It is created, with its parents, if it does not exist. */
   readonly directory: string;
   /** Size of a segment file. The first few segments are smaller. */
   readonly segmentBytes: number;
@@ -121,13 +121,18 @@ class FileJournal implements Journal {
   #hardState: HardState;
   #baseIndex: Index;
   #baseTerm: Term;
-  /** The last log index, including queued entries, so that a gap is rejected before writing. */
+  /**
+   * The last log index, including entries not yet written. Used to reject non-contiguous appends.
+   */
   #lastIndex: number;
   #jobs: Job[] = [];
   #draining: Promise<void> | undefined;
   #writingSinceMs: number | undefined;
   #lastWriteMs = 0;
-  /** True if the last acknowledged frame is followed by another frame (invariant 4). */
+  /**
+   * True if another frame was written after the last frame with data. That later frame proves to
+   * recovery that the data was synced (invariant 4).
+   */
   #isAttested = true;
   #cancelAttestation: (() => void) | undefined;
   /** Set once the journal has failed or closed. Later writes reject with this error. */

@@ -153,7 +153,7 @@ function scanSegment(name: string, path: string, bytes: Buffer): ScannedSegment 
   };
 }
 
-/** Checks a segment that is not the last one. */
+/** Checks that a segment is complete and that `next` directly follows it. */
 function checkFollowed(segment: ScannedSegment, next: ScannedSegment): void {
   const { path, header, end } = segment;
   if (next.header.startOffset !== header.startOffset + header.sizeBytes) {
@@ -206,7 +206,7 @@ function linkOf(segment: ScannedSegment): { previousEnd: number; previousSalt: n
   return link;
 }
 
-/** Checks the frames at the end of the journal. */
+/** Throws `Corrupt` if the segment ends in an invalid frame that a torn write cannot explain. */
 function checkTail(segment: ScannedSegment): void {
   const { path, end, invalid } = segment;
   if (invalid !== undefined && !invalid.torn) {

@@ -11,7 +11,10 @@ export interface ProgramSearch {
   readonly directory: string;
   readonly searchPath: string;
   readonly mount?: MountTree | undefined;
-  /** Limits the search, so that errors do not reveal which other files exist on the host. */
+  /**
+   * The host paths that the job may see. Only these are searched, so that errors do not reveal
+   * which other files exist.
+   */
   readonly view?: JobView | undefined;
   /** The job's input files. The job may execute them even if they are outside `view`. */
   readonly inputs?: readonly JobFile[];

@@ -1,7 +1,8 @@
 /**
- * Expands file placeholders in a job's arguments. `{in:N}` and `{out:N}` name one file, counted
- * from 0. `{in}` and `{out}` expand to all files as a whole argument, and to the only file inside a
- * longer one. Other braces are literal, and there is no escape syntax.
+ * Expands file placeholders in a job's arguments. `{in:N}` and `{out:N}` become the path of input
+ * or output N, counted from 0. An argument that is exactly `{in}` or `{out}` becomes one argument
+ * per file. Within a longer argument, as in `--file={in}`, there must be exactly one such file.
+ * Other braces are literal, and there is no escape syntax.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
@@ -13,7 +14,8 @@ export interface JobPaths {
 }
 
 /**
- * Returns the expanded command. A shell script is not expanded; it uses `fileVariables`.
+ * Returns the job's command line with placeholders replaced by paths. The text of a shell script is
+ * left as it is; scripts get the paths from environment variables such as WEIR_IN_0.
  * @throws WeirError `InvalidArgument` for no program, or an unmatched or ambiguous placeholder
  */
 export function commandOf(

@@ -17,7 +17,8 @@ const enoughFiles = 1000;
 const maxFiles = 20_000;
 
 /**
- * Returns the requested tree, else the first candidate with enough files, else the largest.
+ * Chooses the directory whose files the demo tour uses. Unless the user requested one, this is the
+ * first of a few system directories that has enough files, or else the largest of them.
  * @throws WeirError `InvalidArgument` if the requested tree is not readable
  */
 export async function chooseData(requested: string | undefined): Promise<string> {

@@ -1,4 +1,7 @@
-/** Finds the directory entries that a traced job must see when it reruns on new inputs. */
+/**
+ * A job recorded with `weir run --trace` may list directories. This module collects their current
+ * entries, so that the job sees the same names when it runs again on new inputs.
+ */
 import { dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -32,7 +35,8 @@ export async function placeholdersOf(
   const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
   const unseen = new Set(inputs.map(({ path }) => toText(path)));
   const placeholders: string[] = [];
-  // The owner chose the directories and can read the result, so use the owner's permissions.
+  // List the directories with the permissions of the job's owner. The owner can read the result,
+  // which must not reveal names that they could not list themselves.
   const caller = isAdmin ? undefined : owner;
   const options = { deadlineMs: paths.config.client.operationTimeoutMs, idempotent: true };
   for (const directory of listed) {

@@ -3,9 +3,9 @@
  *
  * Invariants
  * 1. All writes of this client to one inode go through one `InodeWriter`.
- * 2. Handles see this client's commits immediately. They see other clients' commits at end of file
- *    and before this client writes, so uncommitted data overlays the version it will be committed
- *    to. With `followsCuts` they also see commits that shrink the file.
+ * 2. Each handle reads one version of the file. It switches to this client's commits immediately.
+ *    It switches to another client's commit when a read reaches end of file, before this client
+ *    writes, and, with `followsCuts`, when that commit shrinks the file.
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -26,7 +26,7 @@ import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
 import { layoutWindowBytes } from "../read/layouts.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
-/** The client services that handles use. */
+/** The parts of the client that a file handle depends on. */
 export interface FileHost {
   readonly reads: ReadSources;
   readonly writes: WriteTargets;
@@ -50,21 +50,27 @@ export interface FileHost {
 export class SharedFile {
   readonly inode: InodeId;
   readonly handles = new Set<OpenFile>();
-  /** Number of running calls that use this object. It must not be replaced while pinned. */
+  /**
+   * Number of calls in progress that use this object. While it is above zero, the client must keep
+   * this object for the inode, even if no handle is open.
+   */
   pins = 0;
   writer: InodeWriter | undefined;
   /** The last link is gone. The masters retain the inode until this client releases it. */
   unlinked = false;
   /**
-   * Set if the file was open in the process whose session this client took over. The masters may
-   * then still retain versions for the session that `held` does not list.
+   * True if this client inherited the open file from an earlier process. The masters may still be
+   * keeping old file versions for that process, which are not listed in `held`.
    */
   mayBeHeld = false;
-  /** Versions that the masters retain for this client. */
+  /** Old file versions that the masters keep from deletion because this client still reads them. */
   readonly held = new Set<number>();
-  /** The latest version written here if it may be unpersisted; otherwise 0. */
+  /** The last version that this client committed, or 0 once it is known to be in the UFS. */
   unpersistedVersion = 0;
-  /** The newest status reported to a caller, who may read up to its size. */
+  /**
+   * The newest file attributes returned to the application, which expects to be able to read up to
+   * the size that it saw there.
+   */
   #shown: FileStatus | undefined;
 
   constructor(inode: InodeId) {
@@ -130,9 +136,12 @@ export class OpenFile implements FileHandle {
   #wrote = false;
   /** The latest version whose write-back this handle has awaited, successfully or not. */
   #awaitedVersion = 0;
-  /** A newer, longer version that turned out to be a rewrite. This handle does not switch to it. */
+  /**
+   * A newer file version that this handle found not to be a plain append to its own version. It is
+   * remembered so that reads do not repeat the comparison.
+   */
   #foreignVersion = 0;
-  /** The last version reported through `onRead`. */
+  /** The last file version for which this handle recorded a read, for the atime update. */
   #reportedVersion = 0;
 
   constructor(host: FileHost, file: SharedFile, status: FileStatus, options: OpenOptions) {
@@ -160,8 +169,8 @@ export class OpenFile implements FileHandle {
   }
 
   /**
-   * Returns the version that this handle reads, or undefined if it is write-only. Returns `latest`
-   * if the handle's layout is incomplete, because fetching the rest will switch versions.
+   * Returns the file version that this handle needs, or undefined if it is write-only. A handle
+   * that has not fetched all block locations yet will get those of `latest`, so it needs that one.
    */
   versionRead(latest: number): number | undefined {
     if (!this.#options.read) return undefined;
@@ -258,7 +267,8 @@ export class OpenFile implements FileHandle {
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
     } catch (error) {
-      // A failed write leaves a gap, so abort the overwrite to keep the old content in the UFS.
+      // After a failed write the new content would be incomplete. Abort the whole overwrite, so
+      // that it never replaces the old content in the UFS.
       if (this.draft === "overwrite") writer.lose(toWeirError(error, "Cannot write"));
       throw this.#failure ?? error;
     }
@@ -370,7 +380,7 @@ export class OpenFile implements FileHandle {
     }
   }
 
-  /** Moves to a version that this client committed or is about to write on. */
+  /** Switches this handle to the file version in `status`, unless it already reads a newer one. */
   follow(status: FileStatus): void {
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
   }
@@ -484,7 +494,10 @@ export class OpenFile implements FileHandle {
     return this.#file.writer;
   }
 
-  /** Reads uncommitted bytes from the writer and the rest from the base version. */
+  /**
+   * Reads a file that has uncommitted writes. Modified ranges come from the writer, and all other
+   * bytes from the committed version.
+   */
   async #readThrough(writer: InodeWriter, target: Uint8Array, offset: number): Promise<number> {
     // Switch to the version that the uncommitted writes apply to, which may be newer than the
     // version that this handle has been reading.

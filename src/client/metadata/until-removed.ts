@@ -11,8 +11,8 @@ const firstPauseMs = 5;
 const longestPauseMs = 250;
 
 /**
- * Returns a log index that reflects the finished removal, or undefined if the masters no longer
- * have its result. `operation` is the prefix of error messages.
+ * Waits for a recursive removal to finish. Returns a Raft log index at which it is complete, or
+ * undefined if the masters no longer have its record. `operation` is the prefix of error messages.
  * @throws WeirError with the code of the first entry that could not be removed; `Cancelled`
  */
 export async function untilRemoved(

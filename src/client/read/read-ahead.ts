@@ -11,7 +11,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 
 /** Alignment of random reads. */
 const pageBytes = 16 * 1024;
-/** Window size for sequential readers when the budget is exhausted. */
+/** Size of a sequential read-ahead buffer once the client's read-ahead memory is used up. */
 const smallestWindowBytes = 128 * 1024;
 const largestWindowBytes = 4 * 1024 * 1024;
 const growth = 4;
@@ -24,7 +24,7 @@ export type Fetch = (
   signal: AbortSignal,
 ) => AsyncIterable<Uint8Array>;
 
-/** Bytes that the read-ahead of all files of a client may hold. */
+/** Limits the total memory that a client uses for read-ahead, across all open files. */
 export class ReadBudget {
   readonly #limitBytes: number;
   #usedBytes = 0;
@@ -37,7 +37,9 @@ export class ReadBudget {
     return this.#usedBytes;
   }
 
-  /** The size to use for a window of `requested` bytes, given what is left. */
+  /**
+   * Returns the size to allocate for a read-ahead buffer: `requested`, or less if memory is low.
+   */
   affordable(requested: number): number {
     const left = this.#limitBytes - this.#usedBytes;
     return Math.min(requested, Math.max(smallestWindowBytes, Math.floor(left / 8)));
@@ -61,7 +63,9 @@ class Window {
   #failure: WeirError | undefined;
   #settled = false;
   #waiters: (() => void)[] = [];
-  /** Reads that wait for, or copy from, this window. */
+  /**
+   * Number of reads waiting for this buffer's data. The buffer is not evicted while there are any.
+   */
   readers = 0;
 
   constructor(start: number, end: number, fetch: Fetch) {
@@ -75,7 +79,7 @@ class Window {
     return this.#failure !== undefined;
   }
 
-  /** Copies the bytes from `position` on as soon as they are here. */
+  /** Fills `target` from file offset `position`, waiting until those bytes have been fetched. */
   async copy(target: Uint8Array, position: number): Promise<void> {
     const from = position - this.start;
     const to = from + target.length;
@@ -132,7 +136,7 @@ class Window {
 export class ReadAhead {
   readonly #fetch: Fetch;
   readonly #budget: ReadBudget;
-  /** In the order of last use. */
+  /** The read-ahead buffers, least recently used first. */
   #windows: Window[] = [];
   readonly #run = new ReadRun();
 
@@ -149,7 +153,8 @@ export class ReadAhead {
       const position = offset + done;
       const window = this.#windowAt(position, target.length - done, limit);
       const length = Math.min(target.length - done, window.end - position);
-      // Start the copy first, so that prefetching cannot evict this window.
+      // Start the copy before prefetching. That marks this buffer as in use, so the prefetch cannot
+      // evict it.
       const copied = window.copy(target.subarray(done, done + length), position);
       if (this.#run.streak > 1 && position + length > (window.start + window.end) / 2) {
         if (window.end < limit && !this.#holds(window.end)) this.#windowAt(window.end, 1, limit);
@@ -159,7 +164,7 @@ export class ReadAhead {
     }
   }
 
-  /** Drops all windows. Reads in flight fail with `Stale`. */
+  /** Discards all read-ahead buffers. Reads that are waiting for them fail with `Stale`. */
   clear(): void {
     for (const window of this.#windows) this.#release(window);
     this.#windows = [];
@@ -220,8 +225,8 @@ export class ReadAhead {
 }
 
 /**
- * The kernel reorders reads, so a read within this many read lengths of the expected offset (at
- * most `jitterBytes`) still counts as sequential.
+ * The kernel may deliver sequential reads out of order. A read still counts as sequential if its
+ * distance from the expected offset is at most `jitterReads` times its length, up to `jitterBytes`.
  */
 const jitterReads = 16;
 const jitterBytes = 2 * 1024 * 1024;
@@ -230,7 +235,7 @@ const jitterBytes = 2 * 1024 * 1024;
 export class ReadRun {
   /** Consecutive sequential reads. A first read at the start of the file counts as one. */
   streak = 0;
-  /** Total bytes of the run, including the read that started it. */
+  /** Total bytes in the current series of sequential reads, including its first read. */
   bytes = 0;
   /** Where the next read of a sequential reader starts. */
   #expected = 0;

@@ -3,7 +3,8 @@
  *
  * Invariants
  * 1. A write id is never reused after a commit with an unknown outcome.
- * 2. A writer releases the lease when it is idle or cannot receive recalls.
+ * 2. A writer releases the lease when it is idle. It also does so when its change feed is down,
+ *    because the masters then have no way to ask for the lease back.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
@@ -17,7 +18,7 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** After this much idle time, a writer commits and releases the lease. */
 const idleMs = 5000;
-/** Interval for checking idleness and the change feed connection. */
+/** How often to check whether the writer is idle or can no longer receive lease recalls. */
 const watchMs = 1000;
 
 export interface Lease {
@@ -35,7 +36,7 @@ interface LeaseOptions {
   /** A lease acquired when the file was created. */
   readonly held: Lease | undefined;
   readonly onTaken: (status: FileStatus) => void;
-  /** The only session under which the lease may be taken; undefined: any. */
+  /** Returns the session under which the lease must be acquired, or undefined if any will do. */
   readonly requiredSession: () => SessionId | undefined;
   /** Each periodic check calls `onIdle` if the lease must be released, otherwise `onWatch`. */
   readonly onIdle: () => void;
@@ -62,7 +63,10 @@ export class WriteLease {
     return this.#held;
   }
 
-  /** Acquires the lease, waiting for its current owner. For `append`, see the `lease` command. */
+  /**
+   * Acquires the write lease, waiting while another client has it. `append` tells the masters that
+   * the caller wants to append.
+   */
   async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
     await retryWhileBusy(this.#targets, async () => {
@@ -82,7 +86,8 @@ export class WriteLease {
         throw new WeirError("ProtocolError", "Cannot write: the lease has no id");
       }
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
-      // No await between these: an append that sees the lease must also see the current size.
+      // Do not await between the next two statements. Otherwise a concurrent append could find the
+      // lease acquired but still use the old file size.
       this.#held = { session: id, writeId, token };
       this.#options.onTaken(fresh);
     });
@@ -144,8 +149,8 @@ export class WriteLease {
     const { writeId, session: id } = held;
     spent.add(writeId);
     session.mutate([{ kind: "releaseLease", inode: this.#inode, writeId }], { session: id }).then(
-      // Even if the masters reject the release, this client no longer has the lease. They cannot
-      // return this write id again, so it need not be tracked.
+      // Any response, even a rejection, means that the lease has ended. The masters will not hand
+      // out this write id again, so stop tracking it.
       () => spent.delete(writeId),
       () => undefined,
     );

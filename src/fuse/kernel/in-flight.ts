@@ -1,9 +1,9 @@
 /**
- * Tracks requests in flight and handles interrupts. As on a local disk, a signal does not abort a
- * request. The exceptions are lock waits, and fatal signals, because a killed thread cannot exit
- * before it gets a reply.
+ * Tracks unanswered FUSE requests and handles interrupts. As on a local disk, a signal normally
+ * does not abort a request. There are two exceptions: a request that waits for a lock, and one
+ * whose thread is being killed, since that thread cannot exit until it gets a reply.
  *
- * Invariant: each request gets one reply, from the caller for which `settle` returned true.
+ * Invariant: each request gets exactly one reply. Code may reply only if `settle` returned true.
  */
 import type { Clock } from "../../lib/clock.ts";
 

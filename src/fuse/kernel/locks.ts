@@ -18,11 +18,16 @@ import type { LockBody } from "./protocol/requests.ts";
 export class KernelLocks {
   readonly #operations: PosixOperations;
   readonly #onLocked: (handle: number, status: FileStatus) => Promise<void>;
-  /** Inode → handle → owners that took byte-range locks through it and have not closed it. */
+  /**
+   * The lock owners that may hold byte-range locks, by inode and then by the file handle they used.
+   */
   readonly #owners = new Map<InodeId, Map<number, Set<string>>>();
   /** Owners that have closed the file and whose locks are still being released. */
   readonly #closing = new Set<{ node: InodeId; owner: string; handles: number[] }>();
-  /** Saves `#owners` and `#closing`, so that a successor process can release the locks. */
+  /**
+   * A saved copy of the lock owners, so that their locks can still be released after the FUSE
+   * process restarts.
+   */
   readonly #saved: SavedTable<Pick<LockBody, "handle" | "owner">[], InodeId>;
 
   /**
@@ -46,7 +51,7 @@ export class KernelLocks {
     return this.#owners.has(node);
   }
 
-  /** F_GETLK. */
+  /** Handles F_GETLK: reports a lock that would conflict with the requested one, if any. */
   async test(node: InodeId, body: LockBody): Promise<KernelResponse> {
     return { reply: lockReply(await this.#operations.testLock(node, lockRequestOf(body))) };
   }
@@ -65,7 +70,8 @@ export class KernelLocks {
     const { waits } = body;
     const follow = (status: FileStatus) => this.#onLocked(body.handle, status);
     await this.#operations.lock(node, request, { waits, signal, follow });
-    // Register again: another thread's close may have removed the owner during the wait.
+    // Record the lock owner again. While this request waited, another thread may have closed the
+    // file, which removes that record.
     if (request.family === "fcntl") this.#enter(node, body);
     const giveBack = () => this.#operations.unlock(node, request).catch(() => undefined);
     return { reply: emptyReply, onLost: () => void giveBack() };

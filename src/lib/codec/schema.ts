@@ -79,7 +79,7 @@ const wordBytes = 8;
 /** Heap overhead of an object or array. */
 const objectBytes = 24;
 
-/** An unsigned integer below 2^53, as a branded or a plain number. */
+/** An unsigned integer below 2^53. `T` can be a more specific number type, such as `InodeId`. */
 export function unsigned<T extends number = number>(): Schema<T> {
   return anyUnsigned as Schema<T>;
 }
@@ -339,8 +339,8 @@ const plainFields = new Map<Schema<never>, { write: string; read: string }>([
 ]);
 
 /**
- * Generates monomorphic `write`, `read`, `weigh` and `with` functions for a struct. If `kind` is
- * given, decoded values include it.
+ * Generates the source of `write`, `read`, `weigh` and `with` for one struct and compiles it, so
+ * that V8 can optimize each struct separately. For a union variant, `kind` is its tag.
  */
 function compiled(
   entries: readonly (readonly [string, Schema<unknown>])[],
@@ -501,7 +501,10 @@ export function decode<T>(schema: Schema<T>, encoded: Uint8Array, at: string): T
   return readDirectly(schema, encoded, 0, encoded.length) ?? decodeAny(schema, encoded, at);
 }
 
-/** Decodes on the fast path. Returns undefined if the general path is needed. */
+/**
+ * Decodes with the schema's fast reader. Returns undefined if that reader cannot handle the input,
+ * in which case the caller falls back to msgpackr.
+ */
 function readDirectly<T>(
   schema: Schema<T>,
   encoded: Uint8Array,

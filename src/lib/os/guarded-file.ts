@@ -29,7 +29,10 @@ export interface TierFile {
 
 export type ReadableFile = Pick<TierFile, "fd" | "read" | "close">;
 
-/** @throws WeirError `Unavailable` if the disk hangs; otherwise the system error */
+/**
+ * Opens a file whose I/O calls time out if the disk hangs.
+ * @throws WeirError `Unavailable` if the disk hangs; otherwise the system error
+ */
 export async function openGuarded(
   calls: DiskCalls,
   path: string,
@@ -54,8 +57,8 @@ function noteHeld({ buffer }: Uint8Array, call: Promise<unknown>): void {
 }
 
 /**
- * Returns a promise that resolves when no abandoned call uses the buffer any more. Normally returns
- * undefined, which means that the buffer can be reused now.
+ * If a timed-out disk call may still access the buffer, returns a promise that resolves when that
+ * call ends. Otherwise returns undefined, and the buffer can be reused at once.
  */
 export function untilFree({ buffer }: Uint8Array): Promise<void> | undefined {
   return held.get(buffer);

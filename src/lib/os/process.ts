@@ -46,7 +46,10 @@ export function printErrorLine(message: string): void {
  * with a given status. Only the first trigger has an effect.
  */
 export function stopOnSignals(options: {
-  /** Saves data before `stop`. It is never cut short, so it needs timeouts of its own. */
+  /**
+   * Runs before `stop`, to save data. The shutdown timeout does not apply to it, so it must enforce
+   * its own.
+   */
   prepare?: () => Promise<void>;
   stop: () => Promise<void>;
   /** Time limit of `stop`; 4.5 s by default. */

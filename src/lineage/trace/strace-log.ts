@@ -7,7 +7,10 @@ export type FileEvent =
       readonly kind: "read" | "write" | "remove" | "mkdir" | "enter" | "list";
       readonly path: string;
     }
-  /** `fail` is a failed call and `inspect` any other call on a path. Both need `rerunOptions`. */
+  /**
+   * `fail` is a failed system call. `inspect` is a successful one of no other kind, such as
+   * stat(2). Both are logged only when strace runs with `rerunOptions`.
+   */
   | { readonly kind: "inspect" | "fail"; readonly path: string }
   | { readonly kind: "rename" | "link"; readonly from: string; readonly path: string };
 
@@ -41,7 +44,10 @@ const traced = `trace=${[...kinds.keys()].map((name) => `?${name}`).join(",")}`;
 /** Options for recording a job. -z logs only successful calls, each on a single line. */
 export const straceOptions: readonly string[] = [...commonOptions, "-z", "-e", traced];
 
-/** For verifying a re-run: every call that takes a path, whether it succeeds or fails. */
+/**
+ * strace options for verifying a job's re-run. They log every system call that takes a path,
+ * including failed ones.
+ */
 export const rerunOptions: readonly string[] = [
   ...commonOptions,
   ...["-e", "status=successful,failed", "-e", `${traced},%file`],
@@ -98,7 +104,11 @@ function kindOfOpen(args: string): "enter" | "read" | "write" {
   return args.includes("O_DIRECTORY") ? "enter" : "read";
 }
 
-/** Extracts paths from `3<directory>, "name"`, `3<path>` and `"name"` (relative to `directory`). */
+/**
+ * Returns the absolute paths in a system call's arguments. strace prints them in three forms: a
+ * descriptor (`3</path>`), a descriptor and a name (`3</dir>, "name"`), or just `"name"`, which is
+ * resolved against `directory`.
+ */
 function pathsIn(text: string, directory: string): string[] {
   const decoded = (hex: string) => Buffer.from(hex.replaceAll("\\x", ""), "hex").toString("latin1");
   return [...text.matchAll(/<([\\x\da-f]+)>(?:, "([^"]*)")?|"([^"]*)"/g)].map(

@@ -30,7 +30,9 @@ import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
 
-/** Per-inode tables, in the order their rows are delivered. */
+/**
+ * Key prefixes of the tables keyed by inode id, in the order in which fsck reads an inode's rows.
+ */
 export const inodeTables = [
   "inode/",
   "parent/",
@@ -65,8 +67,8 @@ export class InodeRows {
   #extentCount = 0;
   #contentEnd = 0;
   /**
-   * Truncated extents are deleted in the background. This maps each generation of the file's
-   * extents to the file offset from which they still await deletion.
+   * The extents that were truncated away but not yet deleted. Maps an extent generation (one
+   * version of the file's extent table) to the file offset at which those extents start.
    */
   readonly #clearings = new Map<number, number>();
   #isRecalled = false;
@@ -74,13 +76,19 @@ export class InodeRows {
   #needsBlockFileGc = false;
   #locks: model.Locks | undefined;
   #readings: model.Readings = [];
-  /** Per write id: extent count, highest block file offset, and whether any extent is live. */
+  /**
+   * How the file's extents use each block file: how many refer to it (`count`), the highest offset
+   * that they use (`reach`), and whether any is still file content (`counts`).
+   */
   readonly #uses = new Map<WriteId, { count: number; reach: number; counts: boolean }>();
   #edgeCount = 0;
   #directoryCount = 0;
   readonly #xattrs: XattrRows;
   readonly #usage: UsageRows;
-  /** Key prefixes of rows whose inode is missing. Each produces one finding. */
+  /**
+   * Tables that have rows for the current inode id although no such inode exists. Each is reported
+   * once.
+   */
   readonly #orphanedTables = new Set<string>();
 
   #inodeCount = 0;

@@ -1,10 +1,13 @@
-/** Checks each tree operation against its pending directories and files. Pure. */
+/**
+ * Checks that the counters of each recursive (tree) operation match the directories and files that
+ * are queued for it. Performs no I/O.
+ */
 import type { TreeOpId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf } from "./check-context.ts";
 
-/** Per-operation tables, in the order their rows are delivered. */
+/** Key prefixes of the tables keyed by tree operation id, in the order in which fsck reads them. */
 export const treeOpTables = ["treeop/", "treedir/"] as const;
 
 export class TreeOpRows {
@@ -59,8 +62,8 @@ export class TreeOpRows {
     if (treeOp.pendingFiles !== files) {
       this.#report(`records ${treeOp.pendingFiles} pending files`, `${files}`);
     }
-    // An operation must have work left exactly while it is running. Cancelled operations are
-    // exempt, because their directory rows are deleted gradually.
+    // A running operation must have work left, and a finished one must have none. Cancelled
+    // operations are not checked, because their directory rows are deleted gradually.
     const left = directories + files;
     if (treeOp.state !== "cancelled" && (treeOp.state === "running") !== left > 0) {
       this.#report(

@@ -29,9 +29,15 @@ import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
 
 /** Number of block files to write for one file before moving on to the next file. */
 const blockFilesPerTurn = 20;
-/** Maximum passes over the same block files. Concurrent writes can split extents mid-copy. */
+/**
+ * Maximum attempts to empty the same block files. One may not be enough, because a concurrent write
+ * can split an extent while it is being copied.
+ */
 const maxRounds = 8;
-/** How long to wait for a pending write-back, whose UFS may be unavailable. */
+/**
+ * Maximum time to postpone garbage collection for a pending write-back. The wait is limited because
+ * the UFS may be down.
+ */
 const persistMs = 600_000;
 
 export interface BlockFileCollectorOptions extends BlockFileRewriter {
@@ -141,7 +147,10 @@ export class BlockFileCollector {
     else await this.#propose({ kind: "endBlockFileGc", inode, deadBytes });
   }
 
-  /** Returns true if a holder is reachable and enough workers are up to keep the replica count. */
+  /**
+   * Returns whether a block file can be rewritten now: a worker that stores it must be up, and
+   * there must be enough workers to give the new block file as many replicas.
+   */
   #canCopy({ holders }: BlockFile): boolean {
     const workers = this.#options.workers();
     return workers.length >= holders.length && workers.some((id) => holders.includes(id));

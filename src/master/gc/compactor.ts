@@ -26,9 +26,15 @@ import { inodesToCompact } from "../reads/listings.ts";
 
 /** Number of ranges to compact in one file before moving on to the next file. */
 const rangesPerTurn = 20;
-/** Write conflicts shrink the ranges that are compacted, but not below this many extents. */
+/**
+ * Lower bound for the number of extents compacted at once, which is halved after conflicts with
+ * concurrent writes.
+ */
 const minExtents = 50;
-/** How long to wait for a write to finish if the file will be persisted afterwards. */
+/**
+ * How long to postpone compacting a file that is being written. The write-back that follows the
+ * write would make compaction unnecessary.
+ */
 const writeEndMs = 30_000;
 
 export interface CompactorOptions extends BlockFileRewriter {
@@ -129,7 +135,10 @@ export class Compactor {
     return true;
   }
 
-  /** Returns true if the file will be persisted soon, which drops its extents anyway. */
+  /**
+   * Returns true if the file will soon be written to the UFS. The UFS object then replaces its
+   * extents, so compacting them would be wasted work.
+   */
   #shouldWait(inode: Inode, { sinceMs }: Progress): boolean {
     const { reader, clock } = this.#options;
     if (inode.persistOp !== undefined) return true;
@@ -170,8 +179,8 @@ export class Compactor {
   }
 
   /**
-   * Cancels the compaction `writeId` or, without one, dequeues the file if it is still at
-   * `version`. Returns whether the command succeeded.
+   * With `writeId`, cancels that compaction. Without it, removes the file from the compaction
+   * queue, unless the file has changed since `version`. Returns whether the command succeeded.
    */
   async #end(inode: InodeId, writeId: WriteId | undefined, version?: number): Promise<boolean> {
     const command = { kind: "endCompaction", inode, writeId, version } as const;

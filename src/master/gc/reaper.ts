@@ -29,7 +29,10 @@ const pageSize = 500;
  * cached, and reading them from disk blocks the event loop.
  */
 const reapedAtOnce = 64;
-/** Sleep time as a multiple of busy time, with and without concurrent client writes. */
+/**
+ * Throttling: after each step the reaper sleeps for this multiple of the time that the step used.
+ * `busy` applies if clients wrote during the step.
+ */
 const sleepFactors = { busy: 3, idle: 1 } as const;
 
 export interface ReaperOptions extends LeaderContext {
@@ -45,12 +48,13 @@ export interface ReaperOptions extends LeaderContext {
 }
 
 /**
- * Returns the grace period during which a reader can still retain superseded content.
+ * Returns how long overwritten or deleted content is kept, which gives its readers time to report
+ * that they still need it.
  *
- * When tiers are nearly full, it is capped at two session timeouts, so that a frequently
- * overwritten file cannot fill them with old versions. A client silent for that long has lost its
- * session anyway. Write-back does not retain the content it reads, so the age of the oldest running
- * write-back (`persistingMs`) is added.
+ * When tiers are nearly full, the period is cut to two session timeouts, so that old versions of a
+ * frequently overwritten file cannot fill them. A client silent for that long has lost its session
+ * anyway. Uploads to the UFS do not report what they read, so the age of the oldest running upload
+ * (`persistingMs`) is added to protect them.
  */
 export function graceMs(
   {
@@ -77,7 +81,8 @@ export class Reaper {
   async #step(): Promise<void> {
     const { signal } = this.#options.leaderTerm;
     for (let isLeft = true; isLeft && !signal.aborted; ) {
-      // Alternate between garbage and trash so that neither starves the other.
+      // Alternate between unreferenced data (garbage) and deleted directory trees (trash), so that
+      // a backlog of one does not delay the other.
       const isGarbageLeft = await this.#reapGarbage();
       const isTrashLeft = await this.#reapTrash();
       isLeft = isGarbageLeft || isTrashLeft;
@@ -99,8 +104,8 @@ export class Reaper {
   }
 
   /**
-   * Returns the inode of a garbage key if it must not be reclaimed yet: a job needs its content, or
-   * a pending UFS delete needs its fingerprint.
+   * If this garbage queue entry is for an inode that must not be deleted yet, returns its id. That
+   * is the case while a job needs its content, or until its UFS object has been deleted.
    */
   #retainedBy(key: string): InodeId | undefined {
     const garbage = parseGarbageKey(key);

@@ -11,8 +11,9 @@ import { blockFilesOf, extentsOf } from "../reads/listings.ts";
 const pageExtents = 1000;
 
 /**
- * Returns the dirty block files that are at most half live, so collecting one never copies more
- * than it frees. The result is an estimate if the file is being written.
+ * Returns the file's unpersisted block files in which at most half of the bytes are still in use.
+ * Rewriting one frees at least as much as it copies. The result is an estimate if the file is being
+ * written.
  */
 export async function sparseBlockFiles(
   reader: StateReader,

@@ -54,9 +54,14 @@ export interface RecoveryOptions
   expectsWorkerFor(needs: JobNeeds): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
-  /** Delays a job's first run until its inputs can be recomputed within the recovery bound. */
+  /**
+   * Delays a job's first run until recomputing its inputs, should they be lost, would take no
+   * longer than the configured limit on recovery time.
+   */
   untilMayRun(lineage: LineageId): Promise<void>;
-  /** Returns whether checkpoints may soon free space in full cache tiers. */
+  /**
+   * Returns whether full cache tiers may soon have space because job outputs are being persisted.
+   */
   readonly mayGetSpace: () => boolean;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
@@ -73,7 +78,10 @@ interface ReaderWait {
  */
 type RunResult = "done" | "inputsGone" | "interrupted" | "noWorker";
 
-/** One execution of a lineage, including the wait for its parents and all retries. */
+/**
+ * One execution of a recorded job, including all retries and the wait for the jobs that produce its
+ * inputs (`parents`).
+ */
 interface JobRun {
   readonly ended: Promise<RunResult>;
   result: RunResult | undefined;
@@ -89,12 +97,13 @@ const maxBlameless = 10;
 /** Errors that may clear with time or on another worker. Others are reported to the caller. */
 const transientCodes: readonly ErrorCode[] = [
   ...(["Unavailable", "Cancelled", "DeadlineExceeded", "Busy"] as const),
-  // The worker has lost the attempt, or an input has changed since it was located.
+  // These mean that the worker no longer knows the job, or that an input changed or moved after its
+  // location was looked up.
   ...(["NotFound", "Stale", "Corrupt", "Lost"] as const),
 ];
 const firstPauseMs = 200;
 const longestPauseMs = 5000;
-/** Pause between pages of the lineage scan at the start of a leader term. */
+/** A new leader scans all job records for running jobs. It pauses this long after each page. */
 const pagePauseMs = 20;
 const pageLimit = 500;
 
@@ -191,8 +200,8 @@ export class RecoveryService {
     const hasFailed = record.state === "failed";
     if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
     if (outputs.length === 0) {
-      // There is no output to compute now, but the reset allows the job to run again when another
-      // job needs its deleted outputs.
+      // All outputs were deleted, so there is nothing to compute now. Clearing the failed state is
+      // still useful: the job can run again if another job needs those outputs.
       if (hasFailed) return { jobs: 0 };
       throw new WeirError(
         "NotFound",
@@ -255,7 +264,8 @@ export class RecoveryService {
         throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: interruption });
       }
       const isDone = results.every((result) => result === "done");
-      // Recheck immediately after a first success. Back off if the outputs keep getting lost.
+      // Pause before checking the files again, unless the jobs have just succeeded for the first
+      // time. Two successes in a row mean that the outputs were lost again.
       if (!isDone || wasDone) {
         await abortable(this.#pause(pauseMs), waiting, operation);
         pauseMs = backoffMs(1, pauseMs, longestPauseMs);
@@ -264,9 +274,13 @@ export class RecoveryService {
     }
   }
 
-  /** Starts or joins the runs that the files need. Returns undefined if nothing is missing. */
+  /**
+   * Starts the jobs that rebuild these files, reusing any that are already running. Returns
+   * undefined if no data is missing.
+   */
   #runsFor(inodes: readonly InodeId[]): Promise<readonly JobRun[] | undefined> {
-    // Serialize planning, so that the next caller finds these runs and joins them.
+    // Plan for one caller at a time, so that the next caller sees the jobs started here and waits
+    // for them.
     const runs = this.#surveyed.then(async () => {
       const found = await this.#survey.plan(inodes, (lineage) => this.#runs.has(lineage));
       if (found.isWhole) return undefined;
@@ -327,7 +341,10 @@ export class RecoveryService {
     return `${progress}, after one was interrupted: ${interruption.message}`;
   }
 
-  /** Runs a job with retries. `own` returns this `JobRun`, which exists after the first await. */
+  /**
+   * Runs a job with retries. `own` returns the job's `JobRun` record. Do not call it before the
+   * first await, because the caller has not created the record until then.
+   */
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
     const parentResult = await this.#awaitParents(id, parents);
     if (parentResult !== "done") return parentResult;
@@ -377,13 +394,13 @@ export class RecoveryService {
     return (await this.#scheduler.take(request)) ?? "noWorker";
   }
 
-  /** Runs one attempt in a reserved slot, or resumes a previous leader's attempt. */
+  /** Runs the job once on `worker`, or waits for the attempt that a previous leader started. */
   async #attempt(id: LineageId, worker: WorkerId): Promise<AttemptEnd | "inputsGone"> {
     const record = this.#lineage(id);
     if (record.running !== undefined) {
       return this.#attempts.resume(id, record, record.running);
     }
-    // Input locations may have changed while the job waited for the slot.
+    // Look up the inputs again, because they may have moved while the job waited for a free worker.
     const inputs = await this.#inputsOf(record);
     if (inputs === undefined) return "inputsGone";
     requireSameInputs(this.#options.reader, record, inputs);
@@ -463,9 +480,9 @@ export class RecoveryService {
 }
 
 /**
- * Rejects an input that another user has invalidated since the job was recorded. Its new content
- * may be private, or may be meant to take control of the job. The first computation of a file adds
- * one to its version, and an invalidation with recomputation adds two.
+ * Throws if another user has replaced one of the job's inputs (`weir lineage invalidate`) since the
+ * job was recorded. The new content could be private or malicious. An input counts as replaced if
+ * its version rose by more than one, since its first computation adds only one.
  */
 function requireSameInputs(
   reader: PointReader,

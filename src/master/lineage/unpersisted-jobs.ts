@@ -1,4 +1,7 @@
-/** Reads the facts about a job and its outputs that checkpoint selection needs. */
+/**
+ * Collects the information about a job that the leader uses to decide which job outputs to persist
+ * (checkpoint) next.
+ */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { UnpersistedJob } from "../../lineage/recovery-time.ts";
 import type { Inode } from "../state/core/model.ts";

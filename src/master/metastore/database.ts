@@ -190,7 +190,8 @@ export class Database {
 
   /** Opens a descending cursor, tuned for reading only a few rows. */
   openBackwards(range: KeyRange): Cursor {
-    // Start with few rows: a reverse scan seeks once per obsolete value or tombstone it passes.
+    // Fetch only two rows at first. Reverse scans are slow in LevelDB, which seeks once for every
+    // obsolete value or tombstone that it passes.
     return this.#cursor(range, { reverse: true, highWaterMarkBytes: 65_536, firstRows: 2 });
   }
 
@@ -256,7 +257,7 @@ export class Database {
     return { next: () => cursor.next(), close: () => cursor.close().finally(end) };
   }
 
-  /** Registers a reader until the returned function is called. */
+  /** Marks a read as in progress, so that `close` waits for it. Returns a function that ends it. */
   #read(): () => void {
     this.#enter();
     const end = this.#order.read();
@@ -288,7 +289,10 @@ export class Database {
   }
 }
 
-/** Checks the files before opening, because LevelDB misses some corruption and crashes on some. */
+/**
+ * Checks the database files before LevelDB opens them, because LevelDB overlooks some kinds of
+ * corruption and crashes on others.
+ */
 async function assertNotCorrupt(path: string, verified: VerifiedTables): Promise<void> {
   const found = await findCorruption(path, verified).catch((thrown: unknown) => {
     if (thrown instanceof Error && "code" in thrown && thrown.code === "ENOENT") return undefined;

@@ -87,7 +87,8 @@ export interface Move {
 }
 
 /**
- * Pairs each source with its target: the last path, or a name inside it if it is a directory.
+ * Computes the destination of each source path, as mv(1) does. The last of `paths` is the target.
+ * If it is a directory, the sources move into it and keep their names.
  * @throws WeirError `NotDirectory` if there are several sources and no target directory
  */
 export async function resolveMoveTargets(

@@ -177,7 +177,7 @@ function registerSetting(command: AddCommand, context: CliContext): void {
       .addOption(
         new Option(
           "--strict-write-replicas <yes|no>",
-          "Fail writes that get too few replicas",
+          "Fail a write if fewer replicas than requested can be stored",
         ).choices(["yes", "no"]),
       )
       .option(
@@ -185,7 +185,10 @@ function registerSetting(command: AddCommand, context: CliContext): void {
         "How long UFS metadata is cached: a duration, always or never",
         parseInterval,
       )
-      .option("--immutable", "Reject all changes, which enables FUSE passthrough for large files")
+      .option(
+        "--immutable",
+        "Make the path read-only; the kernel can then read large files directly (FUSE passthrough)",
+      )
       .option("--bytes <size>", "Byte quota, or none", orNone(parseSize))
       .option("--inodes <count>", "Inode quota, or none", orNone(parseNumber)),
   ).action((path: string, options: SetOptions) =>

@@ -62,7 +62,10 @@ export class Cell implements Contents, Span {
     return this.value === null && this.chunk === undefined;
   }
 
-  /** Whether reuse is unlikely: the row was created and never read, or was read ahead. */
+  /**
+   * Whether the row is unlikely to be needed again, because it was only prefetched, or was written
+   * and never read.
+   */
   get isUnlikelyReused(): boolean {
     return this.chunk !== undefined || this.isReadAhead;
   }

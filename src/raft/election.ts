@@ -1,6 +1,6 @@
 /**
- * Elections (section 5.2), with pre-vote and vote stickiness (sections 9.6 and 4.2.3 of the
- * dissertation).
+ * Leader election (section 5.2 of the Raft paper). Includes pre-vote, and the rule that a node with
+ * a live leader ignores vote requests (sections 9.6 and 4.2.3 of the Raft dissertation).
  */
 import { isVoter, outcomeOf } from "./configuration.ts";
 import { becomeCandidate, becomeFollower, becomeLeader, becomePreCandidate } from "./roles.ts";
@@ -59,7 +59,7 @@ export function onSelfVoteDurable(state: State): void {
   concludeElection(state);
 }
 
-/** Called for a request whose term is at least ours, or for any pre-vote. */
+/** Handles a vote or pre-vote request. Vote requests from older terms never reach this function. */
 export function onRequestVote(state: State, message: RequestVote): void {
   const { from, preVote, term } = message;
   const isFree =
@@ -69,7 +69,8 @@ export function onRequestVote(state: State, message: RequestVote): void {
   const granted =
     isFree && term >= state.term && state.log.isUpToDate(message.lastIndex, message.lastTerm);
   if (!granted) {
-    // The requester has lost the leader too, but its log is behind ours, so campaign sooner.
+    // The requester also thinks that the leader is gone, but its log is behind this node's. This
+    // node is the better candidate, so shorten its election timeout.
     if (preVote && term > state.term && state.fastFailoverTicks > 0 && state.role === "follower") {
       campaignWithin(state, 1 + state.failoverRankWithout(from) * state.heartbeatTicks);
     }
@@ -109,10 +110,10 @@ function concludeElection(state: State): void {
 }
 
 /**
- * Starts a fast failover after the leader's process has exited. Voters campaign one heartbeat
- * interval apart to avoid a split vote, and a previously ignored pre-vote is answered now.
- * Randomized timeouts resume shortly, since only they resolve every split vote. A false alarm is
- * harmless, because nodes that still hear the leader do not grant the pre-vote.
+ * Starts an election early because the leader's process has exited. To avoid a split vote, voters
+ * campaign in a fixed order, one heartbeat interval apart. If that elects nobody, the usual random
+ * timeouts take over. A false alarm is harmless, because nodes that still hear from the leader
+ * refuse the pre-vote.
  */
 export function onGone(state: State, node: NodeId): void {
   if (state.role !== "follower" || state.leader !== node) return;

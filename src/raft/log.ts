@@ -11,9 +11,14 @@ import assert from "node:assert/strict";
 import { PackedEntries } from "./packed-entries.ts";
 import type { Entry, Index, Term } from "./types.ts";
 
-/** Maximum entries per pack. This many recent entries stay unpacked for sending and applying. */
+/**
+ * Maximum number of old entries that are packed into one buffer. At least this many of the newest
+ * entries stay plain objects, since they will soon be sent and applied.
+ */
 const packEntries = 256;
-/** Target size of a pack, which is copied synchronously. */
+/**
+ * Target size of a buffer of packed entries. It is small because filling it blocks the event loop.
+ */
 const packBytes = 1024 * 1024;
 
 export class Log {
@@ -103,12 +108,16 @@ export class Log {
     })();
   }
 
-  /** Returns the last position up to `index` with a term of at most `term`, for backtracking. */
+  /**
+   * Finds the last entry at or before `index` whose term is at most `term`. After a rejected
+   * append, this locates where the leader's and the follower's logs may agree.
+   */
   lastAtOrBelow(index: number, term: number): { index: Index; term: Term } {
     let at = Math.min(index, this.lastIndex);
     while (at > this.#baseIndex && this.termAt(at)! > term) at--;
     const found = this.termAt(at);
-    // Terms before the base are unknown, so fall back to the base, which may require a snapshot.
+    // The index has been compacted away, so return the compaction point. A follower that is further
+    // behind needs a snapshot.
     return found === undefined
       ? { index: this.#baseIndex, term: this.#baseTerm }
       : { index: at as Index, term: found };
@@ -133,7 +142,10 @@ export class Log {
     this.#baseTerm = term;
   }
 
-  /** The index before the first recent entry. */
+  /**
+   * The index of the last entry stored in a packed buffer, or the compaction point if there is
+   * none.
+   */
   get #packedTo(): number {
     return this.#packs.at(-1)?.lastIndex ?? this.#baseIndex;
   }

@@ -30,7 +30,10 @@ export type Plan =
   | { readonly ok: true; readonly configuration: Configuration }
   | { readonly ok: false; readonly reason: string };
 
-/** Plans a change of a configuration that is not joint. */
+/**
+ * Validates a membership change and returns the resulting configuration. `current` must not be in
+ * joint consensus.
+ */
 export function planChange(current: Configuration, change: MemberChange): Plan {
   switch (change.kind) {
     case "addLearner": {
@@ -109,7 +112,8 @@ function planMoves(current: Configuration, moves: readonly Move[]): Plan {
 }
 
 /**
- * Returns an error message if a move is invalid or causes an address conflict after `all` moves.
+ * Validates one member's address change and returns an error message if it is invalid. Conflicts
+ * are checked against the addresses that the others will have after the changes in `all`.
  */
 export function validateMove(
   { members = [] }: Configuration,

@@ -101,7 +101,9 @@ function busyReason(state: State): string | undefined {
   return undefined;
 }
 
-/** Returns whether the node replicates promptly enough not to delay commits as a voter. */
+/**
+ * Returns whether a learner keeps up with the log, so that promoting it would not delay commits.
+ */
 function isKeepingUp(state: State, nodeId: string): boolean {
   const progress = state.progress.get(nodeId);
   return progress?.state === "replicate" && progress.isActive(state.electionTicks);
@@ -116,7 +118,10 @@ function appendConfiguration(state: State, configuration: Configuration): Index 
   return index;
 }
 
-/** Tracks progress for new members. Removed ones are tracked briefly so that they are notified. */
+/**
+ * Starts replicating to new members. Replication to removed members continues briefly, so that they
+ * learn of their removal.
+ */
 function followMembers(state: State): void {
   const { progress } = state;
   const members = new Set(membersOf(state.configuration));

@@ -89,7 +89,10 @@ export class ReadQueue {
     this.#waiting = [];
   }
 
-  /** Returns the reads confirmed by the highest token that a quorum has acknowledged. */
+  /**
+   * Removes and returns the reads of all heartbeat rounds up to `token`, the latest round that a
+   * quorum has acknowledged.
+   */
   confirm(token: number): readonly Confirmed[] {
     const confirmed: Confirmed[] = [];
     while (this.#rounds.length > 0 && this.#rounds[0]!.token <= token) {

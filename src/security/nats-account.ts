@@ -24,7 +24,7 @@ export interface NatsLogin {
  */
 const clientSubscriptions = 2;
 const unlimited = -1;
-/** The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7). */
+/** The fixed bytes that precede the 32-byte seed in a PKCS #8 Ed25519 key (RFC 8410, section 7). */
 const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
 
 export class NatsAccount {

@@ -146,7 +146,10 @@ export function refuseIfAborted(signal: AbortSignal | undefined, operation: stri
   if (signal?.aborted === true) throw cancellation(signal, operation);
 }
 
-/** Checks that the operation may continue. Call right before each externally visible change. */
+/**
+ * Throws if the operation was cancelled or may no longer modify the UFS. Call right before each
+ * change to the UFS.
+ */
 export function requirePermit({ signal, permit }: OperationControl, operation: string): void {
   refuseIfAborted(signal, operation);
   permit?.();
@@ -199,7 +202,7 @@ export function mountRefusal(uri: string): (reason: string) => WeirError {
   return (reason) => new WeirError("InvalidArgument", `Cannot use ${uri}: ${reason}`);
 }
 
-/** Checks that a download left no bytes undelivered. @throws WeirError `Unavailable` */
+/** Throws `Unavailable` if a download ended before all expected bytes arrived. */
 export function requireComplete(missingBytes: number, operation: string): void {
   if (missingBytes <= 0) return;
   throw new WeirError(

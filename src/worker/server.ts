@@ -59,15 +59,17 @@ export interface RunningWorker {
   /** Resolves on a fatal error. The caller must then stop the worker. */
   readonly failure: Promise<WeirError>;
   /**
-   * Tests that the root UFS is writable, and logs an error if it is not. If its local directory is
-   * missing, resolves `failure` and returns false, unless the worker has dirty data to serve.
+   * Tests that the root UFS is writable, and logs an error if it is not. A missing local UFS
+   * directory is fatal, unless the worker has dirty data to serve: this then resolves `failure` and
+   * returns false.
    */
   checkRoot(): Promise<boolean>;
   /** Whether a disk is hung and blocking I/O threads. */
   hangs(): boolean;
   /**
-   * Persists dirty data and moves the rest to disk; call it before `stop`. No writes are accepted
-   * afterwards. Aborting `skipWriteback` ends the wait for the UFS.
+   * Writes dirty data to the UFS, and saves to local disk whatever could not be written. Call it
+   * before `stop`. No writes are accepted afterwards. Aborting `skipWriteback` ends the wait for
+   * the UFS.
    * @throws WeirError if dirty data remains in memory only
    */
   prepareStop(skipWriteback: AbortSignal): Promise<void>;
@@ -82,7 +84,10 @@ const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 const writeStateDeadlineMs = 3000;
 const layoutDeadlineMs = 30_000;
-/** Timeout for looking up a staging object. It is short because a reader is waiting. */
+/**
+ * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
+ * a reader is waiting.
+ */
 const stagedObjectDeadlineMs = 2000;
 /** The default size of libuv's thread pool. */
 const threadsByDefault = 4;

@@ -1,12 +1,13 @@
 /**
- * Flushes the overlay to the database in the background, one synced batch per sealed generation,
- * and maintains the running state hash.
+ * Writes the metastore's in-memory changes (the overlay) to LevelDB in the background. Changes are
+ * grouped into generations, and each generation becomes one synced batch. Also maintains an
+ * incremental hash of the whole state.
  *
  * Invariants
  * 1. One batch is in flight at a time. After a failure, LevelDB's log is in an unknown state, so
  *    nothing more is written, `flush` rejects and the process must exit.
- * 2. The running hash covers the database plus the rows added to the current batch. Each cell
- *    stores its own contribution, so the latest hash can be derived using the overlay.
+ * 2. The hash covers the database plus the rows added to the current batch. Each cached row
+ *    remembers what it contributed, so the hash can be updated without reading old rows from disk.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Clock } from "../../lib/clock.ts";
@@ -19,13 +20,13 @@ import type { Overlay, Sealed } from "./cache/overlay.ts";
 import { hashRow, StateHash } from "./state-hash.ts";
 
 /**
- * Heap bytes of rows to encode per event loop iteration. This is about twice the amount that one
- * iteration can apply, so flushing keeps up.
+ * How many bytes of rows (by heap size) a flush encodes before it yields to the event loop. This is
+ * about twice what applying log entries produces in one iteration, so flushing keeps up.
  */
 const bytesPerTurn = 600 * 1024;
 /**
- * Fraction of `flushBytes` that triggers a flush while the disk is idle. Early flushes let V8
- * collect most new rows in its young generation. A slow disk gets larger batches.
+ * When no flush is pending, one starts as soon as the changes reach this fraction of `flushBytes`.
+ * Flushing early keeps rows short-lived, which makes them cheap for V8 to collect.
  */
 const idlePart = 1 / 4;
 
@@ -34,7 +35,10 @@ export interface FlusherOptions {
   readonly logger: Logger;
   /** Called on the first failure, after which the process must exit. */
   readonly onFailure: ((error: WeirError) => void) | undefined;
-  /** Called synchronously when a flushed generation is dropped, with the keys to evict. */
+  /**
+   * Called synchronously once a batch of changes is on disk. `evictable` lists the keys of the rows
+   * that can now leave the cache.
+   */
   readonly onFlushed: (generation: Generation, evictable: readonly string[]) => void;
   readonly flushIntervalMs: number;
   readonly flushBytes: number;
@@ -147,7 +151,7 @@ export class Flusher {
     );
   }
 
-  /** Writes a generation and returns the resulting state hash. */
+  /** Writes one batch of changes to LevelDB and returns the resulting state hash. */
   async #write({ generation, index, term }: Sealed): Promise<string> {
     const batch = this.#database.batch();
     let bytes = 0;
@@ -223,7 +227,10 @@ export class Flusher {
     this.wake();
   }
 
-  /** Switches to another database. Flushing must be paused and the overlay reset. */
+  /**
+   * Switches to another database. The caller must first pause flushing and discard all unflushed
+   * changes.
+   */
   switchDatabase(fresh: Database, place: { index: number; term: number; hash: StateHash }): void {
     this.#database = fresh;
     this.#hash = place.hash;

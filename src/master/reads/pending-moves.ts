@@ -1,7 +1,7 @@
 /**
- * Indexes the renames and deletions that are not written back yet, by mount. The index maps
- * namespace paths to current UFS paths and shows which directories cannot be listed yet. Followers
- * maintain it too, so a new leader need not scan the write-back queue.
+ * An in-memory index of the renames and directory deletions that have not reached the UFS yet. It
+ * is used to find a file's current UFS path, and to avoid listing a UFS directory that is about to
+ * move. Followers maintain it too, so a new leader need not scan the write-back queue.
  */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -42,7 +42,10 @@ export class PendingMoves {
       .sort((a, b) => a.id - b.id);
   }
 
-  /** Returns an operation that moves or deletes `path` or an ancestor, preferring a failed one. */
+  /**
+   * Returns a queued write-back operation that renames or deletes the directory `path` or one of
+   * its ancestors. If there are several, a failed one is preferred.
+   */
   moveOf(mount: MountId, path: string): WritebackOp | undefined {
     let found: WritebackOp | undefined;
     for (const op of this.#moves.get(mount)?.values() ?? []) {

@@ -50,7 +50,7 @@ export class TreeWalk {
 
 const pageSize = 500;
 
-/** Walks a key range, starting over at its end. */
+/** Pages through a key range, wrapping around to its start after the last key. */
 export class RangeWalk {
   readonly #reader: StateReader;
   #from: string | undefined;
@@ -59,7 +59,7 @@ export class RangeWalk {
     this.#reader = reader;
   }
 
-  /** Returns the next keys of `range`, whose end may advance between calls. */
+  /** Returns the next page of keys. The caller may extend the end of the range between calls. */
   async next({ from, to }: KeyRange): Promise<string[]> {
     const page = await this.#reader.iterate({ from: this.#from ?? from, to }, pageSize);
     const keys = page.map(([key]) => key);

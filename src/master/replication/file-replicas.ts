@@ -22,7 +22,7 @@ export interface FileReplicasOptions {
   readonly copier: Pick<BlockFileCopier, "load" | "addHolder">;
 }
 
-/** Replication options from the data job that covers the file. */
+/** How to replicate a file. The values come from the background job that is processing it. */
 export interface ReplicationRequest {
   readonly replicas: number;
   /** Whether to replicate unpersisted data too. */
@@ -31,7 +31,8 @@ export interface ReplicationRequest {
   /** Resolves when the rate limit allows this many bytes to be transferred. */
   readonly rateLimit: (bytes: number) => Promise<void>;
   /**
-   * Takes an extra concurrency slot. Returns its release function, or undefined if none is free.
+   * Asks to run one more copy concurrently. Returns a function to call when done, or undefined if
+   * the concurrency limit is reached.
    */
   readonly tryAcquireSlot: () => (() => void) | undefined;
   readonly onProgress: CopyProgressCallback;
@@ -44,7 +45,10 @@ export type CopyProgressCallback = (moved: {
   readonly leftBytes: number;
 }) => void;
 
-/** Under-replicated data: a range of persisted blocks, or a whole unpersisted part. */
+/**
+ * A unit of data that needs more replicas: a range of blocks that are in the UFS, or a whole block
+ * file that is not.
+ */
 interface Piece {
   readonly part: Part;
   readonly range: BlockRange | undefined;
@@ -79,7 +83,8 @@ export async function copyFile(
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
-      // All copies succeeded. Do not verify their locations, because block reports may lag.
+      // All copies succeeded. Do not count the replicas again, because the workers may not have
+      // reported the new ones yet.
       return;
     } catch (thrown) {
       signal.throwIfAborted();

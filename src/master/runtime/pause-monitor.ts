@@ -9,7 +9,10 @@ import { type CpuWaits, cpuWaits } from "./cpu-waits.ts";
 
 /** Sampling intervals. Sampling slows down when nobody reads the result, to save CPU. */
 const intervalMs = { watched: 5, unwatched: 50 };
-/** The granularity at which steal time is attributed to pauses. */
+/**
+ * Length of one measurement window. CPU steal time (time taken by the hypervisor) is sampled once
+ * per window.
+ */
 const windowMs = 100;
 const rememberedMs = 2500;
 
@@ -18,14 +21,16 @@ interface Window {
   /** Per-CPU steal time at the start of the window. */
   readonly stolenMs: readonly number[];
   pauseMs: number;
-  /** The longest pause, excluding run queue wait. */
+  /** The longest event loop pause in this window, not counting time spent waiting for a CPU. */
   turnMs: number;
 }
 
 export class PauseMonitor {
   readonly #clock: Clock;
   readonly #waits: CpuWaits;
-  /** Oldest first. A pause counts towards the window in which it began. */
+  /**
+   * The recent measurement windows, oldest first. A pause is recorded in the one in which it began.
+   */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;
   #cancel: () => void;
@@ -77,7 +82,8 @@ export class PauseMonitor {
   }
 
   /**
-   * Keeps a fixed number of windows. An age limit would discard a long pause as soon as it ends.
+   * Starts a new measurement window. Old windows are dropped by count, not by age, because a window
+   * with a very long pause would already be too old when that pause ends.
    */
   #openWindow(beganMs: number): void {
     this.#windows.push({ beganMs, stolenMs: this.#waits.stolenMs(), pauseMs: 0, turnMs: 0 });

@@ -1,9 +1,10 @@
 /**
- * Frees tier space for writers by spilling sealed block files to staging objects, and tells blocked
- * writers whether waiting will help. Lives for one leader term.
+ * Frees space on full workers by spilling: it copies completely written dirty block files to
+ * temporary (staging) objects in the UFS. Also tells blocked writers whether waiting will help.
+ * Runs for one leader term.
  *
- * Spilled bytes cross the network three times, so nothing is spilled while workers have space, or
- * when write-back or reclamation is about to free the block file anyway.
+ * Spilled bytes cross the network three times (up, down, and up again for write-back). So nothing
+ * is spilled while workers have space, or if the block file is about to be freed anyway.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -24,7 +25,10 @@ import { RangeWalk } from "../reads/tree-walk.ts";
 const intervalMs = 200;
 /** Concurrent uploads per mount for each worker that is short of space. */
 const uploadsAtOnce = 4;
-/** How long to wait for reclamation or for stalled write-back before spilling. */
+/**
+ * How long to wait for garbage collection or a stalled write-back to free a block file, before
+ * spilling it to the UFS instead.
+ */
 const deferMs = 2 * earlyGraceMs;
 const maxDeferred = 100_000;
 /** Blocked writers are told that space is coming only if at least this much is being freed. */
@@ -35,7 +39,7 @@ export interface SpillerOptions extends Omit<LeaderContext, "propose"> {
   readonly staging: StagingObjects;
   readonly writeback: Pick<WritebackQueue, "progressOf" | "quietMs">;
   readonly registry: Pick<WorkerRegistry, "pollOf" | "isFull">;
-  /** Workers that have refused a write, or are about to. */
+  /** Returns the workers that have refused a write for lack of space, or are nearly full. */
   readonly shortOfSpace: () => readonly WorkerId[];
 }
 
@@ -44,7 +48,7 @@ export class Spiller {
   readonly #walks = new Map<WorkerId, RangeWalk>();
   /** For each block file, when spilling was first postponed in the hope that it would be freed. */
   readonly #deferredAtMs = lru<string, number>(maxDeferred);
-  /** Block files to spill, as of the latest step. */
+  /** The block files that the latest scan chose to spill to the UFS, by mount. */
   readonly #queues = new Map<MountId, BlockFileName[]>();
   readonly #uploaderCounts = new Map<MountId, number>();
   #progressUntilMs = 0;
@@ -58,7 +62,10 @@ export class Spiller {
     });
   }
 
-  /** Tells the writer of a file, whose workers are full, whether space will become free. */
+  /**
+   * Returns whether a client that cannot write this file because its workers are full can expect
+   * space to become free.
+   */
   async outlook(inode: InodeId): Promise<SpaceOutlook> {
     const { reader, staging, clock } = this.#options;
     const file = inodeOf(reader, inode);
@@ -122,7 +129,8 @@ export class Spiller {
   }
 
   /**
-   * Decides to spill a block file, to `wait` as it will soon be freed, or to `keep` it as it is.
+   * Decides what to do with a block file on a full worker: `spill` it to the UFS, `wait` because it
+   * will soon be freed, or `keep` it because it cannot be spilled.
    */
   #planFor(id: BlockFileName, file: Inode, blockFile: BlockFile): "spill" | "wait" | "keep" {
     const { reader, staging } = this.#options;
@@ -138,7 +146,10 @@ export class Spiller {
     return stagingOf(reader, id) === undefined ? "spill" : "keep";
   }
 
-  /** Whether write-back frees the block file about as soon as spilling would. */
+  /**
+   * Returns whether the file's pending write-back will free this block file soon enough that
+   * spilling it to the UFS would gain nothing.
+   */
   #awaitsWriteback(id: BlockFileName, file: Inode, { size }: BlockFile): boolean {
     const { writeback } = this.#options;
     const { mountId, persistOp } = file;
@@ -150,7 +161,10 @@ export class Spiller {
     return this.#defers(id, "writeback");
   }
 
-  /** True for `deferMs` after the first call with the same arguments. */
+  /**
+   * Returns whether to keep postponing the spill of a block file. Each `reason` can postpone it for
+   * `deferMs`, counted from the first call.
+   */
   #defers(id: BlockFileName, reason: "reclaim" | "writeback"): boolean {
     const key = `${blockFileKey(id.inode, id.writeId)} ${reason}`;
     const nowMs = this.#options.clock.monotonicMs();

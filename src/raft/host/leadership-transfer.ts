@@ -57,12 +57,18 @@ export class LeadershipTransfer {
     });
   }
 
-  /** Call when the role, term or leader changes, before notifying status listeners. */
+  /**
+   * Forgets the transfer target once another node is the leader. Call when the role, term or leader
+   * changes, before notifying status listeners.
+   */
   observe(core: RaftCore): void {
     if (core.leader !== undefined && core.leader !== core.id) this.#target = undefined;
   }
 
-  /** Resolves completed transfers. Call after notifying status listeners. */
+  /**
+   * Resolves the pending `begin` calls if this node has stepped down. Call after notifying status
+   * listeners.
+   */
   release(): void {
     for (const check of this.#waiting) check();
   }

@@ -44,7 +44,9 @@ interface Waiting {
 export class MemberChanges {
   readonly #options: MemberChangesOptions;
   readonly #waiting = new Set<Waiting>();
-  /** The name of the master being admitted, which is not in the log yet. */
+  /**
+   * The name of the new master that is being contacted, before its addition is written to the log.
+   */
   #admitting: string | undefined;
 
   constructor(options: MemberChangesOptions) {
@@ -148,7 +150,8 @@ export class MemberChanges {
   }
 
   /**
-   * Settles pending changes that have committed or lost their leader. Called every driver cycle.
+   * Resolves the membership changes that have committed, and rejects the rest if this node is no
+   * longer the leader. Called on each iteration of the Raft driver's loop.
    */
   observe(): void {
     if (this.#waiting.size === 0) return;
@@ -264,12 +267,14 @@ function unknownOutcome(reason: string): WeirError {
   });
 }
 
-/** Allows time for the new master to initialize its journal. */
+/**
+ * Timeout for a new master's reply. It is long because the master first initializes its journal.
+ */
 const replyTimeoutMs = 10_000;
 
 /**
- * Admits the master at `peer` and returns its node id. Idempotent. A previously used id is accepted
- * only if it is among the current members, `memberIds`.
+ * Invites the master at `peer` to join the cluster and returns its node id. Idempotent. A master
+ * that has been a member before is accepted only if it is still in `memberIds`.
  * @throws WeirError `Unavailable` if the master is unreachable
  * @throws WeirError `InvalidArgument` if it has the wrong name, cluster or version, or was removed
  */

@@ -66,13 +66,16 @@ export interface TransportOptions {
   readonly identity: () => Identity;
   readonly roster: () => Roster;
   readonly onMessage: (message: Message) => void;
-  /** A peer wants to send a snapshot; the receiver owns the socket. */
+  /** Called when a peer connects to send a snapshot. The callback owns the socket. */
   readonly onSnapshot: (socket: FramedSocket, from: NodeId) => void;
   /** Called for an incoming bootstrap connection. The callback owns the socket. */
   readonly onBootstrap: (socket: FramedSocket) => void;
   /** Called when a leader connects to admit this master. The callback owns the socket. */
   readonly onAdmission: (socket: FramedSocket) => void;
-  /** Called when a member's process has exited: its connection closed and its port refuses. */
+  /**
+   * Called when a member's process appears to have exited: its connection closed, and reconnecting
+   * was refused.
+   */
   readonly onGone: (nodeId: NodeId) => void;
   /** Called when a member permanently rejects this node. See `refusals`. */
   readonly onRefused: (peer: string, refusal: Refusal) => void;
@@ -83,7 +86,7 @@ export class Refusal extends WeirError {
   readonly permanent: boolean;
   /** Whether the peer knows that this node was removed from the cluster. */
   readonly removed: boolean;
-  /** Whether the peer has a node id, as opposed to being an empty master. */
+  /** Whether the peer has Raft state. False for a master with an empty data directory. */
   readonly hasData: boolean;
 
   constructor(peer: string, refused: Refused) {
@@ -98,8 +101,8 @@ export class Refusal extends WeirError {
 interface Inbound {
   readonly socket: FramedSocket;
   /**
-   * Log index of the latest committed configuration that included the caller, as it reported when
-   * connecting.
+   * Log index of the latest committed configuration in which the peer knows it was a member. Used
+   * to tell whether it has been removed since.
    */
   readonly knownAt: number | undefined;
   /** The caller's advertised address. */
@@ -113,9 +116,11 @@ export class Transport {
   readonly #sockets = new Set<Socket>();
   readonly #links = new Map<NodeId, Link>();
   readonly #inbound = new Map<NodeId, Inbound>();
-  /** Members last reached at their configured address instead of their logged one. */
+  /** Members last reached at the address in the configuration file, not the one in the Raft log. */
   readonly #moved = new Map<NodeId, Peer>();
-  /** Members whose handshake did not associate this node's name with its node id. */
+  /**
+   * Peers that do not recognize this node: they know its name under another node id, or not at all.
+   */
   readonly #disowning = new Set<NodeId>();
   readonly #complaints = new Set<string>();
   /** Connections that have not completed the handshake, oldest first. */
@@ -125,7 +130,10 @@ export class Transport {
    * limit, so that a flood of them cannot push out connections from real masters.
    */
   readonly #refusing = new Set<FramedSocket>();
-  /** Bootstrap, admission and address probe connections, oldest first. */
+  /**
+   * Connections that need no membership, oldest first. They serve to form a cluster, add a master
+   * or check an address.
+   */
   readonly #nonMembers = new Set<FramedSocket>();
   #isClosed = false;
 
@@ -185,7 +193,8 @@ export class Transport {
     const { identity, peers } = this.#options;
     const own = peers.find(({ name }) => name === identity().name);
     for (const [id, peer] of targets) {
-      // Skip the member that this node replaces, or the node would connect to itself.
+      // Skip a member that has this node's own name and address. It is the old master that this
+      // node replaces, and connecting to it would reach this node itself.
       if (own !== undefined && isSamePlace(peer, own)) continue;
       if (!this.#links.has(id)) this.#links.set(id, this.#makeLink(id, peer));
     }
@@ -243,7 +252,7 @@ export class Transport {
     return links.map(([, { peer }]) => peer.name).sort();
   }
 
-  /** Clears `disowning` after this node has become a member. */
+  /** Forgets which peers did not recognize this node. Called once it has become a member. */
   forgetDisowning(): void {
     this.#disowning.clear();
   }
@@ -385,8 +394,7 @@ export class Transport {
   async #refuse(socket: FramedSocket, name: string, reply: Refused): Promise<void> {
     socket.write([encode(helloReply, reply)]);
     if (reply.permanent) this.logPeerProblem(name, reply.reason);
-    // Wait for the caller to close the connection, because closing it here could discard the
-    // reason.
+    // Let the peer close the connection. Closing it here could lose the refusal that was just sent.
     await socket.next(handshakeTimeoutMs).catch(() => undefined);
     socket.close();
   }
@@ -503,7 +511,10 @@ export class Transport {
     });
   }
 
-  /** Tries a member's logged and configured addresses. Throws the first error if both fail. */
+  /**
+   * Connects to a member, trying its address from the Raft log and the one from the configuration
+   * file. Throws the first error if both fail.
+   */
   async #reach(
     nodeId: NodeId,
     logged: Peer,

@@ -37,7 +37,10 @@ export function isOwner(caller: Caller | undefined, inode: Pick<AccessAttributes
   return caller === undefined || caller.uid === inode.uid;
 }
 
-/** Checks that the caller has all `permission` bits in `requested`, by `acl` or else by the mode. */
+/**
+ * Returns whether the caller has all the `requested` permissions. Uses `acl` if given, and
+ * otherwise the mode bits.
+ */
 export function mayAccess(
   caller: Caller | undefined,
   inode: AccessAttributes,
@@ -53,7 +56,10 @@ export function mayAccess(
   return ((inode.mode >> shift) & requested) === requested;
 }
 
-/** Implements acl(5): the first class of entries that matches the caller decides. */
+/**
+ * Evaluates an ACL as in acl(5). The entries for the owner, named users, groups and others are
+ * tried in that order, and the first kind that matches the caller decides.
+ */
 function grants(
   caller: Caller,
   inode: AccessAttributes,

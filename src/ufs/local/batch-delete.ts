@@ -38,7 +38,7 @@ export async function removeFiles(
 interface Batch {
   readonly files: readonly FileToRemove[];
   readonly validate: (path: string) => string;
-  /** The hidden directory that retains unlinked files, if available. */
+  /** The hidden directory to which deleted files are moved while clients still have them open. */
   readonly unlinkedDir: Anchor | undefined;
 }
 

@@ -84,8 +84,8 @@ export async function replaceFile(
   options: WriteOptions & { readonly inPlace?: boolean },
   operation: string,
 ): Promise<string> {
-  // A staging file is written directly under its final name: it is already hidden, and cleanup
-  // after a crash must be able to find it.
+  // With `inPlace`, write directly under the final name. This is for Weir's own staging files,
+  // which users cannot see, and which cleanup after a crash finds by that name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
   const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
   const handle = await open(hidden, flags, 0o600);
@@ -136,7 +136,10 @@ export async function replaceFile(
   }
 }
 
-/** Checks a precondition on a name in an opened directory. @throws WeirError `Conflict` */
+/**
+ * Checks that the entry `name` has the expected fingerprint, or is absent if `expected` is null.
+ * @throws WeirError `Conflict`
+ */
 export async function requireExpectedEntry(
   anchor: Anchor,
   name: string,

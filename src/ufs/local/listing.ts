@@ -33,7 +33,7 @@ const timeStepMs = 1000;
 /** A temporary file this old is assumed to belong to a crashed process. */
 const abandonedAfterMs = 24 * 3600 * 1000;
 
-/** A sorted run of names. */
+/** A consecutive part of a directory's names, in sorted order. */
 interface Names {
   readonly names: readonly string[];
   /** True if no more names follow. */
@@ -177,7 +177,7 @@ class FirstNames {
 async function removeAbandoned(path: Buffer): Promise<void> {
   try {
     const { mtimeMs, ctimeMs } = await lstat(path);
-    // A retained previous version has its old mtime, so its age is measured by ctime.
+    // A hidden copy of a replaced file keeps the original's mtime, so use ctime for its age.
     const sinceMs = isReplaced(path) ? ctimeMs : mtimeMs;
     if (Date.now() - sinceMs > abandonedAfterMs) await unlink(path);
   } catch {

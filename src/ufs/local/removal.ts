@@ -17,7 +17,10 @@ import { splitPath } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal } from "../types.ts";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 
-/** Errors of rename(2) and link(2) which mean that the file cannot be retained. */
+/**
+ * Errors of rename(2) and link(2) which mean that a deleted file cannot be kept in the hidden
+ * directory for clients that have it open.
+ */
 const cannotRetainCodes = new Set([
   "EACCES",
   "EPERM",
@@ -68,7 +71,10 @@ interface Named {
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
 }
 
-/** Unlinks or retains a file. Returns false for a directory or a different fingerprint. */
+/**
+ * Deletes a file or, with `keep`, moves it to a hidden directory for clients that have it open.
+ * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
+ */
 export async function unlinkOrRetain(
   { anchor, name, fingerprint, keep }: Named,
   control: OperationControl,
@@ -97,8 +103,8 @@ export async function unlinkOrRetain(
 }
 
 /**
- * Retains a file that a rename is about to replace. Uses a hard link so that the name never
- * disappears. A crash leaves both links.
+ * Keeps a file that a rename is about to replace readable, by hard-linking it to `retainedPath`.
+ * Unlike moving it, this never leaves the original name missing, even after a crash.
  */
 export async function retainRenameTarget(
   changes: LocalChanges,

@@ -1,4 +1,7 @@
-/** Builds the sequence of block file reports for one master. */
+/**
+ * Builds the heartbeat reports that tell one master which block files this worker has: first a full
+ * report, then only the changes.
+ */
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { ChangeReader } from "./change-log.ts";
@@ -17,12 +20,12 @@ type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "dirtyRepo
 export class Reporter {
   readonly #blockStore: Reported;
   readonly #changes: ChangeReader;
-  /** The latest change that the master acknowledged. */
+  /** Sequence number of the latest block store change that the master has acknowledged. */
   #acknowledged = 0;
-  /** The last change when the full report began. */
+  /** Sequence number of the block store's latest change at the time that the full report began. */
   #begunAt = 0;
   #sequence = 0;
-  /** The latest change in the report that awaits acknowledgement. */
+  /** Sequence number of the latest block store change that was sent but is not yet acknowledged. */
   #pending = 0;
   /** Round-robin cursor over the dirty replicas. */
   #dirty: Iterator<BlockFileReport, undefined> | undefined;

@@ -72,8 +72,9 @@ export async function openRunner(
 }
 
 /**
- * Creates the scratch directory, which jobs can traverse but not list, regardless of umask.
- * @throws WeirError `ConfigInvalid` if other users could swap paths that root will chown or delete
+ * Creates the scratch directory with mode 0711, so that jobs can enter it but not list it.
+ * @throws WeirError `ConfigInvalid` if a non-root user can write to its parent, and so could
+ *   redirect the worker's chown and delete calls with a symbolic link
  */
 async function makeScratch(scratchDir: string): Promise<void> {
   const above = dirname(scratchDir);

@@ -1,10 +1,11 @@
 /**
- * Tracks running jobs by attempt epoch. Outputs are invisible until committed, so a job can outlive
- * its leader term and deliver its result to the next leader.
+ * Tracks the job attempts on this worker by their unique id (epoch). A job keeps running when the
+ * leader changes, and reports to the new leader. That is safe because its outputs are invisible
+ * until a leader commits them.
  *
  * Invariants
  * 1. An attempt runs once, no matter how many times or by which leaders it is assigned.
- * 2. An attempt that no leader claims is cancelled after `retentionMs`. A delivered result is
+ * 2. An attempt that no leader asks for is cancelled after `retentionMs`. A delivered result is
  *    retained equally long, because the leader may fail before committing it.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -22,7 +23,10 @@ const retentionMs = 60_000;
 export interface JobRun {
   readonly epoch: WriteId;
   readonly abort: AbortController;
-  /** Set when the job ends. Carries the id of the latest task for this attempt. */
+  /**
+   * The job's result, once it has ended. Its `taskId` is that of the latest request for this job,
+   * which may come from a new leader.
+   */
   result: TaskResult | undefined;
 }
 
@@ -41,7 +45,9 @@ export class RunningJobs {
     this.#onResult = onResult;
   }
 
-  /** Returns the run for the task's attempt, starting it with `execute` if it is new. */
+  /**
+   * Starts the job attempt with `execute`, or returns the existing record if it was started before.
+   */
   take(task: RunJobTask, execute: (signal: AbortSignal) => Promise<TaskResult>): JobRun {
     const { taskId, epoch } = task;
     const known = this.#byEpoch.get(epoch);
@@ -63,7 +69,10 @@ export class RunningJobs {
     return run;
   }
 
-  /** Starts the expiry timer of a run that no task is waiting for. */
+  /**
+   * Called when no leader is waiting for the job any more. Cancels and forgets it after
+   * `retentionMs`, unless a leader asks for it again.
+   */
   leave({ epoch }: JobRun): void {
     const run = this.#byEpoch.get(epoch);
     if (run === undefined) return;

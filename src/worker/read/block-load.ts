@@ -1,8 +1,9 @@
 /**
- * One in-flight load of a block from the UFS into a tier file, which readers can follow.
+ * Loads one block from the UFS into a tier file. Readers can consume it while it is loading.
  *
  * Invariants
- * 1. The first `written` bytes are safe to read: the UFS returns only the requested version.
+ * 1. The first `written` bytes can be served before the load ends, because the UFS read fails
+ *    rather than return bytes of another version of the file.
  * 2. Small blocks are served from memory, so that readers of small files never wait for a disk.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
@@ -19,7 +20,7 @@ export const smallBlockBytes = 128 * 1024;
 const maxUnwrittenBytes = 2 * 1024 * 1024;
 
 export class Load {
-  /** Resolves when it is known whether the block is cached. */
+  /** Resolves once the loader has decided whether to store the block in a tier. */
   readonly begun: Promise<void>;
   readonly ended: Promise<void>;
   /** Bytes of the block that are in the file. */
@@ -59,7 +60,10 @@ export class Load {
     return this.#gathered;
   }
 
-  /** Starts buffering a small block, even if it will not be cached. Returns input for `fill`. */
+  /**
+   * Collects a small block in memory for its readers. Returns the same data as a stream, which can
+   * be passed to `fill` to cache it.
+   */
   gather(chunks: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const gathered = wholeOf(chunks);
     // Avoid an unhandled rejection. Readers get the error when they await the promise.
@@ -136,7 +140,10 @@ export class Load {
     }
   }
 
-  /** Yields a range as it is loaded. `demand` limits chunks to the reader's window. */
+  /**
+   * Yields a range of the block as it arrives. `demand` returns how many bytes the reader can
+   * accept, which caps each chunk.
+   */
   async *follow(
     range: { offset: number; length: number },
     signal: AbortSignal,
@@ -164,7 +171,8 @@ export class Load {
 
   /** Writes the queued chunks. Never rejects. */
   async #write(): Promise<void> {
-    // Batch all chunks of this event loop iteration: each write wakes a thread and every reader.
+    // Wait one event loop iteration, so that more chunks can join this write. Each write is costly
+    // because it wakes an I/O thread and every reader.
     if (this.#gathered === undefined) await nextTurn();
     const chunks = this.#unwritten;
     this.#unwritten = [];

@@ -24,7 +24,10 @@ export class BlockTable implements Iterable<[number, BlockInfo]> {
     return index === 0 ? this.#first : this.#others?.get(index);
   }
 
-  /** Stores `block`. `get` returns an equal object, whose identity is stable until replaced. */
+  /**
+   * Stores `block`, possibly as a more compact copy. `get` returns that same stored object until
+   * the entry is replaced.
+   */
   set(index: number, block: BlockInfo): void {
     const known = compact(block);
     if (index === 0) this.#first = known;

@@ -23,7 +23,10 @@ import { syncPath, writeAll, ignoring } from "../../lib/os/file-io.ts";
 const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
-/** Writes the sidecar, after any earlier writes of it. Does nothing for a dropped block file. */
+/**
+ * Writes the block file's metadata file (sidecar), after earlier writes of it have finished. Does
+ * nothing if the block file was deleted.
+ */
 export async function writeSidecar(
   blockFile: BlockFile,
   options: { readonly sync: boolean },
@@ -67,7 +70,9 @@ async function replaceFile(
   await directory.call(() => rename(`${file}.tmp`, file));
 }
 
-/** Synchronous variant for memory tiers, where it is faster than the thread pool. */
+/**
+ * Like `replaceFile`, but synchronous. On a memory tier this is faster than using the thread pool.
+ */
 function replaceFileNow(file: string, bytes: Uint8Array): void {
   writeFileSync(`${file}.tmp`, bytes, { mode: 0o600 });
   renameSync(`${file}.tmp`, file);
@@ -96,7 +101,10 @@ export async function syncData(
   }
 }
 
-/** Deletes both sidecars. A data file without one is deleted at the next startup. */
+/**
+ * Deletes a block file's synced and unsynced metadata files (sidecars). If its data file is left
+ * behind, the next startup deletes it.
+ */
 export async function removeSidecars(directory: TierDirectory, key: string): Promise<void> {
   const [main, beside] = sidecarsOf(directory.dataPath(key));
   await removeFile(directory, beside);
@@ -122,9 +130,9 @@ export async function quarantine(directory: TierDirectory, key: string): Promise
 }
 
 /**
- * Copies the data file, including unpublished bytes and holes, to `directory`. With `salvage`,
- * copies the readable parts of corrupt blocks and returns their indexes.
- * @throws WeirError `Corrupt` if published data is corrupt or unreadable, without `salvage`
+ * Copies the whole data file to `directory`, preserving holes and including bytes that readers
+ * cannot see yet. With `salvage`, copies what it can of corrupt blocks and returns their indexes.
+ * @throws WeirError `Corrupt` if a block is corrupt or unreadable, without `salvage`
  */
 export async function copyData(
   blockFile: BlockFile,
@@ -202,7 +210,7 @@ export async function writeAllFully(
   return length;
 }
 
-/** Removes a file of a directory, which may be gone already. */
+/** Deletes a file in a tier directory. A missing file is not an error. */
 export async function removeFile(directory: TierDirectory, path: string): Promise<void> {
   await directory.call(() => ignoring(unlink(path), "ENOENT"));
 }

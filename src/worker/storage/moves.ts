@@ -2,7 +2,8 @@
  * Moves block files between tier directories. The file uses space in both directories until the old
  * copy is deleted.
  *
- * Invariant: at least one copy has a sidecar. After a crash, the higher revision is preferred.
+ * Invariant: at least one copy always has a metadata file (sidecar), so it survives a crash. If
+ * both do, startup prefers the one with the higher revision number.
  */
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -19,7 +20,7 @@ export interface BlockFileMovesOptions {
   readonly open: (blockFile: BlockFile) => Promise<Opened<TierFile>>;
   /** Records the complete set of corrupt blocks found while copying. */
   readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
-  /** Called with the change in a block file's charged size. */
+  /** Called with the number of bytes by which a block file's accounted space grew or shrank. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
 }
 
@@ -107,7 +108,10 @@ export class BlockFileMoves {
     await quarantine(former.directory, blockFile.key).catch(() => undefined);
   }
 
-  /** Deletes a block file's old files once it has no leases. */
+  /**
+   * Deletes the copies that earlier moves of a block file left behind, unless a client has a lease
+   * on it and may still be reading one.
+   */
   settleLeases(blockFile: BlockFile): void {
     if (blockFile.leases > 0) return;
     for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
@@ -137,7 +141,8 @@ export class BlockFileMoves {
     try {
       return await copyData(blockFile, source, directory, options);
     } catch (error) {
-      // Source errors are reported as `Corrupt`, so other errors belong to the target disk.
+      // Errors in reading the old file arrive as `Corrupt`. Count any other error against the
+      // target disk.
       if (!hasCode(error, "Corrupt")) directory.noteError(error, "write");
       throw error;
     } finally {

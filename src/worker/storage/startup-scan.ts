@@ -31,9 +31,12 @@ const parallel = 16;
 const lackPauseMs = 100;
 /** Directory entries read per batch. */
 const namesAtOnce = 1024;
-/** Block files per thread request; each batch is registered in one event loop iteration. */
+/**
+ * Number of block files whose metadata a scan thread reads per request. The main thread then
+ * processes them without yielding.
+ */
 const filesAtOnce = 500;
-/** Threads per directory. A second one keeps the disk busy while a batch is registered. */
+/** Scan threads per directory. With two, one can read while the other's results are processed. */
 const threadsEach = 2;
 /** Minimum number of block files that justifies starting threads. */
 const bulkScanThreshold = 1000;
@@ -50,8 +53,8 @@ export interface BlockFileScanOptions {
 
 interface Searched extends Home {
   /**
-   * Unscanned block files, mapped to whether they have an unsynced sidecar. After an interrupted
-   * move, a block file can appear in several directories.
+   * The block files in this directory that have not been scanned yet. The value is true if there is
+   * a `.unsynced` metadata file. An interrupted move can leave one in several directories.
    */
   readonly left: Map<string, boolean>;
 }
@@ -269,7 +272,9 @@ async function* namesIn(directory: TierDirectory): AsyncIterable<readonly string
   }
 }
 
-/** Reads the next batch of names, so that one guarded disk call covers many entries. */
+/**
+ * Reads the next batch of names, so that the disk timeout is set up per batch and not per entry.
+ */
 async function pageOf(names: Dir): Promise<readonly string[]> {
   const page: string[] = [];
   while (page.length < namesAtOnce) {

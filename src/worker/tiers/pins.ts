@@ -1,6 +1,7 @@
 /**
- * Polls the masters for the pins on local block files, and moves pinned replicas to their medium.
- * This is soft state, rebuilt after a restart. Without any pins, a round is a single empty call.
+ * Periodically asks the masters which of this worker's files are pinned, and moves their replicas
+ * to the requested storage medium (MEM, SSD or HDD). The answers are kept only in memory. If
+ * nothing in the cluster is pinned, each poll costs a single request.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -31,7 +32,7 @@ export class Pins {
     this.#options = options;
   }
 
-  /** Pinned data that could not be moved to its medium. */
+  /** Pinned data that could not be moved to the storage medium that its pin requests. */
   get misplaced(): readonly MisplacedPins[] {
     return this.#misplaced;
   }

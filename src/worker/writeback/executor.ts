@@ -30,7 +30,10 @@ type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "
 type Attempt = OperationControl & { readonly signal: AbortSignal };
 
 export interface FileSources {
-  /** Reads a whole file. Unavailable bytes of the write `lost` are read as zeros. */
+  /**
+   * Reads a whole file. `lost` is the write id of data known to be lost: any of its bytes that
+   * cannot be read are returned as zeros instead of failing the read.
+   */
   readonly readFile: (
     layout: FileLayout,
     signal: AbortSignal,
@@ -86,7 +89,10 @@ export class WritebackExecutor {
     }
   }
 
-  /** The path at which a file and a directory clash, if that caused the error. */
+  /**
+   * If the action failed because an existing UFS entry is in the way, such as a file where a
+   * directory is needed, returns that entry's path.
+   */
   async #blockedPath(action: UfsAction, thrown: unknown): Promise<string | undefined> {
     const { kind } = action;
     if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return;
@@ -227,7 +233,10 @@ export class WritebackExecutor {
     return known & ~(seen?.mode ?? known) & 0o777;
   }
 
-  /** Returns the fingerprint for a conditional delete, or the result if nothing can be deleted. */
+  /**
+   * Returns the fingerprint that the file must have in order to be deleted, or undefined to delete
+   * it unconditionally. If Weir has no object at the path, returns the final result instead.
+   */
   async #deletable(
     path: string,
     base: BaseVersion | undefined,
@@ -323,7 +332,10 @@ export class WritebackExecutor {
     return {};
   }
 
-  /** Sets attributes, unless the object was replaced outside Weir. Directories have no `base`. */
+  /**
+   * Sets the mode, owner and mtime of a UFS object, unless another program has replaced it. For a
+   * directory, only checks that it is still a directory.
+   */
   async #setAttributes({
     path,
     base,
@@ -355,8 +367,9 @@ export class WritebackExecutor {
   }
 
   /**
-   * Breaks a UFS hard link by replacing it with a copy that has the new attributes. Weir treats the
-   * other links as separate files, and would take a change of their mtime for an outside write.
+   * Replaces a hard-linked UFS file with an independent copy that has the new attributes. Setting
+   * its mtime in place would also change the other links, which Weir tracks as separate files and
+   * would then consider modified by another program.
    */
   #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
@@ -379,7 +392,10 @@ function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | un
   return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
 }
 
-/** Extends `base` to also match the object if an earlier attempt has already set its mtime. */
+/**
+ * Returns the expected UFS version `base`, extended to accept the new `mtime` too. A retry then
+ * recognizes an object whose mtime an earlier attempt has already set.
+ */
 function withTime(base: BaseVersion, mtime: ObjectVersion["mtime"] | undefined): BaseVersion {
   if (mtime === undefined) return base;
   const versions = base.object === undefined ? base.uploads : [base.object, ...base.uploads];

@@ -1,4 +1,7 @@
-/** Writes and deletes staging objects, which hold unpersisted block files in the UFS. */
+/**
+ * Writes and deletes staging objects: temporary copies of dirty block files in the UFS, which let
+ * workers free the space before the file is written back.
+ */
 import { randomUUID } from "node:crypto";
 import { stagingPath } from "../../lib/reserved-names.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";

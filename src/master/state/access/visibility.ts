@@ -37,8 +37,9 @@ export function mayTraverse(reader: PointReader, user: Caller, directory: InodeI
 }
 
 /**
- * Returns whether the user can reach the inode by a path, or has it open. The masters do not track
- * plain opens, so an unlinked file stays visible to its owner and to those who could reach it.
+ * Returns whether the user can reach the inode by a path, or is known to have it open. The masters
+ * are not told of every open, so a deleted file also stays visible to its owner and to anyone who
+ * can enter its last directory.
  */
 export function isVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
   const { id, lastParent, lease, draft } = inode;
@@ -48,7 +49,7 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
     if (inode.uid === user.uid) return true;
     if (lastParent !== undefined && mayTraverse(reader, user, lastParent)) return true;
   }
-  // The owner of a user's session ends with the uid; see `sessionOwnerOf`.
+  // A session belongs to this user if its `owner` string ends in `:<uid>`; see `sessionOwnerOf`.
   const isOwn = (use: { readonly session: SessionId } | undefined) =>
     use !== undefined && sessionOf(reader, use.session)?.owner?.endsWith(`:${user.uid}`) === true;
   return isOwn(lease) || isOwn(draft) || (inode.holds > 0 && readingsOf(reader, id).some(isOwn));

@@ -1,13 +1,13 @@
 /**
- * Tracks the reference counts and holders of unpersisted block files, and marks unused block files
- * and inodes as garbage.
+ * Tracks how many extents refer to each unpersisted block file and which workers must store it (its
+ * holders). Queues unused block files and inodes for garbage collection.
  *
  * Invariants
- * 1. `kept/<worker>/<inode>/<writeId>` exists exactly for the holders of each block file.
- * 2. `short/<holder count>/<inode>/<writeId>` exists exactly for under-replicated block files.
- * 3. A block file without references or a lease has a garbage key. So does an inode without links,
- *    holds or a lease, unless it is hollow and an input of recorded jobs. A garbage key is only a
- *    hint: reaping checks again.
+ * 1. The key `kept/<worker>/<inode>/<writeId>` exists if and only if the worker is a holder.
+ * 2. `short/<holder count>/<inode>/<writeId>` exists if and only if there are too few holders.
+ * 3. A block file without references or a lease is in the garbage queue. So is an unlinked inode
+ *    that no client has open, unless its content is already reclaimed and recorded jobs still name
+ *    it as an input. Queued items are checked again before they are deleted.
  */
 import type { InodeId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import { type Context, patchInternal, refuse } from "../core/context.ts";
@@ -24,7 +24,10 @@ import { blockFileOf, inodeOf, readingsOf, workerOf } from "../core/queries.ts";
 import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 
-/** Requires at least one holder, and that all holders are registered workers. */
+/**
+ * Fails unless `holders`, the workers that store the data, is a non-empty list of registered
+ * workers.
+ */
 export function requireHolders(context: Context, holders: readonly WorkerId[]): void {
   if (holders.length === 0) refuse("InvalidArgument", "no worker holds the data");
   for (const holder of holders) {
@@ -35,8 +38,8 @@ export function requireHolders(context: Context, holders: readonly WorkerId[]): 
 }
 
 /**
- * Fails with `Stale` if any holder is draining or gone, or if all are lost, so that the writer
- * picks other workers. This keeps new data off draining workers and never acknowledges lost data.
+ * Checks the workers on which a writer stored new data. Fails with `Stale` if any is draining or
+ * decommissioned, or if all are lost, so that the writer retries on other workers.
  */
 export function requireActiveHolders(context: Context, holders: readonly WorkerId[]): void {
   const all = holders.map((holder) => workerOf(context.state, holder)!);
@@ -54,13 +57,15 @@ export interface BlockFileName {
 
 interface HolderUpdate {
   readonly holders: readonly WorkerId[];
-  /** Bytes stored on each holder. */
+  /** Size of the block file in bytes. */
   readonly size: number;
-  /** Target number of holders. Undefined leaves the target unchanged. */
+  /** Desired number of replicas. Undefined keeps the current value. */
   readonly wanted?: number | undefined;
 }
 
-/** Sets a block file's holders and size, creating its record if needed. Returns the bytes added. */
+/**
+ * Records a block file's size and the workers that store it. Returns how many bytes it has grown.
+ */
 export function setHolders(
   context: Context,
   { inode, writeId }: BlockFileName,
@@ -84,7 +89,10 @@ export function setHolders(
   return now.size - (before?.size ?? 0);
 }
 
-/** Releases the block file's holders, because a staging object now has its data. */
+/**
+ * Records that the block file was copied to a temporary (staging) object in the UFS. Workers may
+ * then evict their replicas.
+ */
 export function markStaged(context: Context, name: BlockFileName, staged: StagedObject): void {
   const { inode, writeId } = name;
   const before = blockFileOf(context.state, inode, writeId)!;
@@ -142,12 +150,15 @@ export function retireBlockFile(context: Context, inode: InodeId, writeId: Write
   putGarbage(context, inode, writeId);
 }
 
-/** Marks the inode as garbage if it has no link, hold, lease or draft. */
+/**
+ * Queues the inode for garbage collection if it has no links and no client is still reading or
+ * writing it.
+ */
 export function retireInode(context: Context, id: InodeId): void {
   if (isInodeUnused(inodeOf(context.state, id))) putGarbage(context, id, wholeInode);
 }
 
-/** Adds a hold for the session, which keeps the inode alive after unlink. Idempotent. */
+/** Records that the session has the inode open, so that it survives being unlinked. Idempotent. */
 export function holdInode(context: Context, inode: InodeId): void {
   const key = retainedKey(context.session, inode);
   if (context.state.get(key) !== undefined) return;
@@ -171,7 +182,10 @@ function putGarbage(context: Context, inode: InodeId, writeId: WriteId): void {
   if (events[events.length - 1]?.kind !== "garbageAdded") events.push({ kind: "garbageAdded" });
 }
 
-/** Deletes an unused block file, or requeues it while a reader's version still references it. */
+/**
+ * Deletes an unreferenced block file. If a client still reads an old file version that needs it,
+ * puts it back in the garbage queue instead.
+ */
 export function reapBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
   const record = blockFileOf(context.state, inode, writeId);
   const owner = inodeOf(context.state, inode);
@@ -192,9 +206,7 @@ export function isRead(
   return readingsOf(reader, owner.id).some(({ version }) => version >= since && version < end);
 }
 
-/**
- * Deletes the block file's record and releases its holders, which may then evict their replicas.
- */
+/** Deletes the block file's record. The workers that store it may then evict their replicas. */
 export function dropBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
   const record = blockFileOf(context.state, inode, writeId);
   if (record === undefined) return;

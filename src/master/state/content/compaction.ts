@@ -3,11 +3,11 @@
  * worker copies a byte range into one block file, which then replaces the range's extents.
  *
  * Invariants
- * 1. `compact/<inode>` exists if and only if the inode is flagged, so any leader finds the file.
- * 2. While `running` is set, its range is unchanged. A write to the range cancels the compaction
- *    and orphans its block file, so stale data is never installed.
- * 3. A compaction reduces the extent count and changes `done`. Within one version, equal `done`
- *    values imply the same extents.
+ * 1. The key `compact/<inode>` exists if and only if the inode is marked as needing compaction. A
+ *    new leader finds its work through these keys.
+ * 2. A write to the range being compacted cancels the compaction, so stale data is never installed.
+ * 3. Each compaction reduces the extent count and stores its write id in `done`. Comparing `done`
+ *    reveals whether a file was compacted although its version is the same.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -47,7 +47,7 @@ export function rangesOfCompaction(inode: Inode, writeId: WriteId, blockSizeByte
   return replacedRanges(inode, { added, size: inode.size }, blockSizeBytes);
 }
 
-/** Cancels the running compaction, for a file whose whole content is replaced. */
+/** Returns the compaction state with any running compaction cancelled. */
 export function withoutRunning(compaction: Compaction): Compaction {
   return compaction?.running === undefined ? compaction : { ...compaction, running: undefined };
 }
@@ -79,7 +79,10 @@ export function compactionAfter(
   return { above, isWanted: true, running: after?.running, done: after?.done };
 }
 
-/** Returns the `writeId` for the new block file. Fails with `Busy` if a compaction is running. */
+/**
+ * Starts compacting a byte range and returns the write id for the new block file. Fails with `Busy`
+ * if the file is already being compacted.
+ */
 export function startCompaction(
   context: Context,
   command: CommandOf<"startCompaction">,
@@ -156,7 +159,10 @@ export function compactContent(
   return { ok: true };
 }
 
-/** Cancels compaction `writeId`, or clears the file's flag if no id is given. Idempotent. */
+/**
+ * With a write id, cancels that compaction. Without one, marks the file as no longer needing
+ * compaction. Idempotent.
+ */
 export function endCompaction(
   context: Context,
   command: CommandOf<"endCompaction">,

@@ -132,22 +132,25 @@ export function linksOf(reader: PointReader, id: InodeId): Links {
   return only === undefined ? (reader.read(links, parentKey(id)) ?? []) : [only];
 }
 
-/** Returns the inode's primary link. */
+/** Returns the parent directory and name of the inode's first (primary) hard link. */
 export function primaryLinkOf(reader: PointReader, id: InodeId): Link | undefined {
   if (id === rootInodeId) return undefined;
   return inodeOf(reader, id)?.link ?? reader.read(links, parentKey(id))?.[0];
 }
 
 /**
- * Returns whether this is the primary link, whose UFS object defines the content. Other hard links
- * are separate UFS objects with their own fingerprints.
+ * Returns whether this is the inode's first (primary) hard link. Each hard link is a separate
+ * object in the UFS, and the file's content is read from the primary link's object.
  */
 export function isPrimaryLink(reader: PointReader, { id }: Inode, { parent, name }: Link): boolean {
   const first = primaryLinkOf(reader, id);
   return first?.parent === parent && first.name === name;
 }
 
-/** Returns the bytes in holes of a file and of its UFS object; undefined if none are known. */
+/**
+ * Returns the total size of a sparse file's holes, including those in its UFS object, or undefined
+ * if no holes are known.
+ */
 export function holesOf({ holes, source }: Inode): number | undefined {
   return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
 }
@@ -190,7 +193,10 @@ export function statusOf(inode: Inode): FileStatus {
   };
 }
 
-/** Returns the namespace-wide policy counts, or undefined before `bootstrap`. */
+/**
+ * Returns the counters of path policies in use across the namespace, or undefined before the
+ * cluster is bootstrapped.
+ */
 export function treeOf(reader: PointReader): Tree | undefined {
   return reader.read(tree, treeKey);
 }
@@ -215,14 +221,19 @@ export function xattrOf(reader: PointReader, id: InodeId, name: string): Uint8Ar
   return reader.read(xattrValue, xattrKey(id, name));
 }
 
-/** Returns the inode's access ACL. Needs no read if there is none. */
+/**
+ * Returns the inode's access ACL, if any. A flag in the inode avoids the lookup if there is none.
+ */
 export function aclOf(reader: PointReader, inode: Inode): Acl | undefined {
   return ((inode.acl ?? 0) & accessAclBit) === 0
     ? undefined
     : readAcl(reader, inode.id, accessAclName);
 }
 
-/** Returns the directory's default ACL. Needs no read if there is none. */
+/**
+ * Returns the directory's default ACL, if any. A flag in the inode avoids the lookup if there is
+ * none.
+ */
 export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined {
   return ((inode.acl ?? 0) & defaultAclBit) === 0
     ? undefined
@@ -235,13 +246,17 @@ function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
   return decoded.acl;
 }
 
-/** A name in an unloaded directory, which may or may not exist in the UFS. */
+/**
+ * A name whose existence is unknown, because its directory has not been listed from the UFS yet.
+ */
 export interface UnloadedName {
   readonly directory: InodeId;
   readonly name: string;
 }
 
-/** A lookup result. If `unloaded` is set, the result may change once that name is loaded. */
+/**
+ * A lookup result. If `unloaded` is set, the name is not in the metastore but may exist in the UFS.
+ */
 export type Found =
   | { readonly found: true; readonly inode: Inode; readonly parent: InodeId | undefined }
   | {
@@ -249,7 +264,10 @@ export type Found =
       /** `InvalidArgument` means too many symbolic links. */
       readonly code: "NotFound" | "NotDirectory" | "PermissionDenied" | "InvalidArgument";
       readonly unloaded: UnloadedName | undefined;
-      /** A directory with pending attributes. The result may change once they are loaded. */
+      /**
+       * The directory that denied access, if its real owner and mode have not been fetched from the
+       * UFS yet. The lookup may succeed once they are.
+       */
       readonly pending?: Inode;
     };
 
@@ -437,12 +455,15 @@ export function blockFileOf(
   return reader.read(blockFile, blockFileKey(inode, writeId));
 }
 
-/** Returns the file versions held by readers. */
+/** Returns the versions of the file that must be kept because client sessions still read them. */
 export function readingsOf(reader: PointReader, id: InodeId): Readings {
   return reader.read(readings, readingKey(id)) ?? [];
 }
 
-/** Returns the prefix of the UFS object that fills the gaps between extents, if any. */
+/**
+ * Returns the part of the file that is backed by its UFS object, if any. Bytes before `end` that no
+ * extent covers are read from that object.
+ */
 export function visibleSource({
   form,
   source,
@@ -466,7 +487,10 @@ export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
   return worker?.state === "live" && worker.draining !== true;
 }
 
-/** Returns whether a block file that is in use has neither a live holder nor a staging object. */
+/**
+ * Returns whether a block file is still needed, but is neither on a live worker nor in a temporary
+ * (staging) object in the UFS.
+ */
 export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean {
   return (
     record.references > 0 &&
@@ -475,7 +499,7 @@ export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean
   );
 }
 
-/** Returns whether the worker is a holder of the block file and so must retain it. */
+/** Returns whether the worker must keep its replica of this unpersisted block file. */
 export function isKept(
   reader: PointReader,
   replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
@@ -485,8 +509,8 @@ export function isKept(
 
 /**
  * Classifies a worker's block file as `kept` (dirty), `source` (cached UFS data), `writing` (still
- * being written) or `unknown` (unreferenced). An unknown block file may be deleted only if the
- * state has applied the log entry of its write id.
+ * being written) or `unknown` (unreferenced). Delete an unknown one only if this master has applied
+ * the log entry that issued its write id; otherwise it may simply be new.
  */
 export function blockFileUse(
   reader: PointReader,
@@ -523,15 +547,18 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
 }
 
 /**
- * Returns whether a file still has the content that a job was recorded with. A lineage output
- * always does, even if it was produced later. Other files must match by version.
+ * Returns whether a job's input file still has the content that the job was recorded with. This is
+ * assumed if the file is another job's output. For other files, the versions are compared.
  */
 export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
   if (inode.lineageId !== undefined) return true;
   return inode.version === input.version || inode.version === inode.producedVersion;
 }
 
-/** Returns whether the UFS still has the recorded version of a job input that has changed. */
+/**
+ * For a job input that has since been modified, returns whether the UFS still has the version that
+ * the job read.
+ */
 export function hasFormer(
   { former, persistedVersion, producedVersion }: Inode,
   input: Pick<LineageInput, "version">,
@@ -597,12 +624,12 @@ export function isMove(op: WritebackOp): boolean {
   return op.moves || op.action.kind === "rename";
 }
 
-/** The paths below the mount that an operation reads or changes. */
+/** Returns the paths, relative to the mount, that a write-back operation reads or changes. */
 function pathsOf(op: WritebackOp): readonly string[] {
   return op.action.kind === "rename" ? [op.action.from, op.action.to] : [op.action.path];
 }
 
-/** True when one of the paths is the other or lies below it. */
+/** Returns whether the paths are equal or one is an ancestor of the other. */
 function overlap(a: string, b: string): boolean {
   return a === b || a.startsWith(`${b}/`) || b.startsWith(`${a}/`) || a === "" || b === "";
 }

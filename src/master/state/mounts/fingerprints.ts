@@ -1,6 +1,7 @@
 /**
- * Compares UFS fingerprints. A local file's fingerprint encodes layer, size, mtime, inode number,
- * birth time and ctime (ufs/local/stat.ts). All others are opaque. Pure.
+ * Compares fingerprints, the strings that identify a version of a UFS object. A local file's
+ * fingerprint consists of its union mount layer, size, mtime, inode number, birth time and ctime
+ * (ufs/local/stat.ts). Other fingerprints are compared as opaque strings.
  */
 
 /** Index of the mtime among a fingerprint's fields. */
@@ -11,7 +12,7 @@ export function isLocalFingerprint(fingerprint: string | undefined): fingerprint
   return fingerprint !== undefined && localFile.test(fingerprint);
 }
 
-/** Returns all fields except the ctime. */
+/** Splits a local file's fingerprint into its fields, leaving out the ctime. */
 function partsOf(fingerprint: string): readonly string[] {
   const parts = localFile
     .exec(fingerprint)
@@ -20,7 +21,10 @@ function partsOf(fingerprint: string): readonly string[] {
   return parts ?? [fingerprint];
 }
 
-/** Returns whether an attribute change alone could explain the difference between fingerprints. */
+/**
+ * Returns whether two fingerprints could belong to the same file before and after an attribute
+ * change. They may differ only in ctime and, with `hasNewTime`, in mtime.
+ */
 export function mayBeSameObject(
   before: string,
   after: string,
@@ -30,7 +34,10 @@ export function mayBeSameObject(
   return known.every((part, i) => part === now[i] || (hasNewTime && i === mtimePart));
 }
 
-/** Returns the layer name that prefixes a union fingerprint (ufs/union/union.ts). */
+/**
+ * Returns the union mount layer that an object is in. Its fingerprint starts with `<layer>:`
+ * (ufs/union/union.ts).
+ */
 export function layerOf(fingerprint: string): string {
   return fingerprint.slice(0, Math.max(0, fingerprint.indexOf(":")));
 }

@@ -1,6 +1,6 @@
 /**
- * Updates, validates and compares the UFS settings of mounts and union layers. Pure: both the state
- * machine and the leader's checks before a proposal use it.
+ * Updates, validates and compares the UFS settings of mounts and of union mount layers. The
+ * functions have no side effects, so the leader can also use them to check a command in advance.
  */
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
@@ -115,8 +115,8 @@ export function widensAccess(spec: UfsSpec, before: UfsSpec): boolean {
 }
 
 /**
- * Describes the first overlap between two mounts that involves a writable UFS, if any. The caller
- * completes the sentence by naming the other mount.
+ * Checks whether two mounts cover overlapping UFS locations, at least one of them writable. If so,
+ * returns the start of an error message, to which the caller appends the other mount.
  */
 export function overlapOf(a: UfsSpec, b: UfsSpec): string | undefined {
   for (const one of ufsListOf(a)) {

@@ -2,8 +2,8 @@
  * The sync interval is the maximum age of cached UFS metadata: -1 never refreshes and 0 always
  * does. The nearest directory policy or mount option applies, and otherwise the cluster default.
  *
- * Invariant: `syncIntervalsKey` is absent until an interval is set or a mount is expired, so the
- * common case needs only one lookup.
+ * Invariant: the marker `syncIntervalsKey` exists once any interval has been set or cached metadata
+ * has been expired. Without it, lookups can use the default and skip the ancestor directories.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -46,12 +46,18 @@ export function syncIntervalOf(
   return { intervalMs: clusterMs, from: undefined };
 }
 
-/** Sets `syncIntervalsKey` if the mount has its own interval. */
+/**
+ * If the mount's options set a sync interval, records that the cluster default no longer applies
+ * everywhere.
+ */
 export function noteSyncOption(context: Context, mount: Pick<Mount, "options">): void {
   if (syncIntervalOfMount(mount) !== undefined) noteIntervals(context);
 }
 
-/** Notes that a directory or a mount has an interval of its own. */
+/**
+ * Records that some directory or mount overrides the default sync interval, so that lookups start
+ * checking for overrides.
+ */
 export function noteIntervals(context: Context): void {
   if (context.state.get(syncIntervalsKey) === undefined) {
     context.state.put(syncIntervalsKey, presence);
@@ -59,8 +65,8 @@ export function noteIntervals(context: Context): void {
 }
 
 /**
- * Returns the earliest cluster time at which a directory must have been listed or created to count
- * as fresh at `nowMs`; `-Infinity` if any time will do.
+ * Returns the cutoff time for a directory's cached UFS listing: a listing from before that time is
+ * stale. Returns `-Infinity` if listings never expire.
  */
 export function freshSinceMs(
   reader: PointReader,

@@ -1,6 +1,7 @@
 /**
- * Enforces the depth limits (depths.ts). A rename moves a whole subtree, so each directory stores a
- * height: an upper bound on how much deeper its descendants are.
+ * Enforces the limits on path length (depths.ts). A directory's depth is the length of its path in
+ * bytes. Its height is an upper bound on the longest directory path below it, which lets a rename
+ * check a whole subtree without walking it.
  *
  * Invariants
  * 1. A directory's height is at least each subdirectory's height plus the depth of its name. It
@@ -53,10 +54,16 @@ function tooDeepMessage(depth: number, max: number): string {
   return `the path would have ${depth} bytes, expected at most ${max} (a name counts 8 or more)`;
 }
 
-/** Depth plus height is rounded up to a multiple of this, so that ancestors are rarely updated. */
+/**
+ * The recorded length of a subtree's longest path is rounded up to a multiple of this, so that most
+ * new directories need no update of their ancestors.
+ */
 const stepBytes = 1024;
 
-/** Raises the heights of the ancestors of a newly linked directory. */
+/**
+ * After a directory is created or moved, updates each ancestor's `height`, the bound on the longest
+ * path below it.
+ */
 export function raiseAncestorHeights(context: Context, child: Inode, link: Link): void {
   if (child.kind !== "directory") return;
   let height = child.height ?? 0;
@@ -67,7 +74,8 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
   for (let up: Link | undefined = link; up !== undefined; ) {
     height += depthOfName(up.name);
     const above = inodeOf(context.state, up.parent)!;
-    // If this ancestor's height is sufficient, so are those of all above it (invariant 1).
+    // Stop at the first ancestor whose height is already large enough. Every directory's height
+    // covers that of its children (invariant 1), so the ones above need no update.
     if ((above.height ?? 0) >= height) return;
     patchInternal(context, above.id, { height });
     up = primaryLinkOf(context.state, above.id);

@@ -74,7 +74,10 @@ export function requireUnreserved(name: string): void {
   refuse("InvalidArgument", `names that begin with "${temporaryPrefix}" are reserved`);
 }
 
-/** Returns the entry. Fails with `NotFound`, or `Stale` if the UFS has not been checked yet. */
+/**
+ * Returns the directory entry `name`. If there is none, fails with `NotFound`, or with `Stale` if
+ * the name may still exist in the UFS.
+ */
 export function requireEdge(context: Context, parent: Inode, name: string): Edge {
   const found = edgeOf(context.state, parent.id, name);
   if (found !== undefined) return found;
@@ -146,7 +149,7 @@ function countChild(context: Context, parent: InodeId, child: Inode, delta: 1 | 
   });
 }
 
-/** Links an inode under a free name. The caller updates `nlink`. */
+/** Adds a directory entry for the inode under an unused name. The caller updates `nlink`. */
 export function addLink(context: Context, child: Inode, link: Link): void {
   setLinks(context, child.id, [...linksOf(context.state, child.id), link]);
   addEdge(context, child, link);
@@ -184,8 +187,8 @@ function isSameLink(a: Link, b: Link): boolean {
 }
 
 /**
- * Moves a link to a free name, preserving the link order. With `isShown`, also updates the inode's
- * ctime and reports its status change.
+ * Renames one of an inode's links to an unused name, keeping its position in the inode's list of
+ * links. With `isShown`, also updates the inode's ctime and notifies clients of that.
  */
 export function moveLink(
   context: Context,
@@ -233,8 +236,8 @@ export function exchangeLinks(
 }
 
 /**
- * Unlinks a file and queues the UFS change. If the primary link of several is removed, its object
- * is renamed to the next link. Otherwise the object is deleted.
+ * Unlinks a file and queues the deletion of its UFS object. If this is the first (primary) of
+ * several hard links, its object has the file's content and is renamed to the next link instead.
  */
 export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (ufsMayHold(child)) {
@@ -265,7 +268,10 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
   retireInode(context, child.id);
 }
 
-/** Handles an unlinked job input. Jobs can still read its content, but not its older UFS object. */
+/**
+ * Called when a file that recorded jobs read is deleted. Forgets the earlier version of it in the
+ * UFS, which jobs can no longer use, and reports that the input changed.
+ */
 function inputRemoved(context: Context, { id, former }: Inode): void {
   if (former !== undefined) patchInode(context, id, { former: undefined });
   context.notes.events.push({ kind: "inputChanged", inode: id });

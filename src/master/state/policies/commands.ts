@@ -71,7 +71,10 @@ export function clearPathPolicy(
   return statusResult(context, inode.id);
 }
 
-/** Stops an owner from overriding a deleting TTL that the superuser has set. */
+/**
+ * Requires the superuser if a TTL with the action `delete` applies to the inode. Otherwise a file's
+ * owner could escape the deletion by changing the TTL.
+ */
 function requireTtlOverridable(context: Context, inode: Inode): void {
   if (context.caller === undefined) return;
   if (lifetimeIn(context.state, inode.id)?.ttl.action === "delete") requireSuperuser(context);

@@ -20,11 +20,17 @@ import { inodeOf, pathOf, treeOpOf } from "../core/queries.ts";
 /** Number of finished operations retained. The oldest are deleted first. */
 export const rememberedTreeOps = 100;
 export const maxRunningTreeOps = 32;
-/** Maximum number of failures, and of sample paths, stored in full. */
+/**
+ * Maximum number of failures, and of example paths, that an operation stores for display. Further
+ * ones are only counted.
+ */
 const shownPaths = 8;
 const longestDetail = 200;
 
-/** Creates an operation that starts at `root`. Unless `isTree` is set, it is done at once. */
+/**
+ * Creates the record of a recursive operation on `root`. If `isTree` is false, there is nothing to
+ * traverse, and the operation is recorded as already done.
+ */
 export function beginTreeOp(
   context: Context,
   options: { readonly root: InodeId; readonly isTree: boolean; readonly work: TreeWork },
@@ -58,8 +64,8 @@ function idsOf({ state }: Context): readonly TreeOpId[] {
 }
 
 /**
- * Returns whether a recursive removal may start. Removals may use only half of the tree operation
- * slots, because a client can also remove the entries itself.
+ * Returns whether the masters can take on another recursive removal. They refuse at half of
+ * `maxRunningTreeOps`, since the client can fall back to removing the entries itself.
  */
 export function hasSpaceForTreeOp(context: Context): boolean {
   const inFlight = idsOf(context).filter((id) => !isOver(treeOpOf(context.state, id)!));
@@ -89,7 +95,7 @@ function openDirectory(context: Context, id: TreeOpId, directory: InodeId): void
   context.state.write(treeDirectory, treeDirectoryKey(id, directory), { after: undefined });
 }
 
-/** Cancels an operation. The leader's next steps delete its remaining directory rows. */
+/** Cancels an operation. The leader later deletes its queue of unvisited directories. */
 export function stopTreeOp(context: Context, id: TreeOpId): void {
   const treeOp = treeOpOf(context.state, id);
   if (treeOp?.state !== "running") return;
@@ -97,7 +103,10 @@ export function stopTreeOp(context: Context, id: TreeOpId): void {
   context.notes.events.push({ kind: "treeOpCancelled", treeOp: id });
 }
 
-/** Records the outcome of a file migration. `superseded` means that the file changed first. */
+/**
+ * Records the outcome of moving one file between union mount layers. `superseded` means that the
+ * file changed before it could be moved.
+ */
 export function migrationEnded(
   context: Context,
   id: TreeOpId,
@@ -126,7 +135,7 @@ export class TreeProgress {
   readonly #context: Context;
   readonly #id: TreeOpId;
   readonly #before: TreeOp;
-  /** A working copy of the record. The public counters below override its fields. */
+  /** A mutable copy of the operation's record. `put` stores it together with the counters below. */
   readonly #now: { -readonly [K in keyof TreeOp]: TreeOp[K] };
   done: number;
   scanned: number;
@@ -178,7 +187,10 @@ export class TreeProgress {
     this.#now.failed += Math.max(0, failed - reported.length);
   }
 
-  /** Records the change time of a file deferred to the next run. */
+  /**
+   * Notes that a file was skipped until the next run. Only the earliest change time of all skipped
+   * files is kept.
+   */
   defer(changed: Timestamp): void {
     const first = this.#now.skippedSince;
     if (first === undefined || isLater(first, changed)) this.#now.skippedSince = changed;
@@ -204,7 +216,10 @@ export class TreeProgress {
     this.#now.failures = [];
   }
 
-  /** Stores the progress, and reports completion to the data policy if there is one. */
+  /**
+   * Stores the progress. If the operation has just finished and a data policy started it, also
+   * records the result in that policy.
+   */
   put(): void {
     const before = this.#before;
     const { openDirectories, pendingFiles, done, scanned } = this;

@@ -24,8 +24,8 @@ const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] 
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
 const noDirectory = 0 as InodeId;
 /**
- * How many of the oldest, and of the newest, unacknowledged upload attempts are remembered. The
- * oldest matter because one may have succeeded just before a long outage.
+ * Of the unacknowledged upload attempts for a path, the first 8 and the last 8 are remembered. The
+ * first ones matter because one of them may have succeeded just before a long UFS outage.
  */
 const rememberedUploads = 8;
 
@@ -61,7 +61,10 @@ export function dropBase({ state }: Context, { parent, name }: Link): void {
   if (state.get(key) !== undefined) state.delete(key);
 }
 
-/** Records an object from a UFS listing as the base version of its directory entry. */
+/**
+ * Records an object from a UFS listing as the version that write-back expects to find at this name
+ * (the base version).
+ */
 export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
   const { kind, fingerprint, size, mtime, mode, target } = entry;
   if (kind === "directory") return;
@@ -72,7 +75,9 @@ export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
   );
 }
 
-/** Drops the base version and the conflict record of a name that is no longer in use. */
+/**
+ * Once a name is no longer in use, forgets its last known UFS object and any write-back conflict.
+ */
 export function releaseName(context: Context, link: Link): void {
   const { parent, name } = link;
   if (parent === noDirectory || edgeOf(context.state, parent, name) !== undefined) return;
@@ -85,7 +90,10 @@ export function releaseName(context: Context, link: Link): void {
   if (kind !== undefined && kind !== "notLinked") context.state.delete(key);
 }
 
-/** Records an upload before it starts, so that any later leader recognises its object. */
+/**
+ * Records an upload's size and mtime before it starts. If its result is lost, any leader can still
+ * tell that the object was written by Weir and not by another program.
+ */
 export function ufsAttempt(
   context: Context,
   { op: id, size, mtime }: CommandOf<"ufsAttempt">,
@@ -100,7 +108,10 @@ export function ufsAttempt(
   return { ok: true };
 }
 
-/** Updates the base versions for an operation that a worker has finished or skipped. */
+/**
+ * After a write-back operation is finished or skipped, updates the record of which UFS objects Weir
+ * expects at the affected paths.
+ */
 export function advanceBase(
   context: Context,
   op: WritebackOp,

@@ -1,6 +1,6 @@
 /**
- * The receiver of a block file write: appends each chunk, forwards it to the next worker of the
- * chain, and then returns its credit.
+ * Receives a block file from a writer. Each chunk is appended locally and forwarded to the next
+ * worker in the replication chain. The writer then gets flow-control credit to send more.
  *
  * Invariant: messages are processed sequentially, so a `flush` covers exactly the earlier chunks.
  */
@@ -29,9 +29,9 @@ export interface WriteServer {
   readonly client: BlockClient;
 }
 
-/** Maximum credit per writer. More does not increase throughput. */
+/** Maximum bytes that one writer may have in flight. A larger window is no faster. */
 const windowBytes = 4 * 1024 * 1024;
-/** Maximum number of queued flushes, which use no credit. */
+/** Maximum number of queued flush and close messages, which flow control does not limit. */
 const maxQueuedCalls = 1024;
 /** Limit on the idle timeout that a writer may request for the next worker. */
 const longestSilenceMs = 300_000;
@@ -65,7 +65,8 @@ export async function serveWrite(
       refuse("the writer sent more than its credit allows");
       return;
     }
-    // A small view would keep a whole receive buffer alive.
+    // Copy small payloads. Each is a view into a large receive buffer, which could not be freed
+    // while the payload is queued.
     queue.push(
       payload.length < smallestChunkBytes ? { header, payload: new Uint8Array(payload) } : message,
     );
@@ -73,7 +74,8 @@ export async function serveWrite(
   };
   const onAbort = (): void => {
     write.abortDownstream();
-    // Release the credit now, because the current disk operation may hang forever.
+    // Give this stream's flow-control credit back to other writers now. The normal cleanup waits
+    // for the current disk operation, which may hang forever.
     share.close();
     wake?.();
   };
@@ -110,7 +112,7 @@ class ServedWrite {
   readonly #share: CreditShare;
   #sink: BlockFileSink | undefined;
   #next: BlockFileWriter | undefined;
-  /** Why the downstream workers were dropped. */
+  /** The error that made this worker stop forwarding to the rest of the replication chain. */
   #downstreamError: string | undefined;
 
   constructor(server: WriteServer, request: OpenHeader, stream: ServerStream, share: CreditShare) {
@@ -190,7 +192,7 @@ class ServedWrite {
         `${this.operation}: bytes from ${sink.length} to ${header.offset} were lost in transit`,
       );
     }
-    // The checksums verified here are reused for the disk and the next worker.
+    // Cache the chunk's checksums, so that storing and forwarding it need not recompute them.
     rememberChunkChecksums(chunk, chunkChecksumsOf(chunk));
     if (bufferChecksumOf(chunk) !== header.crc) {
       throw new WeirError(
@@ -207,7 +209,8 @@ class ServedWrite {
   }
 
   /**
-   * Runs a step locally and downstream concurrently. A downstream failure only shortens the chain.
+   * Runs an append, flush or close on this worker and on the next one concurrently. If the next
+   * worker fails, the write continues with fewer replicas.
    */
   async #both(
     here: () => Promise<void>,

@@ -45,8 +45,9 @@ export function permittedCaller(
 }
 
 /**
- * Returns the identity that the masters will use: undefined for the superuser, "unknown" if it
- * depends on server-side mapping. Use it only to allow access; only the masters may deny it.
+ * Predicts the identity that the masters will use for permission checks: undefined for the
+ * superuser, or "unknown" if they remap users or groups. A client-side check may use the result to
+ * allow access, but must ask the masters before denying it.
  */
 export function callerToMasters(
   caller: Caller | undefined,

@@ -28,7 +28,10 @@ export interface ClientOptions {
   readonly caller?: Caller | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
-  /** Reports progress while a read awaits recovery, three times per `client.operationTimeoutMs`. */
+  /**
+   * Called with progress while a read waits for a lost file to be recomputed. The interval is a
+   * third of `client.operationTimeoutMs`.
+   */
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
@@ -104,7 +107,10 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   return { config, masters, session, inodes, caller, close };
 }
 
-/** Returns a view of the connection that acts as `wanted`. Closing it also closes the original. */
+/**
+ * Returns a wrapper that sends requests over the same connection as the user `wanted`. Closing the
+ * wrapper also closes the connection.
+ */
 export function connectionAs(wanted: Caller | undefined, connection: Connection): Connection {
   const caller = permittedCaller(connection.masters.credentials, wanted);
   const masters = connection.masters.as(caller);

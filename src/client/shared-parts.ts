@@ -60,7 +60,7 @@ export interface SharedParts {
   readonly lockOwners: LockOwners;
   /** Lock releases being retried in the background, by inode and owner. */
   readonly unlocking: Map<string, Promise<void>>;
-  /** The clock for read deadlines. */
+  /** The clock for read deadlines. It does not count time during which this process is paused. */
   readonly awakeClock: AwakeClock;
   /** The change feed is connected. */
   isFeedLive: boolean;
@@ -110,10 +110,10 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
   };
 }
 
-/** Upper limit of the attempt timeout. A healthy worker sends keep-alives twice a second. */
+/** Longest wait for an unresponsive worker. A healthy one sends keep-alives twice a second. */
 const maxAttemptMs = 10_000;
 
-/** Returns the timeout of one attempt, leaving time to try other workers. */
+/** Returns how long to wait for one worker, leaving the operation time to try others. */
 export function attemptTimeoutMs(operationTimeoutMs: number): number {
   return Math.min(maxAttemptMs, operationTimeoutMs / 3);
 }

@@ -26,7 +26,10 @@ export interface View {
   readonly gid: number | undefined;
   /** The identity that root is squashed to. */
   readonly rootAs: Pick<Caller, "uid" | "gid"> | undefined;
-  /** The user of the mount's token. If set, `uid` and `gid` affect only the displayed owner. */
+  /**
+   * If the mount authenticates with a token, the user that the token belongs to. All calls then run
+   * as this user, and `uid` and `gid` change only the displayed owner.
+   */
   readonly user?: Caller;
 }
 

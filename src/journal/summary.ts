@@ -1,4 +1,7 @@
-/** Summarizes a stopped, possibly corrupt journal and extracts its readable log entries. */
+/**
+ * Summarizes the journal of a stopped master and extracts the log entries that are readable, even
+ * if the journal is corrupt.
+ */
 import { WeirError } from "../lib/errors.ts";
 import type { Entry, HardState, Index, Term } from "../raft/types.ts";
 import type { ReadableFiles } from "./files.ts";

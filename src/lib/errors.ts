@@ -25,7 +25,7 @@ export type ErrorCode =
   | "FileTooLarge"
   | "QuotaExceeded"
   | "LeaseConflict"
-  /** The UFS does not hold the version that a change was based on. */
+  /** The UFS file is no longer the version that Weir expected to modify or replace. */
   | "Conflict"
   | "LeaseLost"
   | "Locked"
@@ -74,7 +74,10 @@ export class WeirError extends Error {
   }
 }
 
-/** Converts any thrown value. Known system errors get their code, and the rest `Internal`. */
+/**
+ * Converts any thrown value to a WeirError. A known errno maps to the matching error code, and
+ * anything else to `Internal`.
+ */
 export function toWeirError(thrown: unknown, operation: string): WeirError {
   if (thrown instanceof WeirError) return thrown;
   const errno = (thrown as { code?: unknown } | null)?.code;
@@ -83,7 +86,10 @@ export function toWeirError(thrown: unknown, operation: string): WeirError {
   return new WeirError(code, `${operation}: ${detail}`, { cause: thrown, outcome: "unknown" });
 }
 
-/** Strips the errno and system call from a Node error, and the path if `operation` has it. */
+/**
+ * Shortens a Node error message by removing the errno and system call names. Also removes the path
+ * if the text `operation` already mentions it.
+ */
 function plainText(message: string, operation: string): string {
   const [, words, path] = /^E[A-Z0-9]+: (.+?), [a-z_]+(?: '(.*?)'.*)?$/.exec(message) ?? [];
   if (words === undefined) return message;

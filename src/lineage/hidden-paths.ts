@@ -5,8 +5,9 @@ import type { JobView } from "./confinement.ts";
 import { pathBelow } from "./mount-tree.ts";
 
 /**
- * Returns the view with each hidden path replaced by the places where a job would find it. Call it
- * for every job, because rotating a credential can change a symbolic link.
+ * Translates `view.hidden`, the files that jobs must not see, to the paths at which they would
+ * appear in the sandbox. Call it for every job, because rotating a credential can change a symbolic
+ * link.
  */
 export async function locateHidden(view: JobView): Promise<JobView> {
   const resolved = (view.hidden ?? []).map((path) => realpath(path).catch(() => path));
@@ -26,9 +27,9 @@ export async function locateHidden(view: JobView): Promise<JobView> {
 }
 
 /**
- * Walks from `directory` down to `below` and returns the first path that only its owner can search,
- * or else the full path. Hiding such a directory replaces it with an empty, searchable one, so the
- * job can still reach its own files if they are mounted inside.
+ * Returns the path to hide so that a job cannot see `directory/below`. This is the topmost
+ * directory on the way that only its owner may enter, or else the full path. The sandbox replaces
+ * that directory with an empty, accessible one, so job files mounted below it stay reachable.
  */
 async function firstClosed(directory: string, below: string): Promise<string> {
   let path = directory;

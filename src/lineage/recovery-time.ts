@@ -20,7 +20,10 @@ export interface UnpersistedJob {
   readonly durationMs: number | undefined;
   /** Total size of the existing outputs that can be persisted; 0 before the first run. */
   readonly bytes: number;
-  /** Whether a checkpoint makes reruns unnecessary. False if other jobs need a deleted output. */
+  /**
+   * Whether persisting the outputs would ensure that this job never has to run again. False if an
+   * output was deleted but is still needed to rerun other jobs.
+   */
   readonly isStorable: boolean;
   /** Number of recorded jobs that read an output of this job, summed over its outputs. */
   readonly readers: number;
@@ -48,7 +51,7 @@ export interface TimedJob {
 
 /** Estimated time to dispatch a job and commit its outputs. */
 const overheadMs = 100;
-/** Larger recoveries are too expensive to analyze and count as infinitely long. */
+/** A recovery that needs more jobs than this is not analyzed, and counts as infinitely long. */
 export const maxJobs = 10_000;
 
 const nothing: Recovery = { workMs: 0, chainMs: 0, jobs: [], visits: 1 };
@@ -70,7 +73,7 @@ export function recoveryOf(
     }
     if (found.size > maxJobs) return endless;
   }
-  /** Finish time of each job, given unlimited slots. */
+  /** The earliest finish time of each job, if any number of jobs could run in parallel. */
   const endMs = new Map<LineageId, number>();
   const timed: TimedJob[] = [];
   let workMs = 0;

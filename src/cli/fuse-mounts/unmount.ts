@@ -16,9 +16,11 @@ const exitTimeoutMs = 15_000;
 const maxNamed = 5;
 
 /**
- * Unmounts. `lazy` detaches even a busy mount, whose users then get errors; a dead mount is always
- * detached lazily. Bind mounts of the same file system keep working.
- * @throws WeirError `Busy` naming its users; `DeadlineExceeded` if the process does not exit
+ * Unmounts a FUSE mount and waits for its process to exit. With `lazy`, or if that process has
+ * died, the mount is detached even while programs use it, and they get errors. Bind mounts of the
+ * same file system keep working.
+ * @throws WeirError `Busy`, listing the programs that use the mount; `DeadlineExceeded` if the
+ *   process does not exit
  */
 export async function unmountAndWait(
   mount: FuseMountStatus,

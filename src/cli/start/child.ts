@@ -29,7 +29,7 @@ export interface ChildSpec {
   readonly beforeStart?: (() => Promise<void>) | undefined;
 }
 
-/** The content of a process's readiness line. */
+/** The information that a process logs when it becomes ready. */
 export interface Readiness {
   readonly port: number | undefined;
 }

@@ -26,7 +26,7 @@ export class StopChannel {
     quietly(() => (this.#descriptor = openSync(this.#path, "a+", 0o600)));
   }
 
-  /** Removes the messages of a finished or killed shutdown. */
+  /** Deletes the channel's file, so that the next shutdown does not read old messages. */
   static remove(layout: Layout): void {
     rmSync(pathOf(layout), { force: true });
   }

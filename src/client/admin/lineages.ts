@@ -54,7 +54,10 @@ export class Lineages {
     return id as LineageId;
   }
 
-  /** Resolves an input, waiting for its pending write-back unless it has lineage. */
+  /**
+   * Returns the inode and version of a job's input file. First waits for any pending write-back of
+   * the file, unless it is the output of another recorded job.
+   */
   async #inputAt(path: string): Promise<LineageInput> {
     let status = await this.#paths.stat(path);
     if (status.persistence === "pending" && status.lineageId === undefined) {
@@ -103,8 +106,9 @@ export class Lineages {
   }
 
   /**
-   * Deletes a lineage but keeps its outputs, and returns the deleted ids. `cascade` persists the
-   * outputs first and also deletes jobs that depend on deleted or never produced outputs.
+   * Deletes a recorded job but keeps its output files. Returns the ids of the deleted jobs. With
+   * `cascade`, the outputs are persisted first. If an output was deleted or never produced, the
+   * jobs that read it could not run again, so `cascade` deletes them too.
    * @throws WeirError `NotEmpty` without `cascade` if a file still needs the job
    */
   async delete(
@@ -119,7 +123,10 @@ export class Lineages {
     return all;
   }
 
-  /** Persists a lineage's outputs and returns the lineages to delete, ending with this one. */
+  /**
+   * Prepares a cascading delete by persisting the job's outputs. Returns the jobs to delete: first
+   * those that depend on an output that does not exist, then the job itself.
+   */
   async #release(lineage: LineageId): Promise<readonly LineageId[]> {
     const { outputs } = await this.get(lineage);
     if (outputs.every(({ hash }) => hash === undefined)) {
@@ -226,7 +233,7 @@ export class Lineages {
   }
 }
 
-/** Returns the job fields that place its files under a mount point, if one is given. */
+/** Returns the `mount` setting that makes a job see its files under `point`, if given. */
 export function atMountPoint(point: string | undefined): Pick<Job, "mount"> {
   return point === undefined ? {} : { mount: { point, directories: undefined } };
 }

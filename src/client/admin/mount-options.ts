@@ -10,7 +10,10 @@ export interface MountOptions {
   readonly shared?: boolean;
   /** Owner of a mount that is not shared. Default: the caller. */
   readonly owner?: { readonly uid: number; readonly gid: number };
-  /** Allow overlap with another mount's UFS; neither sees the other's changes. Default: false. */
+  /**
+   * Allow mounting a UFS location that overlaps that of another mount. Changes made through one
+   * mount are not seen by the other. Default: false.
+   */
   readonly overlap?: boolean;
 }
 
@@ -37,7 +40,10 @@ export interface MountChanges {
   /** UFS options to set; `unset` names those to remove. */
   readonly set?: Readonly<Record<string, string>>;
   readonly unset?: readonly string[];
-  /** For a union: all layers in their new order. Existing layers keep omitted settings. */
+  /**
+   * For a union mount: the complete list of layers, in their new priority order. Settings that are
+   * omitted for an existing layer stay unchanged.
+   */
   readonly layers?: readonly LayerChange[] | undefined;
 }
 

@@ -31,7 +31,10 @@ export interface TreeSyncProgress {
   readonly added: number;
   readonly changed: number;
   readonly removed: number;
-  /** Entries missing from the UFS but retained because they are unpersisted or changed since. */
+  /**
+   * Number of entries that are missing from the UFS but were not removed from Weir, because they
+   * are not persisted yet or changed after the UFS was listed.
+   */
   readonly kept: number;
   readonly failed: number;
   /** Details of the first few failures. */
@@ -40,7 +43,7 @@ export interface TreeSyncProgress {
 
 export interface TreeSyncOptions {
   readonly recursive?: boolean | undefined;
-  /** Whether directories that are already loaded are skipped (`enough`) or listed again. */
+  /** How to treat directories already loaded: `enough` skips them, `stale` lists them again. */
   readonly known?: "enough" | "stale" | undefined;
   readonly onProgress?: ((progress: TreeSyncProgress) => void) | undefined;
   readonly signal?: AbortSignal | undefined;

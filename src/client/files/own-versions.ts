@@ -1,4 +1,7 @@
-/** Tracks consecutive file versions created by this client, across which its caches stay valid. */
+/**
+ * Tracks which versions of a file this client wrote itself. Its cached data stays valid when the
+ * version changes, as long as no other client wrote in between.
+ */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
@@ -13,7 +16,7 @@ export class OwnVersions {
     if (to === from) return;
     const run = this.#runs.get(inode);
     this.#runs.delete(inode);
-    // A skipped version was created by another client, so the range of own versions ends here.
+    // If the version grew by more than one, another client wrote in between. Record nothing.
     if (to !== from + 1) return;
     this.#runs.set(inode, { from: run?.to === from ? run.from : from, to });
   }

@@ -1,15 +1,17 @@
 /**
- * The client's attribute and name cache. With the change feed, entries live until invalidated, at
- * most `feedLifetimeMs`. Without it they live `blindLifetimeMs`, and there are no negative entries.
+ * The client's cache of file attributes and name lookups. The masters send invalidations over the
+ * change feed. While the feed is connected, entries live for up to `feedLifetimeMs`. Otherwise they
+ * live for `blindLifetimeMs`, and "not found" results (negative entries) are not cached.
  *
  * Invariants
- * 1. A hit was true within the last `blindLifetimeMs`: it was requested, or the feed was confirmed,
- *    in that time. Age counts from the request and is checked on access, not by a timer.
- * 2. A response at log index i is not cached if a later change or response is known for its key. A
- *    command result does not reflect the rest of its log entry, so a change at i also excludes it.
+ * 1. A cache hit is at most `blindLifetimeMs` out of date: within that time, either the value was
+ *    requested or the feed was confirmed to be current. Age is checked on access, not by a timer.
+ * 2. A response is not cached if a change or response with a higher log index is known for its key.
+ *    For a command's result, a change at the same index also counts, because it may come from a
+ *    later command in the same log entry.
  * 3. The number of entries is bounded; the oldest are evicted first.
- * 4. The feed carries no names. A name is invalidated when its inode gains or loses a link, and a
- *    negative entry when its directory gains or loses any entry.
+ * 4. The feed identifies inodes, not names. A cached name is invalidated when its inode gains or
+ *    loses a link, and a negative entry when its directory gains or loses any entry.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -52,7 +54,7 @@ interface CacheEntry<T> {
   readonly changeCount?: number;
 }
 
-/** The cache's state just before a request. */
+/** Recorded just before a request is sent, to tell later whether its response is outdated. */
 export interface Mark {
   /** Number of changes seen so far. */
   readonly changeCount: number;
@@ -64,7 +66,7 @@ export class MetadataCache implements ChangeListener {
   readonly #statuses: Lru<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
   readonly #names: Lru<string, CacheEntry<InodeId | undefined>>;
-  /** Last changes of inodes, and this client's own changes of names (`parent/name`). */
+  /** When each inode last changed, and when this client last changed each `parent/name`. */
   readonly #changed: LastChanges<InodeId | string>;
   /** When each inode's links, and each directory's entries, last changed. */
   readonly #renamed: LastChanges<InodeId>;
@@ -166,8 +168,9 @@ export class MetadataCache implements ChangeListener {
   }
 
   /**
-   * Caches a command result. Later commands in the same log entry may supersede it, so a feed event
-   * for that entry invalidates it, whichever arrives first.
+   * Caches the file status returned by a command. A later command in the same log entry may have
+   * changed the file again. The status is therefore discarded if the change feed reports a change
+   * to the file in that log entry, whether before or after this call.
    */
   putResult(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     const isNews = index > this.#changed.get(status.inode).index;
@@ -187,7 +190,7 @@ export class MetadataCache implements ChangeListener {
     this.#names.set(key, { value: inode, index: index - 1, requestedAtMs });
   }
 
-  /** Caches the post-op attributes returned with this client's commands. */
+  /** Caches the updated file attributes that the master attaches to a command's response. */
   putPostOpAttributes(
     { appliedIndex: index, statuses, named }: PostOpAttributes,
     { commands, results, requestedAtMs }: Parameters<PostOpAttributesListener>[1],
@@ -211,7 +214,7 @@ export class MetadataCache implements ChangeListener {
     if (entry !== undefined && entry.index < index) this.#statuses.delete(inode);
   }
 
-  /** Drops a status that changed at an unknown log index. */
+  /** Evicts an inode's cached status. Used when the log index of the change is not known. */
   forgetStatus(inode: InodeId): void {
     this.#statuses.delete(inode);
   }
@@ -262,7 +265,10 @@ interface ChangeTime {
   readonly changeCount: number;
 }
 
-/** Tracks when keys last changed: exactly for recent changes, as an upper bound for the rest. */
+/**
+ * Remembers when each key last changed, in bounded memory. For a key that was evicted, it returns a
+ * time that may be too late but is never too early.
+ */
 class LastChanges<K extends string | number> {
   readonly #known: Lru<K, ChangeTime>;
   /** The latest change time among evicted entries. It is assumed for every key not in `#known`. */

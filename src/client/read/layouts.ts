@@ -1,4 +1,7 @@
-/** Fetches and caches file layouts (block locations): one version per inode, in fixed windows. */
+/**
+ * Fetches and caches file layouts, which map byte ranges to blocks and workers. A layout is fetched
+ * for one 256 MiB range of the file (a window) at a time. One version per file is cached.
+ */
 import type { Clock } from "../../lib/clock.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -18,7 +21,10 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 /** Bytes of a file whose layout is fetched at once. */
 export const layoutWindowBytes = 256 * 1024 ** 2;
 const capacity = 10_000;
-/** A paged fetch restarts if the file changes. After this many restarts, paging is turned off. */
+/**
+ * Fetching a layout page by page starts over if the file changes. After this many restarts, the
+ * layout is fetched in a single request instead.
+ */
 const maxRestarts = 5;
 
 interface Known {
@@ -48,7 +54,7 @@ interface LayoutsOptions {
 export interface DirtyBlockFile {
   /** The workers that have a replica of it, whether dirty or only cached. */
   readonly holders: ReadonlySet<WorkerId>;
-  /** The offset in the block file at which the data used by the file ends. */
+  /** Offset in the block file just past the last byte that is still referenced. */
   readonly end: number;
   readonly token?: BlockToken | undefined;
 }
@@ -77,7 +83,10 @@ export class Layouts {
     return this.#blockSizeBytes!;
   }
 
-  /** Returns the cached window at `offset` for this version. Does not check permissions. */
+  /**
+   * Returns the cached layout of the range that contains `offset`, if it is still valid for
+   * `status`. Does not check permissions.
+   */
   cached(status: FileStatus, offset: number): FileLayout | undefined {
     const { inode, version } = status;
     const known = this.#known.get(inode);
@@ -87,9 +96,12 @@ export class Layouts {
   }
 
   /**
-   * Fetches the window at `offset` with a linearizable read, waiting a limited time for recovery of
-   * a lost file. `changed` is a UFS fingerprint found to be stale, and forces revalidation.
-   * `opening` checks read permission; `access` lists further required permissions.
+   * Fetches the current layout of the range that contains `offset`. If the file is lost, waits a
+   * limited time for it to be recomputed.
+   *
+   * If the UFS object no longer matches its fingerprint, pass that fingerprint as `changed` to make
+   * the master check the UFS again. `opening` makes the master check read permission, and `access`
+   * adds other permissions to check.
    * @throws WeirError `Lost` with a hint; `PermissionDenied`
    */
   async fetch(
@@ -125,8 +137,9 @@ export class Layouts {
   }
 
   /**
-   * Returns the next data or hole offset, or undefined if there is none. The end of the file counts
-   * as a hole. A superseded version is treated as all data.
+   * Implements SEEK_DATA and SEEK_HOLE: returns the offset of the next data or hole, if any. The
+   * end of the file counts as a hole. If the file has changed since the given version, no other
+   * holes are reported.
    */
   async seek(
     { inode, version, size }: FileStatus,
@@ -185,7 +198,11 @@ export class Layouts {
     if (this.#known.get(inode)?.version !== version) this.#known.delete(inode);
   }
 
-  /** @throws WeirError `DeadlineExceeded` also if recovery outlasts `attemptTimeoutMs` */
+  /**
+   * Sends one layout request to the masters.
+   * @throws WeirError `DeadlineExceeded` if the request times out, or if the file is still being
+   *   recomputed after `attemptTimeoutMs`
+   */
   async #request(request: {
     inode: InodeId;
     offset: number;
@@ -334,7 +351,8 @@ function placesOf(layout: FileLayout, offset: number, end: number): string {
   for (const { fileOffset, length, block } of layout.segments) {
     if (fileOffset >= end || fileOffset + length <= offset || block === undefined) continue;
     const from = Math.max(fileOffset, offset);
-    // Normalize to file offset 0, so that differently split segments compare equal.
+    // Use the difference between block offset and file offset. It stays the same when a segment is
+    // split, so layouts that differ only in their splits compare equal.
     const place = `${block.writeId}.${block.blockIndex}@${block.offset - fileOffset}`;
     if (place !== previous) places.push(`${from}:${place}`);
     previous = place;

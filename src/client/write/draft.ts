@@ -1,9 +1,10 @@
 /**
- * The client's side of a draft: a file that was created or emptied through a handle and is not
- * ready for write-back (see master/state/writeback/drafts.ts).
+ * Tracks drafts on the client. A draft is a file that was just created or truncated to zero and is
+ * still being written, so its write-back is deferred (see master/state/writeback/drafts.ts).
  *
- * The handle that started a draft holds it, and so does every handle opened for writing during it.
- * Older handles do not: a daemon's open log must not block write-back after logrotate empties it.
+ * A draft is complete once the handle that started it, and all handles opened for writing since,
+ * are closed. Older handles are ignored. Otherwise a daemon that keeps its log open would block
+ * write-back after logrotate truncates the log.
  */
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -19,7 +20,7 @@ export type DraftOutcome = Extract<ClientCommand, { kind: "endDraft" }>["outcome
 const retryMs = 1000;
 
 export class Draft {
-  /** One token for each handle that must close before the draft is complete. */
+  /** One object for each open handle that must close before the file counts as fully written. */
   readonly holders = new Set<object>();
   readonly #inode: InodeId;
   readonly #session: WriteTargets["session"];
@@ -30,7 +31,10 @@ export class Draft {
     this.#session = session;
   }
 
-  /** Undefined while this client has no draft of the file. */
+  /**
+   * Whether this client is in the middle of writing a new file or overwriting an existing one.
+   * Undefined if it is doing neither.
+   */
   get kind(): DraftKind | undefined {
     return this.#open?.kind;
   }
@@ -49,14 +53,17 @@ export class Draft {
     this.holders.add(holder);
   }
 
-  /** Updates the draft from a command's result, which may end it or turn it into an overwrite. */
+  /**
+   * Adopts the draft state from a master's response. The master may report that the file is no
+   * longer being written, or that the write now counts as an overwrite.
+   */
   update({ draft: kind }: Pick<FileStatus, "draft">): void {
     if (this.#open === undefined) return;
     this.#open = kind && { session: this.#open.session, kind };
     if (kind === undefined) this.holders.clear();
   }
 
-  /** @throws WeirError `SessionExpired` if an overwrite has lost its session */
+  /** @throws WeirError `SessionExpired` if the session that began overwriting the file has ended */
   check(): void {
     const required = this.requiredSession;
     if (required === undefined || required === this.#session.current) return;
@@ -68,9 +75,10 @@ export class Draft {
   }
 
   /**
-   * Ends the draft, if there is one, and returns the file's resulting status.
+   * Tells the masters that this client has stopped creating or overwriting the file, and returns
+   * the file's new status. Does nothing if no such write is in progress.
    * @throws WeirError `SessionExpired`; `Unavailable` or `DeadlineExceeded`, in which case the
-   * command is retried in the background while the session lives
+   *   command is retried in the background while the session lives
    */
   async end(outcome: DraftOutcome, version: number): Promise<Changed | undefined> {
     if (this.#open === undefined) return undefined;
@@ -102,8 +110,8 @@ function isTransient(error: unknown): boolean {
 }
 
 /**
- * Returns whether a file must be truncated before its content is replaced. Even an empty file must
- * be if it is a job's output, or if another (possibly dead) writer was overwriting it.
+ * Returns whether a file must be truncated before its content is replaced. A file of size 0 also
+ * needs this if a job may yet fill it, or if another writer's overwrite of it is unfinished.
  */
 export function needsEmptying({ size, lineageId, draft }: FileStatus): boolean {
   return size > 0 || lineageId !== undefined || draft === "overwrite";

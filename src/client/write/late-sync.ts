@@ -13,9 +13,9 @@ import type { Workers } from "../workers.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
-/** Limits failed rounds, since concurrent writes could otherwise keep the loop going forever. */
+/** Maximum number of failed sync attempts. Concurrent writes could otherwise cause endless ones. */
 const maxRounds = 5;
-/** Delay before retrying unreachable holders. */
+/** Delay before retrying workers that could not be reached. */
 const retryPauseMs = 200;
 
 type DirtyBlockFiles = ReadonlyMap<WriteId, DirtyBlockFile>;
@@ -27,18 +27,19 @@ interface SyncParts {
   readonly operationTimeoutMs: number;
 }
 
-/** The result of asking every holder once. */
+/** The result of one attempt to sync a file on all workers that store its data. */
 interface Round {
-  /** Block files that one of their holders has on disk now. */
+  /** Block files that at least one worker has synced. */
   readonly synced: Set<WriteId>;
-  /** Holders that did not answer. */
+  /** Workers that did not respond. */
   readonly unreachable: Set<WorkerId>;
 }
 
 /**
- * Asks the holders to put a file's dirty data on disk (MUST_CACHE data may stay in memory) and
- * returns the synced version. Waits for unreachable holders until the operation timeout.
- * @throws WeirError `Unavailable` if no holder could sync some part of the file
+ * Asks the workers that store a file's unpersisted data to sync it to disk, and returns the synced
+ * file version. MUST_CACHE data may stay in memory. Unreachable workers are retried until the
+ * operation timeout.
+ * @throws WeirError `Unavailable` if no worker could sync some part of the file
  */
 export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<number> {
   const endMs = parts.clock.monotonicMs() + parts.operationTimeoutMs;
@@ -83,8 +84,8 @@ export async function moveToDisk(
 }
 
 /**
- * Returns whether a block file that failed to sync is still needed and has no new holder. Other
- * failures are harmless: the data was persisted, compacted or moved in the meantime.
+ * Returns whether retrying is pointless: the file still uses a block file that failed to sync, and
+ * all workers that store it have already been tried.
  */
 function isHopeless(needed: DirtyBlockFiles, failed: DirtyBlockFiles): boolean {
   return [...failed].some(([writeId, asked]) => {

@@ -20,7 +20,7 @@ export interface Candidate {
 export interface PlacementRequest {
   readonly placement: Placement;
   readonly inode: InodeId;
-  /** How many block files were placed before. */
+  /** Number of block files placed so far. Round-robin placement uses it to pick the worker. */
   readonly turn: number;
 }
 
@@ -75,9 +75,9 @@ export interface ChainRequest extends PlacementRequest {
 }
 
 /**
- * Picks up to `writeReplicas` workers in placement order, on distinct hosts if possible. Skips
- * recently failed workers unless all have failed. From the third attempt on, rotates the first
- * worker, because only that one can fail a chain.
+ * Picks up to `writeReplicas` workers for a replication chain, on distinct hosts if possible. Skips
+ * recently failed workers unless all have failed. A write fails only if the chain's first worker
+ * does, so from the third attempt on, each attempt starts with a different worker.
  * @throws WeirError `Unavailable` if no worker is live
  */
 export function chooseChain(candidates: readonly Candidate[], request: ChainRequest): WorkerId[] {

@@ -5,7 +5,10 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { WriteTargets } from "./targets.ts";
 
-/** Wait this long even if the leader expects no free space, since its information lags. */
+/**
+ * Keep retrying for this long even if the leader reports that no space will be freed, because its
+ * view of the workers may be out of date.
+ */
 const minWaitMs = 5000;
 const firstPauseMs = 100;
 const maxPauseMs = 800;
@@ -16,8 +19,8 @@ export class SpaceWait {
   readonly #targets: WriteTargets;
   #pauses = 0;
   /**
-   * The last times at which the leader reported that space will be freed (`#comingAtMs`), and that
-   * it at least might be (`#possibleAtMs`).
+   * When the leader last reported that space is being freed. `#possibleAtMs` is the same, but also
+   * counts reports that space might be freed.
    */
   #comingAtMs: number | undefined;
   #possibleAtMs: number | undefined;

@@ -13,7 +13,10 @@ import type { PosixOperations } from "../operations.ts";
 export const capabilities = "security.capability";
 
 interface Writer {
-  /** The check for the previous write, which the next write waits for. */
+  /**
+   * Resolves when privileges have been cleared for the handle's previous write. The next write
+   * waits for it, which keeps writes in order.
+   */
   turn: Promise<unknown>;
   /**
    * The value of the counter `#sets` when this file was last found to have no capabilities. While
@@ -28,7 +31,7 @@ export class Privileges {
   /** Number of times that capabilities were set on any file through this mount. */
   #sets = 0;
 
-  /** `own` runs with the mount's own credentials. */
+  /** @param own File operations that run as the mount itself, not as the calling user. */
   constructor(own: PosixOperations) {
     this.#own = own;
   }

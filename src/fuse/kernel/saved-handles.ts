@@ -1,8 +1,8 @@
 /**
- * Saves what a successor process needs to reopen the kernel's file handles.
+ * Saves the state of open file handles, so that they survive a restart of the mount process.
  *
- * Invariant: a handle is saved as dirty before a write through it starts, and stays so until its
- * writes are published. A successor fails every call on a dirty handle with EIO.
+ * Invariant: a handle is marked dirty before a write starts, and stays dirty until its writes are
+ * committed. After a restart, a dirty handle may have lost data, so all calls on it fail with EIO.
  */
 import { constants } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
@@ -82,7 +82,7 @@ export class SavedHandles {
     await pMap(this.#table.inherited, reopen, { concurrency: reopenConcurrency });
   }
 
-  /** Serves a request and saves its effect on its handle. */
+  /** Runs `serve` for a FUSE request, and updates the saved state of the file handle it uses. */
   during<T>(body: Body, serve: () => Promise<T>): Promise<T> {
     if (body.kind === "copyFileRange") return this.#writing(body.to.handle, serve);
     if (!("handle" in body) || body.handle === undefined) return serve();
@@ -103,7 +103,7 @@ export class SavedHandles {
     return serve();
   }
 
-  /** Returns the handle that an earlier execution of a request opened. */
+  /** Returns the handle already opened for a FUSE request that is resent after a restart. */
   openedBy(request: number): number | undefined {
     return [...this.#open].find(([, { saved }]) => saved.request === request)?.[0];
   }
@@ -114,7 +114,7 @@ export class SavedHandles {
     this.#table.set(handle, saved);
   }
 
-  /** Runs `write` with the handle saved as dirty. */
+  /** Marks the handle dirty in the saved state, so that a crash is noticed, then runs `write`. */
   async #writing<T>(handle: number, write: () => Promise<T>): Promise<T> {
     const open = this.#open.get(handle);
     if (open === undefined) return write();
@@ -136,7 +136,10 @@ export class SavedHandles {
     if (!isDeepStrictEqual(state, open.saved.state)) this.#update(handle, { state });
   }
 
-  /** Saves handle state that background commits or failures have changed. */
+  /**
+   * Saves the state of all handles that can write or have used locks. It can change between
+   * requests, for example when a background commit completes or fails.
+   */
   refreshAll(): void {
     for (const [handle, { saved }] of this.#open) {
       const mayWrite = (saved.flags & (constants.O_WRONLY | constants.O_RDWR)) !== 0;

@@ -5,7 +5,7 @@
  * Source: https://github.com/msgpack/msgpack/blob/master/spec.md#formats
  */
 const maxDepth = 32;
-/** Sizes of the numbers with the type bytes 0xca to 0xd3. */
+/** Sizes in bytes of msgpack's float and integer formats, for type bytes 0xca to 0xd3. */
 const numberBytes = [4, 8, 1, 2, 4, 8, 1, 2, 4, 8];
 
 /**
@@ -41,7 +41,10 @@ export function countValues(bytes: Uint8Array): number {
   return count;
 }
 
-/** Returns `bytes`. @throws RangeError as `countValues` does, or for more than `maxValues` */
+/**
+ * Checks that msgpack data is safe to decode, and returns it unchanged.
+ * @throws RangeError if `countValues` rejects it or it has more than `maxValues` values
+ */
 export function checked(bytes: Uint8Array, maxValues = Infinity): Uint8Array {
   if (countValues(bytes) > maxValues) throw new RangeError("too many values");
   return bytes;

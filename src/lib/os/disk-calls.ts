@@ -12,7 +12,7 @@ import { DeadlineSweep } from "../deadline-sweep.ts";
 import { WeirError } from "../errors.ts";
 
 export interface DiskLimits {
-  /** Timeout for a call that does a bounded amount of work. */
+  /** Timeout for an ordinary call, such as a read or write. Syncs get a multiple of it. */
   readonly callMs: number;
   /** Maximum number of concurrent calls. */
   readonly maxAtOnce: number;
@@ -106,7 +106,10 @@ export class DiskCalls {
     });
   }
 
-  /** Frees a finished call's slot. Returns false if the call had been abandoned. */
+  /**
+   * Accounts for a finished call and starts the next queued one. Returns false if the finished call
+   * had already been failed by a timeout.
+   */
   #ended(call: Call): boolean {
     const isWaitedFor = this.#inFlight.delete(call);
     if (!isWaitedFor) this.#abandoned -= 1;

@@ -17,7 +17,8 @@ export function runMountTool(
   args: readonly string[],
 ): Promise<number | undefined> {
   return new Promise((resolve) => {
-    // Use a signal: spawn's `timeout` option keeps this process alive if the program is missing.
+    // Time out with an AbortSignal. With spawn's `timeout` option, the timer would keep this
+    // process alive if the program is not installed.
     const signal = timeoutSignal(timeoutMs);
     spawn(program, args, { stdio: coveringDevices(), signal, killSignal: "SIGKILL" })
       .on("error", ({ code }: NodeJS.ErrnoException) => resolve(code === "ENOENT" ? undefined : 1))

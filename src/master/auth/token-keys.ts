@@ -14,7 +14,7 @@ import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { User } from "../../rpc/protocol/users.ts";
 import { refusedToken } from "../../security/principal.ts";
 
-/** The PKCS #8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7). */
+/** Prepended to a 32-byte Ed25519 seed to form a PKCS #8 private key (RFC 8410, section 7). */
 const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
 
 export class TokenKeys {

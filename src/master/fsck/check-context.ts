@@ -11,13 +11,13 @@ import type { Relation } from "./relation.ts";
 export interface SmallTables {
   blockSizeBytes: number;
   readonly mounts: Map<MountId, Mount>;
-  /** Mount roots. `covered` holds the directories that the mounts hide. */
+  /** The root directory of each mount. `covered` has the directories that they are mounted over. */
   readonly mountRoots: Set<InodeId>;
   readonly covered: Set<InodeId>;
   readonly workers: Set<WorkerId>;
   /** Workers in state `live`. */
   readonly live: Set<WorkerId>;
-  /** The stored list of tree operation ids. */
+  /** Ids of the background operations on directory trees, as listed in the metastore. */
   treeOps: readonly TreeOpId[];
   /** Number of queued file migrations per tree operation. */
   readonly filesInTransit: Map<TreeOpId, number>;
@@ -83,8 +83,9 @@ export function formatKey(key: string): string {
 }
 
 /**
- * Builds facts: strings that fsck derives from two related tables and then compares. Fields are
- * separated by NUL, with the kind first and any file name last.
+ * Builds the strings ("facts") with which fsck cross-checks tables. Two rows that must agree, such
+ * as a directory entry and its inode, each produce the same string. Fields are separated by NUL,
+ * with the kind first and any file name last.
  */
 export const facts = {
   /**
@@ -95,19 +96,22 @@ export const facts = {
     `name\0${child}\0${parent}\0${kind}\0${mount}\0${name}`,
   kept: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
     `kept\0${inode}\0${worker}\0${writeId}`,
-  /** The block file is under-replicated and has this many holders. */
+  /** States that a block file is under-replicated: only `writeReplicas` workers retain it. */
   short: (writeReplicas: number, inode: InodeId, writeId: WriteId) =>
     `short\0${inode}\0${writeReplicas}\0${writeId}`,
   staging: (inode: InodeId, writeId: WriteId, path: string) =>
     `staging\0${inode}\0${writeId}\0${path}`,
   lease: (session: SessionId, inode: InodeId) => `lease\0${inode}\0${session}`,
   draft: (session: SessionId, inode: InodeId) => `draft\0${inode}\0${session}`,
-  /** The session holds or awaits a lock on the inode. `lockWait` counts its byte-range waits. */
+  /**
+   * States that a session holds or waits for a lock on the inode. `lockWait` is counted once for
+   * each byte-range lock that the session waits for.
+   */
   locker: (session: SessionId, inode: InodeId) => `locker\0${inode}\0${session}`,
   lockWait: (session: SessionId, inode: InodeId) => `lockWait\0${inode}\0${session}`,
   /**
-   * Stands for one usage total of a directory, such as bytes or files. It is counted once per unit,
-   * so that the stored total and the sum over the children cancel out if they agree.
+   * Names a counter that checks one usage total of a directory, such as its bytes. The stored total
+   * and the children's usage are added with opposite signs, so the result must be zero.
    */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
@@ -126,7 +130,7 @@ export const facts = {
   arrival: (directory: InodeId, name: string) => `arrival\0${directory}\0${name}`,
   arrivalOf: (op: number, directory: InodeId, name: string) =>
     `arrivalOf\0${op}\0${directory}\0${name}`,
-  /** An operation is queued for an inode. */
+  /** States that the write-back operation `op` is queued for the inode. */
   op: (op: number, inode: InodeId) => `op\0${op}\0${inode}`,
   /**
    * Cross-checks the index of queued UFS moves. `queuedMove` states that a write-back operation

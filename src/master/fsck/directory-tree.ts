@@ -1,6 +1,6 @@
 /**
- * Finds directories that are unreachable from a root or whose recorded height is too low. Uses 25
- * bytes per directory and none per file. Pure.
+ * Finds directories that are unreachable from a root, or that understate their height (the length
+ * in bytes of the longest path below them). Uses 25 bytes per directory and does no I/O.
  *
  * Invariant: directories are added in id order.
  */
@@ -84,8 +84,8 @@ export class DirectoryTree {
   }
 
   /**
-   * Yields directories whose recorded subtree height is less than a subdirectory requires.
-   * Periodically yields undefined so that the caller can pause.
+   * Yields directories whose recorded height (the length of the longest path below them) is too
+   * small to cover a subdirectory. Periodically yields undefined so that the caller can pause.
    */
   *tooLow(): Generator<{ id: InodeId; height: number; wanted: number } | undefined, void> {
     for (let index = 0; index < this.#count; index++) {

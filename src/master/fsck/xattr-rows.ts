@@ -1,4 +1,7 @@
-/** Checks an inode's extended attributes against its counts, ACL flags and mode. Pure. */
+/**
+ * Checks that an inode's stored attribute count, attribute size, ACL flags and mode agree with its
+ * actual extended attributes. Does no I/O.
+ */
 import {
   accessAclName,
   decodeAcl,
@@ -11,7 +14,7 @@ import { nameOfXattr } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf, formatKey } from "./check-context.ts";
 
-/** The actual state and the expected state. */
+/** An inconsistency, described by what fsck found and what it expected. */
 export type Problem = readonly [is: string, wanted: string];
 
 export class XattrRows {

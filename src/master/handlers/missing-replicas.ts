@@ -1,7 +1,7 @@
 /**
- * Finds file data that no live worker has. Suspects are collected during the fsck scan and
- * confirmed only after each holder has reported again, because a block report may be older or newer
- * than the scanned snapshot.
+ * Finds file data that no live worker has. A block file can seem missing during the fsck scan only
+ * because the workers' block reports and the scanned snapshot differ in age. It is therefore
+ * reported as lost only after each worker that should have it has sent a fresh report.
  */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -18,7 +18,10 @@ const pollIntervalMs = 100;
 type Parts = Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">;
 
 interface Suspect extends BlockFileName {
-  /** For each holder, the sequence number of the report that will confirm the loss. */
+  /**
+   * For each worker that should have the block file, the sequence number of the block report to
+   * wait for before declaring it lost.
+   */
   readonly decidedBy: readonly { readonly worker: WorkerId; readonly sequence: number }[];
 }
 
@@ -27,7 +30,7 @@ export class MissingReplicas {
   readonly #limit: number;
   readonly #suspects: Suspect[] = [];
 
-  /** Tracks at most `limit` suspects. */
+  /** @param limit Maximum number of possibly missing block files to track. */
   constructor(parts: Parts, limit: number) {
     this.#parts = parts;
     this.#limit = limit;
@@ -59,7 +62,7 @@ export class MissingReplicas {
     return this.#parts.locations.workersOf({ inode, writeId }).length > 0;
   }
 
-  /** Waits for the holders to report again and returns the confirmed losses. */
+  /** Waits for fresh block reports and returns a finding for each block file still missing. */
   async decided(signal: AbortSignal): Promise<Finding[]> {
     const { registry, clock } = this.#parts;
     const endMs = clock.monotonicMs() + maxWaitMs;

@@ -1,9 +1,9 @@
 /**
- * Refuses a directory rename that would push a descendant past the longest S3 key. The state
- * machine cannot walk a tree or list a bucket, so the leader checks before it proposes.
+ * Rejects a directory rename if a path below it would exceed S3's key length limit. The state
+ * machine cannot walk a tree or list a bucket, so the leader checks before proposing the rename.
  *
- * The caller waits meanwhile, so the walk is bounded in time. A key that it misses makes the rename
- * fail in write-back, before any source object is deleted, and that is reported as a problem.
+ * The check has a time limit, because the client is waiting. If it misses an overlong key, the
+ * rename fails later during write-back, before any object is deleted, and the failure is reported.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -25,7 +25,7 @@ const pageLength = 1000;
 
 interface MovedDirectory {
   readonly directory: InodeId;
-  /** Length of its key after the rename. */
+  /** Length of the directory's S3 key after the rename. */
   readonly keyBytes: number;
   readonly isUnion: boolean;
 }
@@ -43,7 +43,7 @@ export function lengthenedDirectories(
     const { mountId } = inodeOf(reader, edge.child)!;
     const keyBytes = keyBytesOf(reader, mountId, to) ?? 0;
     if (keyBytes <= (keyBytesOf(reader, mountId, from) ?? Infinity)) return [];
-    // The state machine rejects disallowed renames itself, so they need no listing.
+    // Skip the check if the rename crosses mounts or lacks permission. It will be rejected anyway.
     const isAllowed = [from, to].every(({ parent }) => {
       const inode = inodeOf(reader, parent);
       return inode?.mountId === mountId && may(reader, caller, inode, permission.write);

@@ -1,13 +1,13 @@
 /**
- * The metastore: replicated state in LevelDB with a write-behind overlay. Writes go to the
- * overlay's active generation, which is sealed by age or size and flushed in the background. The
- * Raft log provides durability until then.
+ * The metastore: the replicated state, stored in LevelDB behind an in-memory write buffer (the
+ * overlay). Writes collect in a batch (a generation), which is flushed in the background once it is
+ * old or large enough. The Raft log provides durability until then.
  *
  * Records stay decoded until flushed, so a row is encoded and hashed at most once per flush. Rows
  * from bulk operations are evicted when flushed (`Cell.isUnlikelyReused`), because they are rarely
  * read soon and would slow down full garbage collections.
  *
- * Invariant: reads try the row cache, then LevelDB. The cache has at most one cell per key, with
+ * Invariant: reads try the row cache, then LevelDB. The cache has at most one entry per key, with
  * the latest contents, and includes every dirty row.
  */
 import assert from "node:assert/strict";
@@ -67,8 +67,8 @@ export interface MetastoreOptions {
   /** Minimum interval between timed flushes. Longer intervals coalesce more writes. Default 500. */
   readonly flushIntervalMs?: number;
   /**
-   * Heap size of the active generation that forces an early flush (a quarter of it while the disk
-   * is idle). Larger values make the first scan slower. Default 4 MiB.
+   * Flush early once buffered changes use this much heap, or a quarter of it if the disk is idle.
+   * Larger values slow down the first range scan over those changes. Default 4 MiB.
    */
   readonly flushBytes?: number;
   /** Size of the unflushed changes at which the metastore reports `full`. Default 64 MiB. */
@@ -350,8 +350,9 @@ class LevelMetastore implements Metastore {
       return [...(await before)!, ...(await after)];
     }
     if (limit <= 0 || range.from >= range.to) return [];
-    // Read the overlay and open the cursor without awaiting, so both see the same state. Raise the
-    // limit because each change may hide a disk row, and up to two internal rows are skipped.
+    // Read the unflushed changes and open the cursor without awaiting, so both see the same state.
+    // Ask LevelDB for extra rows: each unflushed change may delete one, and up to two may be the
+    // metastore's own bookkeeping rows, which are not returned.
     const changes = changesIn(this.#overlay.generations(), this.#newest, range, limit);
     const cursor = this.#database.open(range, limit + changes.length + 2);
     return readAll(cursor, new Merge(changes, limit));
@@ -474,7 +475,7 @@ async function readAll(cursor: Cursor, merge: Merge): Promise<KeyValue[]> {
 
 function checkKey(key: string): void {
   const first = key.charCodeAt(0);
-  // Fast path: internal keys start with "meta/", so most first bytes need no further check.
+  // Fast path: reserved keys start with "meta/", so accept any valid first byte but "m" (0x6d).
   if (first > 0 && first < 0xff && first !== 0x6d) return;
   if (isInternalKey(key) || key < "\x01" || key >= everything.to)
     assert.fail(`"${key}" is not a valid key`);

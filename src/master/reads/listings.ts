@@ -139,7 +139,10 @@ export async function namesBelow(
   return page.map(([key, value]) => ({ name: nameOfEdge(key), ...decode(edge, value, key) }));
 }
 
-/** Returns the subdirectories among the next `limit` entries. Resume after `scanned`, if set. */
+/**
+ * Scans up to `limit` directory entries after `name` and returns the subdirectories among them. If
+ * more entries may follow, `scanned` is the `name` to pass for the next page.
+ */
 export async function directoriesBelow(
   reader: StateReader,
   directory: InodeId,
@@ -153,7 +156,10 @@ export async function directoriesBelow(
   return { directories, scanned: page.length < limit ? undefined : page.at(-1)!.name };
 }
 
-/** Gives a long listing its own event loop iteration. Await this before `listDirectory`. */
+/**
+ * Yields to the event loop if the listing will be long, so that other requests can run between long
+ * listings. Await this before `listDirectory`.
+ */
 export async function yieldBeforeListing(
   reader: StateReader,
   directory: InodeId,
@@ -217,9 +223,9 @@ export async function xattrNames(reader: StateReader, inode: InodeId): Promise<s
 }
 
 /**
- * Returns the live extents that overlap bytes [from, to), in order. A file in `source` form has
- * none. The result is consistent only if the file's version does not change meanwhile. Extents that
- * refer to the UFS object carry its current write id.
+ * Returns the extents that overlap bytes [from, to), in order. A file whose content is simply its
+ * UFS object has none. Extents that point into the UFS object are returned with that object's
+ * current write id. The result is consistent only if the file does not change during the call.
  */
 export async function extentsOf(
   reader: StateReader,
@@ -246,7 +252,7 @@ export async function extentsOf(
   return extents;
 }
 
-/** Returns a file's unpersisted block files, including garbage. */
+/** Returns a file's unpersisted block files, including unreferenced ones that await deletion. */
 export async function blockFilesOf(
   reader: StateReader,
   inode: InodeId,
@@ -309,12 +315,15 @@ export function filesHeldBy(reader: StateReader, worker: WorkerId): AsyncGenerat
   return filesOf(reader, holderIndexRange(worker));
 }
 
-/** Files with staging objects. */
+/** Yields the files that have staging objects: temporary UFS copies of unpersisted data. */
 export function stagedFiles(reader: StateReader): AsyncGenerator<InodeId, void> {
   return filesOf(reader, allStagingRange);
 }
 
-/** Counts the staging objects of content that was persisted, superseded or deleted. */
+/**
+ * Counts the staging objects (temporary UFS copies of unpersisted data) that are no longer needed,
+ * because the data has since been persisted, overwritten or deleted.
+ */
 export async function countObsoleteStaging(reader: StateReader): Promise<number> {
   let count = 0;
   for await (const [key] of keysOf(reader, allStagingRange)) {
@@ -327,7 +336,7 @@ export async function countObsoleteStaging(reader: StateReader): Promise<number>
 }
 
 /**
- * Yields files that have an under-replicated block file with fewer than `writeReplicas` holders.
+ * Yields files with an under-replicated block file that is on fewer than `writeReplicas` workers.
  */
 export function underReplicatedFiles(
   reader: StateReader,
@@ -345,7 +354,7 @@ async function* filesOf(reader: StateReader, range: ReachingRange): AsyncGenerat
   }
 }
 
-/** Yields the files with data on this worker that has no live holder. */
+/** Yields the files that had unpersisted data on this worker which no live worker has now. */
 export function lostFilesOf(reader: StateReader, worker: WorkerId): AsyncGenerator<InodeId, void> {
   return lostFilesIn(reader, holderIndexRange(worker));
 }
@@ -372,7 +381,10 @@ async function* lostFilesIn(
   }
 }
 
-/** Returns keys of garbage retired at or before `beforeMs` (cluster time), oldest first. */
+/**
+ * Returns the garbage queue keys of block files that became unreferenced at or before `beforeMs`
+ * (cluster time), oldest first.
+ */
 export async function garbageBefore(
   reader: StateReader,
   beforeMs: number,
@@ -382,7 +394,10 @@ export async function garbageBefore(
   return page.map(([key]) => key);
 }
 
-/** Returns the first `limit` file generations that have obsolete extents to delete. */
+/**
+ * Returns up to `limit` sets of obsolete extents that await background deletion, for example after
+ * a truncation. Each set is identified by its inode and generation number.
+ */
 export async function clearingsPage(
   reader: StateReader,
   limit: number,
@@ -411,7 +426,7 @@ export async function inodesToCompact(reader: StateReader, page: InodePage): Pro
   return found.map(([key]) => inodeAtEnd(key));
 }
 
-/** The first `limit` inodes whose write lease is recalled. */
+/** Returns up to `limit` inodes whose writer has been asked to give up its write lease. */
 export async function recalledPage(reader: StateReader, limit: number): Promise<InodeId[]> {
   const page = await reader.iterate(recallRange, limit);
   return page.map(([key]) => inodeAtEnd(key));
@@ -422,7 +437,7 @@ export async function* leasedInodes(reader: StateReader): AsyncGenerator<InodeId
   for await (const [key] of keysOf(reader, allLeasesRange)) yield inodeAtEnd(key);
 }
 
-/** Sessions in the order of their ids, `after` exclusive. */
+/** Returns a page of sessions in id order, starting after the id `page.after`. */
 export async function sessionsPage(
   reader: StateReader,
   page: { readonly after: SessionId | undefined; readonly limit: number },
@@ -435,7 +450,7 @@ export async function sessionsPage(
   }));
 }
 
-/** The first `limit` queued operations of a mount after `after`, in the order of their ids. */
+/** Returns a page of a mount's queued write-back operations, in id order. */
 export async function pendingWritebackOpsPage(
   reader: StateReader,
   mount: MountId,
@@ -445,7 +460,7 @@ export async function pendingWritebackOpsPage(
   return found.map(([key, value]) => decode(writebackOp, value, key));
 }
 
-/** All queued operations of a mount, in the order of their ids. */
+/** Yields all of a mount's queued write-back operations, in id order. */
 export async function* pendingWritebackOps(
   reader: StateReader,
   mount: MountId,
@@ -456,8 +471,9 @@ export async function* pendingWritebackOps(
 }
 
 /**
- * Counts the queued write-back operations for a subtree, including nested mounts. A rename of an
- * ancestor counts too: it stands in for earlier operations queued under the old path.
+ * Counts the queued write-back operations for a subtree, including nested mounts. A queued rename
+ * of an ancestor also counts, because operations on the subtree may still be queued ahead of it
+ * under the old path.
  */
 export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Promise<number> {
   const [path, shown] = [ufsPathOf(reader, inode), pathOf(reader, inode.id)];
@@ -482,7 +498,10 @@ export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Pr
 /** Maximum failed operations to skip while searching for an active one. */
 const maxFailedScanned = 20_000;
 
-/** Returns true if any queued write-back has not failed permanently, or the scan limit is hit. */
+/**
+ * Returns whether any queued write-back operation can still succeed. Assumes so if there are too
+ * many failed operations to scan.
+ */
 export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolean> {
   let left = maxFailedScanned;
   for (const { id, pendingOps } of mountsOf(reader)) {
@@ -494,9 +513,7 @@ export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolea
   return false;
 }
 
-/**
- * Inodes in the tree that have a policy of their own, in the order of their ids, `after` exclusive.
- */
+/** Returns a page of the inodes that have a policy set directly on them, in id order. */
 export async function policiesPage(
   reader: StateReader,
   page: { readonly after: InodeId | undefined; readonly limit: number },

@@ -22,7 +22,7 @@ export interface KeySpan {
 /** The live files, by number. Any other file is still being written or is left from a crash. */
 export interface Live {
   readonly tables: ReadonlyMap<number, KeySpan>;
-  /** Logs with lower numbers have been compacted into tables. */
+  /** Number of the oldest write-ahead log still needed. Older ones were compacted into tables. */
   readonly firstLog: number;
 }
 
@@ -45,7 +45,7 @@ export function liveIn(appends: readonly Buffer[]): Live | undefined {
         bytes.number();
         tables.delete(bytes.number());
       } else if (tag === edit.newFile) {
-        // Level, file number, file size.
+        // The record starts with the level, file number and file size. Only the number is needed.
         const [, number] = [bytes.number(), bytes.number(), bytes.number()];
         tables.set(number, { min: keyOf(bytes.counted()), greatest: keyOf(bytes.counted()) });
       } else return undefined;

@@ -1,6 +1,7 @@
 /**
- * Parses LevelDB table files (its doc/table_format.md): consecutive blocks of data | compression
- * (1) | crc (4), then a footer that locates the metaindex and index. Pure.
+ * Parses LevelDB table files (see doc/table_format.md in LevelDB). A table is a series of blocks,
+ * followed by a footer that locates the metaindex and index blocks. Each block ends with a 1-byte
+ * compression type and a 4-byte CRC.
  */
 import { crc32c } from "../../../lib/codec/crc32.ts";
 import { Bytes, type Entry, isValue, keyTrailerBytes } from "./encoding.ts";
@@ -54,7 +55,10 @@ export function* verifyTable(table: Buffer): Generator<undefined, number | undef
   return at === footerAt ? undefined : at;
 }
 
-/** Yields the entries from a key onwards, one verified block at a time, newest first per key. */
+/**
+ * Yields the entries with keys at or after `from`, one block at a time, verifying each block's
+ * checksum. Versions of the same key are ordered newest first.
+ */
 export function* entriesOfTable(table: TableFile, from: string): Generator<Entry[], void> {
   const footerAt = Math.max(0, table.size - footerBytes);
   const indexes = indexesIn(table.read(footerAt, table.size - footerAt));

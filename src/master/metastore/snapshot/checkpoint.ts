@@ -68,7 +68,10 @@ export class Checkpoint {
     return this.#files;
   }
 
-  /** Yields all files in deterministic chunks. `damaged` creates the error for a failed read. */
+  /**
+   * Yields the contents of all files in chunks, which are the same on every call. `damaged` creates
+   * the error to throw if a read fails.
+   */
   async *chunks(damaged: (reason: string) => Error): AsyncGenerator<Uint8Array, void, undefined> {
     for (const { name, size } of this.#files) {
       const handle = this.#handles.get(name)!;

@@ -1,6 +1,8 @@
 /**
- * Encodes snapshot rows for threads, backups and other masters. A chunk is crc32 | count | (key
- * length, key, value length, value)…, with 4-byte big-endian numbers. Pure.
+ * Packs snapshot rows into chunks, for backups and for sending to other threads or masters.
+ *
+ * Chunk format: CRC-32 | row count | rows. Each row is key length | key | value length | value. All
+ * numbers are 4 bytes, big-endian.
  */
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import { WeirError } from "../../../lib/errors.ts";

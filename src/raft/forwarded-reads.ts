@@ -1,9 +1,10 @@
 /**
- * Linearizable follower reads (section 6.4 of the dissertation). A follower requests a read index
- * from the leader and serves the read after applying that index. Reads share requests.
+ * Linearizable follower reads (Raft dissertation, section 6.4). A follower requests a read index
+ * from the leader and serves the read after applying that index. One request covers many reads.
  *
  * Invariants
- * 1. No read joins a request after it is sent, so any leader's response is recent enough.
+ * 1. Reads are added to a request only before it is first sent, so the returned index covers every
+ *    write that completed before those reads began.
  * 2. Request numbers start at a random value, so a reply from before a restart matches nothing.
  * 3. A read completes or fails within an election timeout. Until then its request is retried.
  */

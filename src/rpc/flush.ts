@@ -18,10 +18,7 @@ export interface FlushOptions {
   /** Persist the files with data on this worker; undefined: all files. */
   readonly worker: WorkerId | undefined;
   readonly timeoutMs: number;
-  /**
-   * The flush gives up after this many milliseconds without a leader, or with write-back neither
-   * running nor completing any operation.
-   */
+  /** Give up after this many milliseconds in which there is no leader or write-back is stalled. */
   readonly stallMs: number;
   /** Ends the wait, like the timeout. */
   readonly signal: AbortSignal;
@@ -105,7 +102,10 @@ async function drain(
  */
 const cleanupStallMs = 10_000;
 
-/** Waits for obsolete staging objects to be deleted, so that a shutdown leaves none in the UFS. */
+/**
+ * Waits until the temporary UFS copies of data that is now persisted or deleted (staging objects)
+ * have been removed, so that a shutdown leaves none behind.
+ */
 async function untilStagingDeleted(
   obsolete: () => Promise<{ readonly count: number }>,
   endMs: number,

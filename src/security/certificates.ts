@@ -45,8 +45,9 @@ export function isSignedBy(chain: readonly X509Certificate[], ca: string): boole
 }
 
 /**
- * Returns why peers would refuse a certificate and how to fix that, or undefined. This is only a
- * diagnosis for its holder; peers verify it with TLS. Throws if a PEM text is malformed.
+ * Checks this process's own certificate. Returns why peers would reject it and how to fix that, or
+ * undefined if it looks valid. This only improves error messages; TLS does the real verification.
+ * Throws if a PEM text is malformed.
  */
 export function certificateError(
   { ca, cert, key }: { readonly ca: string; readonly cert: string; readonly key: string },

@@ -2,9 +2,9 @@
  * The TCP server behind the RPC and Raft ports.
  *
  * Invariants
- * 1. A connection is pending from `accept` until its owner admits it. Pending connections are
- *    limited in number and age, whatever they send, and `close` does not wait for them.
- * 2. Age is counted in timer ticks, so peers are not blamed for a pause of this process.
+ * 1. A connection is pending until its peer has authenticated and `admit` is called. Pending
+ *    connections are limited in number and age, and `close` does not wait for them.
+ * 2. Age is counted in timer ticks, so a pause of this process does not time out its peers.
  */
 import { constants } from "node:crypto";
 import { Server, type Socket } from "node:net";
@@ -57,7 +57,10 @@ export class Listener extends Server {
     }
   }
 
-  /** Lifts the limits from a connection whose peer has authenticated. */
+  /**
+   * Marks a connection as authenticated, so that it is no longer subject to the handshake timeout
+   * or to the limit on unauthenticated connections.
+   */
   admit(socket: Socket): void {
     this.#pending.delete(endpointsOf(socket));
   }

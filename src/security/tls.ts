@@ -26,7 +26,10 @@ export function clientTlsOptions(
   };
 }
 
-/** Connects to a server with `role`, over TLS if there are credentials. Errors are emitted. */
+/**
+ * Connects to a server. With credentials, uses TLS and requires the server's certificate to have
+ * `role`. Failures are reported through the socket's `error` event.
+ */
 export function connectTo(
   { host, port }: { readonly host: string; readonly port: number },
   credentials: Credentials | undefined,
@@ -42,7 +45,7 @@ export function connectTo(
   return socket;
 }
 
-/** Explains an error of a socket from `connectTo`, unless it is only a network failure. */
+/** Returns a readable explanation of a TLS handshake error, or undefined for any other error. */
 export function handshakeProblem(socket: net.Socket, error: unknown): string | undefined {
   if (!(socket instanceof tls.TLSSocket && error instanceof Error) || socket.authorized)
     return undefined;

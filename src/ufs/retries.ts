@@ -26,7 +26,7 @@ const kinds: Readonly<Record<string, Kind>> = {
   THROTTLING: throttling,
 };
 const maxAttempts = 8;
-/** Attempt limit after timeouts, which is lower because each such attempt is slow. */
+/** Maximum attempts for a request that times out. It is low because each such attempt is slow. */
 const maxTimeoutAttempts = 2;
 
 /** The retry state of one call, as the AWS SDK expects it. */
@@ -39,7 +39,7 @@ interface Token {
 export class Retries {
   readonly #random: () => number;
 
-  /** `random` draws from [0, 1). */
+  /** @param random Returns a random number in [0, 1), used for jitter. */
   constructor(random: () => number = Math.random) {
     this.#random = random;
   }

@@ -10,7 +10,10 @@ import type { PostOpAttributes } from "../../rpc/protocol/namespace.ts";
 import { edgeOf, inodeOf, statusOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
-/** Larger requests get no attributes, because bulk clients rarely stat each file afterwards. */
+/**
+ * Requests with more commands than this get no file attributes in their response, because bulk
+ * clients rarely stat each file afterwards.
+ */
 const maxCommands = 4;
 
 /** Returns the current status of the touched inodes, or undefined if there is none to report. */

@@ -3,8 +3,8 @@
  * concurrency. Runs for one leader term.
  *
  * Invariants
- * 1. A worker becomes a holder only once its replica is complete. Until that is committed, the
- *    replica is not released (`isBeingCopied`).
+ * 1. A worker is recorded as a holder, which must retain unpersisted data, only once its replica is
+ *    complete. Until then, `isBeingCopied` keeps the leader from allowing the replica's eviction.
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block others forever.
  */
@@ -106,14 +106,15 @@ export class BlockFileCopier {
     this.#options = options;
   }
 
-  /** Returns true if the worker is receiving a replica that it may have to retain. */
+  /** Returns whether the block file is being copied to the worker, which must then not evict it. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
   /**
-   * Starts enough background copies to reach `min` replicas, in `medium` if given. Waits only for a
-   * concurrency slot. Returns the reason if the target cannot be met at present.
+   * Starts enough background copies to reach `min` replicas, in `medium` if given. Waits if too
+   * many copies are running, but does not wait for the new ones to finish. If `min` cannot be
+   * reached at present, returns the reason.
    */
   async copy(
     inode: InodeId,
@@ -139,9 +140,9 @@ export class BlockFileCopier {
   }
 
   /**
-   * Caches persisted blocks on one more worker and returns that worker. Prefers a worker that is
-   * already fetching them, then (for a single-range part) one with a partial replica. Otherwise
-   * spreads the bytes in proportion to free space.
+   * Caches a range of a persisted file on one more worker and returns that worker. Prefers a worker
+   * that is already fetching the range or, for a small file, one that has some of the file.
+   * Otherwise spreads the load over the workers in proportion to their free space.
    * @throws WeirError if the copy fails or is cancelled
    */
   async load(
@@ -180,7 +181,7 @@ export class BlockFileCopier {
   }
 
   /**
-   * Adds one holder for an unpersisted part and returns that worker.
+   * Copies an unpersisted block file to one more worker, which must retain it. Returns that worker.
    * @throws WeirError if the copy fails or is cancelled
    */
   async addHolder(inode: InodeId, part: Part, { signal }: ReplicaCopyOptions): Promise<WorkerId> {
@@ -192,8 +193,9 @@ export class BlockFileCopier {
   }
 
   /**
-   * Starts repairing a holder's partial replica from other replicas. Returns false if the holder
-   * has no blocks left or is unreachable, there is no source, or the repair keeps failing.
+   * Starts refilling the missing blocks of a worker's replica from other workers. Returns false if
+   * that is hopeless: the worker is unreachable or has lost every block, no other worker has the
+   * data, or earlier repairs kept failing.
    */
   repair(worker: WorkerId, blockFile: SizedBlockFile): boolean {
     const { clock, targets } = this.#options;
@@ -219,7 +221,7 @@ export class BlockFileCopier {
     return true;
   }
 
-  /** Returns the live workers that have any of a block file, complete replicas first. */
+  /** Returns the live workers that have all or part of a block file, complete replicas first. */
   #holdersOf(blockFile: SizedBlockFile): WorkerId[] {
     const { reader, locations } = this.#options;
     const some = locations
@@ -237,7 +239,11 @@ export class BlockFileCopier {
     return this.#options.clock.monotonicMs() < (this.#excludedUntil.get(worker) ?? 0);
   }
 
-  /** Ranks targets by recent failures, medium, partial replica, host diversity, then free space. */
+  /**
+   * Returns the workers that could receive a new replica, best first. In order of importance, it
+   * prefers few recent failures, the requested medium, an existing partial replica, a host that has
+   * no replica yet, and more free space.
+   */
   #targetsFor(
     inode: InodeId,
     { writeId, holders, leaving }: Part,
@@ -264,7 +270,7 @@ export class BlockFileCopier {
     return new Set(this.#options.locations.workersOf({ inode, writeId }));
   }
 
-  /** Runs `#begin` in the background and records any failure. */
+  /** Starts a copy in the background. A failure is recorded, so that retries back off. */
   #start(inode: InodeId, part: Part, to: Destination): void {
     const { clock, leaderTerm, logger } = this.#options;
     const name = nameOf(inode, part.writeId);
@@ -286,7 +292,7 @@ export class BlockFileCopier {
       });
   }
 
-  /** Copies a part and tracks it as in flight until the new holder is committed. */
+  /** Copies a block file, and lists the copy in `#inFlight` until the new replica is recorded. */
   #begin(inode: InodeId, part: Part, to: Destination): Promise<void> {
     const name = nameOf(inode, part.writeId);
     const copying = this.#copy(inode, part, to).finally(() => {

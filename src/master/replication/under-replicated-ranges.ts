@@ -19,15 +19,23 @@ export interface Part {
   readonly writeId: WriteId;
   readonly size: number;
   readonly isStored: boolean;
-  /** Live holders or, if persisted, complete replicas. Excludes the workers that are leaving. */
+  /**
+   * Live workers that retain the data or, if it is persisted, cache all of it. Excludes `leaving`.
+   */
   readonly holders: readonly WorkerId[];
-  /** Live holders that are draining or have the replica on a failing disk. */
+  /**
+   * Live workers whose replica must be replaced, because they are draining or their disk is
+   * failing.
+   */
   readonly leaving: readonly WorkerId[];
-  /** Target holder count: the writer's request or, if higher, the count before a drain. */
+  /**
+   * Desired number of replicas: as many as the writer requested, or as many as existed before a
+   * worker began draining, whichever is higher.
+   */
   readonly wanted: number;
 }
 
-/** Blocks [from, to) of a part. */
+/** Blocks [from, to) of a block file or UFS object. */
 export interface BlockRange {
   readonly from: number;
   readonly to: number;
@@ -40,7 +48,9 @@ export function blocksInRange(blockSizeBytes: number): number {
   return Math.max(1, Math.min(maxBlocks, Math.floor(maxBytes / blockSizeBytes)));
 }
 
-/** Returns the ranges of a part that fewer than `replicas` workers have, in order. */
+/**
+ * Returns the block ranges of a persisted file that are on fewer than `replicas` workers, in order.
+ */
 export async function underReplicatedRanges(
   reader: PointReader,
   locations: Locations,

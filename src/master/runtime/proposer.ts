@@ -27,13 +27,16 @@ const maxEntryBytes = 1024 * 1024;
  * single request is never split, so it may exceed this limit.
  */
 const commandsPerGroup = 128;
-/** How long to wait, after losing leadership, for the next leader to decide pending entries. */
+/**
+ * After losing leadership, how long to wait to learn whether the next leader commits or discards
+ * the entries that this master proposed.
+ */
 const undecidedMs = 3000;
-/** Retry interval for requests held during a leadership transfer. */
+/** Retry interval for requests that are postponed during a leadership transfer. */
 const heldMs = 10;
 
 export interface Outcome {
-  /** Log position of the request's first command when it was first executed. */
+  /** Log position of the request's first command. A retry gets the position of the original. */
   readonly position: Position;
   readonly results: readonly CommandResult[];
 }
@@ -160,7 +163,10 @@ export class Proposer {
     return accepted;
   }
 
-  /** Settles the requests that were proposed at an applied entry's index. */
+  /**
+   * Called when a log entry is applied. Returns the results to the requests proposed at its index,
+   * or rejects them if another leader's entry took their place.
+   */
   applied({ index, term, payload, applied }: AppliedEvent): void {
     const entry = this.#undecided.get(index);
     if (entry === undefined) return;
@@ -179,10 +185,13 @@ export class Proposer {
     this.#failPending((place) => place <= index);
   }
 
-  /** Rejects held requests, and fails pending entries unless they are decided soon. */
+  /**
+   * Rejects the requests that were waiting for a leadership transfer. Requests already proposed
+   * fail after `undecidedMs`, unless their outcome is known by then.
+   */
   leadershipLost(): void {
     for (const waiting of this.#held.splice(0)) waiting.reject(this.#leadership.error());
-    // Track entries by identity, because a later leader term may reuse their indexes.
+    // Remember the entry objects, not their log indexes, which a later term may reuse.
     const open = new Set(this.#undecided.values());
     if (open.size > 0)
       this.#clock.after(undecidedMs, () => this.#failPending((_index, entry) => open.has(entry)));

@@ -1,10 +1,10 @@
 /**
- * Commands for worker membership and dirty replica holders. File loss is derived from worker state
- * and never stored: it starts with `workerLost` and ends when the worker registers again.
- * `holderGone` permanently removes a holder that lost its data, and `addHolder` adds one.
+ * Commands that track workers, and which of them must retain each unpersisted block file (its
+ * holders). Files have no "lost" flag: data counts as lost while none of its holders is live, and
+ * is available again when one of them registers.
  *
  * A draining worker still serves reads but does not count towards replication, and can be stopped
- * once it holds nothing. A removed worker keeps its row, because ids are never reused.
+ * once it has no data to retain. A removed worker keeps its row, because ids are never reused.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -101,8 +101,8 @@ export function forgetWorker(context: Context, command: CommandOf<"forgetWorker"
 }
 
 /**
- * Removes a worker from the holders of block files. Skips those still being written, because the
- * writer may have stored the data there again since the leader checked.
+ * Records that a worker has lost its replicas of the given block files. Skips those still being
+ * written, because the writer may have sent the data to that worker again in the meantime.
  */
 export function holderGone(context: Context, command: CommandOf<"holderGone">): CommandResult {
   const { worker: gone, blockFiles } = command;
@@ -122,8 +122,8 @@ export function holderGone(context: Context, command: CommandOf<"holderGone">): 
 }
 
 /**
- * Adds a holder that already has the data. It replaces one lost or draining holder, if any, whose
- * replica becomes evictable. The number of holders never decreases.
+ * Records that a worker has received unpersisted block files and must retain them. For each, it
+ * takes the place of at most one lost or draining worker, which may then evict its replica.
  */
 export function addHolder(context: Context, command: CommandOf<"addHolder">): CommandResult {
   const { worker: id, blockFiles } = command;

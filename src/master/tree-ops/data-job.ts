@@ -55,7 +55,7 @@ type FileOutcome =
   | { readonly kind: "done" }
   | { readonly kind: "failed"; readonly code: string; readonly detail: string };
 
-/** A scanned directory entry. `end` is undefined while it is queued or running. */
+/** A directory entry that the job has listed. `end` is its outcome, once it has been processed. */
 interface ScannedEntry {
   readonly name: string;
   readonly inode: InodeId;
@@ -67,15 +67,18 @@ interface ScannedEntry {
 /** A directory being processed, or the job's root if that is a file. */
 interface OpenDirectory {
   readonly directory: InodeId;
-  /** The last committed entry name. */
+  /** Name of the last entry recorded as finished in the Raft log. The job resumes after it. */
   after: string | undefined;
-  /** Bytes of the entries beyond `after` that the job's committed progress already includes. */
+  /**
+   * Bytes already reported as progress for files that are not yet recorded as finished. Tracked so
+   * that they are not counted twice.
+   */
   aheadBytes: number;
   /** Bytes transferred since the last commit. */
   movedBytes: number;
   /** True once the subdirectories are queued and only files remain. */
   isFilePhase: boolean;
-  /** Scanned but uncommitted entries, in order. */
+  /** Entries that have been listed but not yet recorded as finished, in name order. */
   entries: ScannedEntry[];
   isReading: boolean;
   /** True once all entries are read, or reading failed with `error`. */
@@ -96,7 +99,7 @@ export async function runDataJob(
   await new Run({ id, root, job: work.job, caller }, options, signal).runToCompletion();
 }
 
-/** Predicates for the relative paths that match a job, and the directories that may contain any. */
+/** A job's glob filter: which paths match, and which directories are worth descending into. */
 interface Selection {
   readonly matches: (path: string) => boolean;
   readonly mayContainMatch: (directory: string) => boolean;
@@ -333,7 +336,7 @@ class Run {
     if (this.#inFlight > 0 && restMs > 0) await sleep(restMs, this.#signal);
   }
 
-  /** Commits the finished entries. */
+  /** Records the job's progress in the Raft log, so that a new leader can resume from there. */
   async #commitProgress(): Promise<void> {
     this.#signal.throwIfAborted();
     const pending = [...this.#open.values()].flatMap((open) => this.#stepsOf(open));
@@ -342,7 +345,8 @@ class Run {
     const results = await this.#options.propose(steps, this.#signal);
     this.#committedMs = this.#options.clock.monotonicMs();
     if (results.some(({ ok }) => !ok)) {
-      // The committed position differs from ours, for example after a lost response. Rescan.
+      // Our progress disagrees with the replicated state, for example after a lost response.
+      // Discard it and resume from the position recorded there.
       this.#open.clear();
       this.#waiting = [];
       return;
@@ -356,7 +360,7 @@ class Run {
     }
   }
 
-  /** Splits a directory's uncommitted progress into commands. */
+  /** Builds the `stepTreeOp` commands that record the job's new progress in one directory. */
   #stepsOf(open: OpenDirectory): { readonly open: OpenDirectory; readonly step: Step }[] {
     const { directory, entries, isWhole, isReading, error } = open;
     const unsettled = entries.findIndex(({ end }) => end === undefined);
@@ -389,7 +393,8 @@ class Run {
       });
     }
     if (settled === 0 && laterBytes > was) add(0, 0, { last: false, error: undefined });
-    // Report a read error in a separate step, because a failed step's counts are ignored.
+    // Report a listing error in a command of its own, because the state machine ignores the file
+    // counts in a command that carries an error.
     if (isEnd && (error !== undefined || entries.length === 0)) {
       add(settled, settled, { last: true, error });
     }

@@ -56,7 +56,7 @@ export interface SyncRun {
   /** Start of the sync, in cluster time. */
   readonly startedAtMs: number;
   readonly counts: SyncCounts;
-  /** Resume after this name, up to which an interrupted sync has loaded the directory. */
+  /** To resume an interrupted sync: the last name that it loaded. */
   readonly after?: string | undefined;
   /** For single-name syncs: retain the entry even if it is missing from the UFS. */
   readonly keepsMissing?: boolean | undefined;
@@ -153,7 +153,10 @@ export class DirectorySync {
     await sleep(backoffMs(retries, 20, 1000), signal);
   }
 
-  /** Proposes the differences in a listing's name range. Returns true if the listing is stale. */
+  /**
+   * Updates the metastore to match one page of a UFS listing. Returns true if a concurrent change
+   * has made the page stale, so that it must be listed again.
+   */
   async #applyListing(
     run: SyncRun,
     listing: Listing,
@@ -235,7 +238,8 @@ export class DirectorySync {
   }
 
   /**
-   * Whether write-back has yet to create the name in the UFS. Listing it would block until then.
+   * Returns whether a queued write-back operation, such as a rename, has yet to create this name in
+   * the UFS. A listing of that path would have to wait for the operation.
    */
   #isArriving(directory: InodeId, name: string): boolean {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
@@ -276,7 +280,10 @@ export class DirectorySync {
     }
   }
 
-  /** Drops the names that write-back changed since the listing. Undefined if they are not known. */
+  /**
+   * Salvages a stale listing by leaving out the names that write-back has changed since it was
+   * taken. Returns undefined if the leader cannot tell which names those are.
+   */
   #withoutChanged(
     { directory }: SyncRun,
     { listedAtIndex }: Listing,

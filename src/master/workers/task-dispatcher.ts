@@ -24,9 +24,9 @@ import type { Poll, WorkerRegistry } from "./registry.ts";
 
 /** Maximum tasks per heartbeat response. */
 const tasksPerReply = 64;
-/** Maximum tasks in flight per worker, however many slots it offers. */
+/** Maximum tasks in flight per worker, even if the worker reports capacity for more. */
 const tasksPerWorker = 48;
-/** Urgent tasks allowed per worker in addition to its slots. */
+/** Number of urgent tasks that a worker may run on top of its normal concurrency limit. */
 const urgentPerWorker = 8;
 /** Limits per worker and mount, so that a hung UFS cannot starve other mounts. */
 const perMount = { urgent: 4, others: 16 };
@@ -43,7 +43,10 @@ export interface Placement {
   readonly only?: WorkerId | undefined;
   /** Preferred workers, best first. Others are used as a fallback. */
   readonly prefer?: readonly WorkerId[];
-  /** Marks a short task that a caller is waiting for. It has priority and needs no free slot. */
+  /**
+   * Marks a short task that a caller is waiting for. It is sent first, even to a worker that has
+   * reached its normal concurrency limit.
+   */
   readonly urgent: boolean;
   /** Cancels the task. If it was already sent, `run` still waits for the worker's result. */
   readonly cancel?: AbortSignal;
@@ -86,7 +89,7 @@ export class TaskDispatcher {
   constructor(options: {
     clock: Clock;
     registry: WorkerRegistry;
-    /** Whether the state counts the worker as live. */
+    /** Returns whether the worker is live according to the replicated state. */
     isLive: (worker: WorkerId) => boolean;
     leaderTerm: LeaderTerm;
   }) {
@@ -349,14 +352,14 @@ interface Load {
   readonly poll: Poll;
   readonly tasks: Task[];
   slots: number;
-  /** Tasks from earlier rounds that occupy a slot. */
+  /** Number of tasks already assigned that count against the worker's concurrency limit. */
   running: number;
   urgent: number;
   /** Task counts per mount. */
   readonly mounts: Map<MountId, { urgent: number; others: number }>;
 }
 
-/** Whether the task counts against a worker's task slots. */
+/** Returns whether the task counts against a worker's normal concurrency limit. */
 function takesSlot({ task, placement }: Queued): boolean {
   return !placement.urgent && task.kind !== "runJob";
 }
@@ -381,8 +384,9 @@ function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | unde
 }
 
 /**
- * Returns whether the worker received the task. If the poll has no task list, a new poll on the
- * same connection proves that the previous response arrived.
+ * Returns whether the worker received a task, judging by the task ids in its heartbeat. If the
+ * heartbeat omits that list, it is enough that it came over the connection that carried the task,
+ * because a worker polls again only after it has received the previous response.
  */
 function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assigned): boolean {
   if (taskIds !== undefined) return taskIds.includes(taskId);

@@ -1,7 +1,7 @@
 /**
- * Caches the UFS object of a file as soon as a part of the file is changed. The upload needs those
- * bytes anyway; with them cached early, a conflict copy is complete even if the object is replaced
- * from outside before the upload starts.
+ * Caches a file's UFS object as soon as the file is partly modified. The next upload needs the
+ * unmodified bytes anyway. Fetching them early means that Weir can still save its version in full,
+ * as a conflict copy, if someone replaces the object outside Weir before the upload.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";

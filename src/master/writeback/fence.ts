@@ -1,13 +1,13 @@
 /**
- * Fences write-back across leader changes. A new leader does not start an operation while a worker
- * may still be executing it for an earlier leader.
+ * Keeps a new leader from starting a write-back operation that a worker may still be executing for
+ * an earlier leader.
  *
  * A worker that learns of a new leader cancels its old tasks and reports those still running. A
- * worker that reaches no leader stops after a fraction of `workerTimeoutMs` (`writebackLeasePart`).
- * So once the leader term is `workerTimeoutMs` old, no unreported operation is running.
+ * worker that reaches no leader stops its tasks within `workerTimeoutMs` (`writebackLeasePart`).
+ * After leading for that long, the new leader therefore knows of every running operation.
  *
- * A lost worker may never return. Its last report counts only for as long as an abandoned UFS call
- * could still complete.
+ * A lost worker may never report again. The operations in its last report are assumed to have ended
+ * once `workerTimeoutMs` plus `maxUfsCallMs` have passed.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -27,7 +27,10 @@ export interface WritebackFenceOptions {
   readonly workerTimeoutMs: number;
 }
 
-/** Returns operations still running for earlier leaders; undefined until workers have reported. */
+/**
+ * Returns the write-back operations that workers are still running for earlier leaders, or
+ * undefined if that is not known yet.
+ */
 export function fencedOps(options: WritebackFenceOptions): ReadonlySet<WritebackOpId> | undefined {
   const { reader, registry, leaderTerm, clock, workerTimeoutMs } = options;
   const isOld = clock.monotonicMs() - leaderTerm.sinceMs > workerTimeoutMs;

@@ -18,7 +18,7 @@ const scanIntervalMs = 10_000;
 /** Minimum interval between write-backs of an open file. */
 const minIntervalMs = 60_000;
 const bytesPerSecond = 16 * 1024 ** 2;
-/** Approximate limit on hard links per log entry. Each queues one write-back operation. */
+/** Approximate number of uploads to queue per log entry. A file needs one for each hard link. */
 const linksPerEntry = 64;
 
 /** A file that is being written. */

@@ -44,7 +44,10 @@ export class AddressChanges {
     this.#options = options;
   }
 
-  /** Periodically checks for changed addresses on the leader. Called after each driver cycle. */
+  /**
+   * Called after each iteration of the Raft loop. On the leader, starts a check for changed member
+   * addresses if one is due.
+   */
   observe(): void {
     const { clock, driver } = this.#options;
     if (this.#isChecking || driver.core.role !== "leader") return;

@@ -38,7 +38,7 @@ export const snapshotHeader = struct({
   id: optional(text),
   /** The state hash, which the receiver verifies. */
   hash: optional(text),
-  /** See `SnapshotMeta`. */
+  /** True if the chunks contain raw database files rather than key-value rows. */
   isFiles: appended(boolean),
 });
 export type SnapshotHeader = Infer<typeof snapshotHeader>;

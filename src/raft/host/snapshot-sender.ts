@@ -1,14 +1,17 @@
 /**
  * Sends snapshots to lagging followers on separate connections, so heartbeats are not delayed.
+ * Compacted log entries that those followers still need are kept on disk, in the "overflow"
+ * (log-overflow.ts).
  *
  * Invariants
  * 1. Each follower has at most one transfer. Different followers are served concurrently.
- * 2. An interrupted transfer resumes with the same snapshot. The log after it is retained until the
- *    follower has caught up. Both hold only while progress is being made.
+ * 2. As long as a follower makes progress, an interrupted transfer resumes with the same snapshot,
+ *    and the log after that snapshot is retained until the follower has caught up.
  * 3. Memory is limited to two unsent chunks, one prefetched chunk and the socket's high-water mark.
- * 4. Transfers are rate-limited while the log grows, unless the log overflow is at risk of filling.
- * 5. A follower whose next entries are in the overflow (log-overflow.ts) gets those instead.
- * 6. Snapshots are sent as files if possible, falling back to rows that this node verifies.
+ * 4. Transfers are rate-limited while the log grows, unless the overflow is at risk of filling.
+ * 5. A follower whose next entries are in the overflow gets those instead of a snapshot.
+ * 6. Snapshots are sent as raw database files if possible, and otherwise as verified key-value
+ *    rows.
  */
 import { randomUUID } from "node:crypto";
 import { crc32 } from "../../lib/codec/crc32.ts";
@@ -91,7 +94,9 @@ export class SnapshotSender {
   readonly #sockets = new Set<FramedSocket>();
   /** Followers for which a `NotSupported` error has already been logged. */
   readonly #unsupported = new Set<NodeId>();
-  /** Followers that could not install files and must be sent rows. */
+  /**
+   * Followers that failed to install raw database files, and must be sent key-value rows instead.
+   */
   readonly #wantRows = new Set<NodeId>();
   readonly #stopping = new AbortController();
 
@@ -160,7 +165,7 @@ export class SnapshotSender {
   async #sendOverflow(to: NodeId, from: number): Promise<void> {
     const { overflow, transport, clock, logger, self, term, matchOf } = this.#options;
     logger.info({ to, index: from }, "sending entries from the log overflow");
-    // Keep an existing `advancedMs`, so that retries do not hide a stuck follower.
+    // Do not reset the follower's last-progress time on a retry, or it would never count as stuck.
     const known = this.#catchingUp.get(to);
     this.#catchingUp.set(to, known ?? { match: from, advancedMs: clock.monotonicMs() });
     let tookMs = 0;
@@ -173,7 +178,8 @@ export class SnapshotSender {
         if (match >= append.commit) break;
         if (nowMs >= dueMs) {
           transport.send([{ ...append, from: self, to, term: term() as Term }]);
-          // Back off, or duplicates would delay the next append on a slow link.
+          // Wait longer before each resend. On a slow link, duplicates would delay the following
+          // entries.
           dueMs = nowMs + Math.max(resendMs, 2 * tookMs, nowMs - beganMs);
         }
         await sleepOn(clock, pollMs, this.#stopping.signal);
@@ -287,7 +293,10 @@ export class SnapshotSender {
     held.advancedMs = this.#options.clock.monotonicMs();
   }
 
-  /** Drops the snapshot, forcing a fresh transfer, if the follower's earlier chunks differ. */
+  /**
+   * Fails a resumed transfer if the chunks that the follower already has do not match this
+   * snapshot. The next attempt then starts over with a new snapshot.
+   */
   async #checkPrefix(to: NodeId, isSame: boolean): Promise<void> {
     if (isSame) return;
     await this.#drop(to);

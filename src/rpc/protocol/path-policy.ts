@@ -43,7 +43,10 @@ export const pathPolicy = struct({
   writeReplicas: optional(unsigned()),
   /** Maximum age of cached UFS metadata; -1 disables revalidation. */
   syncIntervalMs: optional(signed),
-  /** Owner of new inodes, and mode bits to set (`mode`) and then clear (`umask`). */
+  /**
+   * Overrides for new inodes: their owner, permission bits to add (`mode`), and permission bits to
+   * remove afterwards (`umask`).
+   */
   owner: optional(
     struct({
       uid: optional(unsigned()),
@@ -92,7 +95,7 @@ export const noPolicy: PathPolicy = {
   quota: undefined,
 };
 
-/** A policy after inheritance, with the inode that supplies each key. */
+/** The policy in effect for a path, including inherited settings, and where each one was set. */
 export const effectivePolicy = struct({
   policy: pathPolicy,
   sources: list(struct({ key: policyKey, inode: unsigned<InodeId>(), path: name })),

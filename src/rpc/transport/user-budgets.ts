@@ -10,8 +10,8 @@ import { type Body, maxUntrustedValues } from "./wire.ts";
 export const maxConnectionsPerUser = 4096;
 const maxConnectionsOfAllUsers = 16_384;
 /**
- * The memory limit per user. It applies once to the user's running calls, and once more to the
- * buffers for partly received requests and unsent responses.
+ * The memory limit per user. Two totals are each limited to this amount: the user's running calls,
+ * and the buffers for partly received requests and unsent responses.
  */
 const maxBytes = 64 * 1024 * 1024;
 /** Estimated heap sizes of a running call and of one decoded value. */
@@ -26,7 +26,10 @@ export class UserBudgets {
   readonly #byUser = new Map<string, UserBudget>();
   #connections = 0;
 
-  /** Counts a connection until `leave`. @throws WeirError `Busy` if there are too many */
+  /**
+   * Registers a user's connection and returns the user's memory budget. Call `leave` on close.
+   * @throws WeirError `Busy` if there are too many connections
+   */
   join(user: string, connection: FrameConnection): UserBudget {
     const budget = this.#byUser.get(user) ?? new UserBudget();
     this.#byUser.set(user, budget);
@@ -83,7 +86,10 @@ export class UserBudget {
     this.buffered.set(connection, bytes);
   }
 
-  /** Closes the connection with the largest buffers if `grown` has taken the user over the limit. */
+  /**
+   * Called when a connection's buffers have grown. If the user is now over the memory limit, closes
+   * the user's connection with the largest buffers.
+   */
   limitBuffers(grown: FrameConnection): void {
     this.noteBuffered(grown);
     if (this.#bufferedBytes <= maxBytes) return;

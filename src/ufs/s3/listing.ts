@@ -1,6 +1,7 @@
 /**
- * Lists an S3 prefix as a directory, in name order. S3 sorts the directory `a` as `a/`, after
- * `a-b`, so extra requests probe for directories that belong in the current page.
+ * Lists an S3 prefix as a directory, in name order. S3's order differs: it sorts the directory `a`
+ * as `a/`, which comes after `a-b`. Extra requests therefore look for directories that belong in
+ * the current page but that S3 would return later.
  */
 import pMap from "p-map";
 import { requestConcurrency } from "../retries.ts";
@@ -12,7 +13,7 @@ import { type ListOptions, type UfsListEntry, type UfsPage, defaultDirectory } f
 import { latin1Of, textOf } from "../paths.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 
-/** Listed objects and directories, by key component in latin1. */
+/** The objects and subdirectories directly below a prefix, by name (one character per byte). */
 interface Parts {
   readonly objects: Map<string, ListedObject>;
   readonly directories: Set<string>;
@@ -48,7 +49,10 @@ export async function listBelow(
   return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
 }
 
-/** Lists at least `limit` components after `after`, without gaps. Undefined if none exist. */
+/**
+ * Lists the names directly below `prefix` that sort after `after`, until it has at least `limit` or
+ * reaches the end. Returns undefined if S3 lists nothing.
+ */
 async function partsBelow(
   bucket: Bucket,
   prefix: string,
@@ -64,7 +68,7 @@ async function partsBelow(
   const seen = () => new Set([...objects.keys(), ...directories, ""]).size - 1;
   const startAfter = after === "" ? undefined : prefix + textOf(after);
   let lastKey = "";
-  // Continue by token: starting after a directory's key would return that directory again.
+  // Page with S3's continuation token. StartAfter would return the last directory again.
   let token: string | undefined;
   let last = false;
   let sawAnything = false;
@@ -123,7 +127,10 @@ function entriesOf(
   });
 }
 
-/** Detects symbolic links. Only an object with the size of a link costs a HEAD. */
+/**
+ * Fills in the entry's target if the object represents a symbolic link. Such objects have a fixed
+ * size, so only objects of that size need a HEAD request.
+ */
 async function withTarget(
   bucket: Bucket,
   entry: UfsListEntry,

@@ -69,7 +69,9 @@ export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<stri
   return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !name.startsWith("weir-")));
 }
 
-/** Returns the encryption settings, which hidden copies must keep as well. */
+/**
+ * Returns an object's server-side encryption settings. Weir's internal copies must use them too.
+ */
 export function encryptionOf(head: HeadObjectCommandOutput): ObjectProperties {
   return pick(head, storageFields);
 }
@@ -146,7 +148,10 @@ export class BucketProperties {
     );
   }
 
-  /** Returns all properties of an object, with up to two more requests. */
+  /**
+   * Returns all properties of an object: those in its HEAD response, plus its tags and ACL, which
+   * take one request each.
+   */
   async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
@@ -194,9 +199,10 @@ export class BucketProperties {
   }
 
   /**
-   * Returns the properties of `source` after a rename to `target`. Editors, `sed -i` and rsync save
-   * through a temporary file, so a source without properties of its own takes those of the object
-   * that it replaces, or the type of its new name.
+   * Returns the properties that an object should have after a rename. Editors, `sed -i` and rsync
+   * save a file by renaming a temporary one over it. An object with only default properties
+   * therefore inherits those of the object it replaces. If it replaces nothing and its Content-Type
+   * is unknown, the type is derived from the new name.
    */
   async afterRename(
     source: ObjectHead,

@@ -104,7 +104,10 @@ export async function renameBelow(
 }
 
 interface DirectoryRenameKeys extends RenameKeys {
-  /** Whether any source object has previous fingerprints. */
+  /**
+   * Whether any source object has a record of the fingerprints it had before earlier copies. Such
+   * records must move with the objects.
+   */
   readonly hasNotes: boolean;
 }
 
@@ -113,7 +116,10 @@ class DirectoryRename {
   readonly #renameKeys: DirectoryRenameKeys;
   readonly #control: Conditional;
   readonly #operation: string;
-  /** Source fingerprints, by key, of copied objects whose copy has a different fingerprint. */
+  /**
+   * The source fingerprint, by key, of each copied object whose copy cannot be recognized by its
+   * ETag. Later passes use this to avoid copying the object again.
+   */
   readonly #changed = new Map<string, string>();
   /**
    * Fingerprints of the copies that this attempt made, by source key. If a source changes, its copy
@@ -133,7 +139,10 @@ class DirectoryRename {
     this.#operation = operation;
   }
 
-  /** Copies objects that the target lacks. With `deletes`, deletes sources copied earlier. */
+  /**
+   * Makes one pass over the source directory, copying the objects that the target lacks. With
+   * `deletes`, also deletes the source objects that an earlier pass copied.
+   */
   async pass({ deletes }: { readonly deletes: boolean }): Promise<void> {
     const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
     const { source, target } = this.#renameKeys;
@@ -173,7 +182,10 @@ class DirectoryRename {
     if (refusal !== undefined) throw refusal.error;
   }
 
-  /** Refuses to replace anything but a copy of the source. @throws WeirError `Conflict` */
+  /**
+   * Checks that an existing target object is only a copy of the source, and so may be overwritten.
+   * @throws WeirError `Conflict` otherwise
+   */
   async #requireReplaceable(source: ObjectHead, target: ObjectHead): Promise<void> {
     if (this.#copies.get(source.key) === objectFingerprint(target.head)) return;
     const read = ({ key, head }: ObjectHead) => this.#bucket.contentOf(key, head);

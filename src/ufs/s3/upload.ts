@@ -223,8 +223,9 @@ async function* splitIntoParts(
 }
 
 /**
- * Delays cancellation of the request that creates the object by `graceMs`. A server may finish a
- * request after a disconnect, which could recreate the object after a subsequent delete.
+ * Sends the request that creates the object. If cancelled, waits up to `graceMs` for the response
+ * before disconnecting. A server may still execute a request after a disconnect, and could then
+ * recreate an object that Weir has since deleted.
  */
 async function withGrace<T>(
   signal: AbortSignal | undefined,

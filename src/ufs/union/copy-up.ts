@@ -7,7 +7,10 @@
 import type { OperationControl, UnderFileSystem } from "../types.ts";
 import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
 
-/** Entries moved per listing. Large, because each local listing scans the whole directory. */
+/**
+ * Page size for listing the directory being moved. It is large because a local UFS reads the whole
+ * directory for every page.
+ */
 export const movedAtOnce = 5000;
 
 interface CopyUpContext {
@@ -52,8 +55,8 @@ export async function copyUpTree(
 }
 
 /**
- * Copies up a directory's entries, and returns whether any came from another layer. With `isAgain`,
- * skips entries of the write layer.
+ * Copies a directory's entries into the write layer, and returns whether any had to be copied. On a
+ * repeat pass (`isAgain`), skips the entries that are already in that layer.
  */
 async function copyUpEntries(
   context: CopyUpContext,

@@ -32,12 +32,15 @@ import {
 import { ignoreCodes, isUnreachable } from "../errors.ts";
 
 export interface UnionLayer {
-  /** Prefix of the layer's fingerprints. Never reused for another UFS in the same union. */
+  /**
+   * The layer's name. It is part of the fingerprints of the layer's files, so it must never be
+   * reused for another UFS in the same union.
+   */
   readonly name: string;
   readonly ufs: UnderFileSystem;
 }
 
-/** The visible entry at a path. */
+/** The entry that a union mount shows at a path, and the layer that it comes from. */
 export interface VisibleEntry {
   readonly layer: UnionLayer;
   readonly stat: UfsStat;
@@ -126,8 +129,9 @@ export class UnionLayers {
   }
 
   /**
-   * Checks a precondition on the union, and translates it into one for the write layer. Renames a
-   * shadowed file that was written outside Weir, so that it is not overwritten.
+   * Checks that the file shown at `path` is the `expected` version, and returns the version that a
+   * conditional write should expect in the write layer. If that layer has a shadowed file that was
+   * written outside Weir, renames it first so that it is not overwritten.
    * @throws WeirError `Conflict`
    */
   async prepareWrite(
@@ -149,8 +153,9 @@ export class UnionLayers {
   }
 
   /**
-   * Renames a hidden file or link to `NAME.hidden-N`, unless it has the content of the visible one.
-   * Returns the precondition for replacing the path in its layer.
+   * Saves a file or link that another layer shadows by renaming it to `NAME.hidden-N`, unless it is
+   * a duplicate of the visible one. Returns the fingerprint of whatever is left at the path in that
+   * layer, or null if nothing is.
    */
   async rescueHidden(
     path: string,
@@ -261,7 +266,7 @@ export class UnionLayers {
     }
   }
 
-  /** Creates a path's missing parents in a layer, with their visible mode and owner. */
+  /** Creates a path's missing parents in a layer, with the mode and owner that the union shows. */
   async makeParents(path: string, control: OperationControl, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
     if (parent === "") return;
@@ -283,7 +288,8 @@ export class UnionLayers {
   }
 
   /**
-   * Copies a file or link to another layer, where its previous fingerprints remain valid.
+   * Copies a file or link to another layer. Records the original's fingerprint with the copy, so
+   * that readers who ask for that version can be served from the copy.
    * @throws WeirError `NotSupported` for other file types
    */
   async copy(
@@ -333,7 +339,10 @@ export class UnionLayers {
     await putProvenance(target.ufs, path, { former, now }, control);
   }
 
-  /** Returns the properties that a write inherits from the visible file in another layer. */
+  /**
+   * If a write replaces a file from another layer, returns that file's headers, tags and other
+   * properties, so that the new file can keep them.
+   */
   async inheritedProperties(
     path: string,
     { found }: WriteTarget,
@@ -397,13 +406,20 @@ export class UnionLayers {
     return await isCopyOf(layer.ufs, path, { former: version, now });
   }
 
-  /** Translates a union fingerprint to that of the same content in the write layer, if known. */
+  /**
+   * Given a file version as `LAYER:FINGERPRINT`, returns the fingerprint of that file or its copy
+   * in the write layer, if there is one.
+   */
   async fingerprintInWriteLayer(path: string, known: string): Promise<string | undefined> {
     const { layer, own } = parseUnionFingerprint(known);
     return layer === this.write.name ? own : await fingerprintOfCopy(this.write.ufs, path, known);
   }
 
-  /** Locates `version`, or by default the visible one. @throws WeirError `NotFound` */
+  /**
+   * Returns the layer and fingerprint with which to read a given version of a file. Without a
+   * `version`, uses the file that the union currently shows.
+   * @throws WeirError `NotFound`
+   */
   async sourceOf(
     path: string,
     version: string | undefined,
@@ -467,7 +483,7 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
   return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
 }
 
-/** Checks a precondition against the visible object. @throws WeirError `Conflict` */
+/** @throws WeirError `Conflict` unless the file that the union shows is the `expected` version */
 export function requireVisibleVersion(
   expected: Expected,
   found: VisibleEntry | undefined,
@@ -507,12 +523,12 @@ export function prefixesOf(path: string): string[] {
   return names.map((_, end) => names.slice(0, end + 1).join("/"));
 }
 
-/** Converts a layer's fingerprint to a union fingerprint. */
+/** Prefixes a file's fingerprint with its layer's name, making it unique within the union. */
 export function unionFingerprint(layer: UnionLayer, fingerprint: string): string {
   return `${layer.name}:${fingerprint}`;
 }
 
-/** Returns a layer's file status with its union fingerprint. */
+/** Returns the file status with the layer's name prefixed to its fingerprint. */
 export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
   return { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
 }

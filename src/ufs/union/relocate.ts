@@ -11,7 +11,7 @@ export interface Relocation extends OperationControl {
   readonly to: string;
   /** Copy the file instead of moving it. */
   readonly keep?: boolean | undefined;
-  /** Move the file only if it has or had this fingerprint, to protect outside writes. */
+  /** The expected version. The move fails if the file has since been replaced outside Weir. */
   readonly fingerprint?: string | undefined;
 }
 

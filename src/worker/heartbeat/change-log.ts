@@ -11,7 +11,10 @@ export interface Change {
   readonly removed: boolean;
 }
 
-/** Removals retained for unreachable masters. A master that misses more gets a full report. */
+/**
+ * Maximum number of block file removals to remember. A master that falls further behind than this
+ * gets a full block report instead of an incremental one.
+ */
 const maxRemovals = 100_000;
 
 export class ChangeLog {
@@ -42,7 +45,7 @@ export class ChangeLog {
     }
   }
 
-  /** Sequence number of the latest trimmed removal, or 0. */
+  /** Sequence number of the newest removal that was discarded to limit the log's size, or 0. */
   get trimmedUpTo(): number {
     return this.#trimmedUpTo;
   }
@@ -67,7 +70,10 @@ interface Page {
   readonly rest: Iterator<Change>;
 }
 
-/** One master's cursor in the log. Advances or repeats a page without rescanning the log. */
+/**
+ * One master's position in the change log. It can return the next page of changes, or the last page
+ * again for a retry, without scanning the log from the start.
+ */
 export class ChangeReader {
   readonly #log: ChangeLog;
   #last: Page | undefined;
@@ -77,8 +83,9 @@ export class ChangeReader {
   }
 
   /**
-   * Returns up to `limit` changes after `sequence`, or undefined if needed removals were trimmed.
-   * Omits removals up to `begunAt`, when the master's full report began.
+   * Returns up to `limit` changes after `sequence`, or undefined if the log no longer has them all.
+   * `begunAt` is the sequence number at which the master's last full report began. Earlier removals
+   * are skipped, because that report never listed those block files.
    */
   since(sequence: number, limit: number, begunAt = 0): readonly Change[] | undefined {
     if (Math.max(sequence, begunAt) < this.#log.trimmedUpTo) return undefined;
@@ -99,7 +106,10 @@ export class ChangeReader {
     return { from, found: [], end: 0, rest: this.#log.values() };
   }
 
-  /** Returns the cursor after `sequence`. A block file that changed again may appear twice. */
+  /**
+   * Returns the position from which to read the changes after `sequence`, reusing the last page if
+   * possible. A reused page can list a block file twice if it has changed again.
+   */
   #pageAfter(sequence: number): Page {
     const last = this.#last;
     if (last?.from === sequence) return last;

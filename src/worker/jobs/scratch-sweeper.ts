@@ -18,7 +18,9 @@ export class ScratchSweeper {
     this.#logger = logger;
   }
 
-  /** Deletes or queues the directory of an attempt that ran for `tookMs`. */
+  /**
+   * Deletes a job's scratch directory: now if the job ran for long, otherwise in the next batch.
+   */
   async remove(directory: string, tookMs: number): Promise<void> {
     this.#waiting.push(directory);
     if (tookMs >= shortMs) await this.sweep();

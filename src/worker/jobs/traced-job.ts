@@ -1,6 +1,7 @@
 /**
- * Runs a job under an emulated mount point and fails it if it changes unrecorded files. Only
- * recorded outputs are published, so the result would otherwise be silently incomplete.
+ * Runs a job in a scratch directory that stands in for the Weir mount. The job fails if it writes
+ * files other than its recorded outputs, because only those are stored in Weir and the rest would
+ * be silently lost.
  */
 import { lstat, readdir } from "node:fs/promises";
 import { join } from "node:path";

@@ -1,4 +1,7 @@
-/** Reads files by layout on a worker: from the local replica, then the UFS, then other workers. */
+/**
+ * Reads a file on a worker, given its block locations (its layout). Tries the local replica first,
+ * then the UFS, then other workers.
+ */
 import { hole, type Layout, readLayout, sourceOf } from "../../blocks/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -28,9 +31,9 @@ const unitsHeld = 64;
 const gatheredBytes = 256 * 1024;
 
 /**
- * Reads a whole file, given the first page of its layout. Unavailable bytes of the write id `lost`
- * read as zeros.
- * @throws WeirError as `readLayout`; `Stale` if a later page has another version
+ * Reads a whole file, given the first page of its layout. To salvage a damaged file, pass a write
+ * id as `lost`: unreadable bytes of that write are then returned as zeros.
+ * @throws WeirError as `readLayout`; `Stale` if the file's version changes between layout pages
  */
 export function readWholeFile(
   layout: FileLayout,
@@ -163,7 +166,10 @@ export async function* readRangeOf(
   }
 }
 
-/** Reads as long a prefix of the range as this worker can serve; undefined if it is empty. */
+/**
+ * Reads a range through this worker's block service. If the read fails partway, returns the bytes
+ * read so far, or undefined if there are none.
+ */
 async function readHere(
   request: BlockRead,
   { read }: LayoutSourceOptions,

@@ -29,10 +29,7 @@ import type { TierDirectory } from "../tiers/directory.ts";
 import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 
-/**
- * Largest number of checksums whose Uint32Array V8 keeps on its heap (64 bytes), which saves the
- * memory of a separate ArrayBuffer.
- */
+/** V8 stores a Uint32Array of up to this many elements inline, without a separate ArrayBuffer. */
 const fewChecksums = 16;
 const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 
@@ -44,7 +41,7 @@ const noBlocks: ReadonlySet<number> = new Set();
 const noFiles: readonly FormerFile[] = [];
 const done = Promise.resolve();
 
-/** A block file's location before a move. */
+/** The data file left behind when a block file moves to another directory or tier. */
 export interface FormerFile {
   readonly directory: TierDirectory;
   readonly path: string;
@@ -68,7 +65,7 @@ export class BlockFile {
   isUnverified = false;
   /** An fsync failed. The kernel may have dropped the dirty pages, so a retry proves nothing. */
   hasFailedSync = false;
-  /** True if no short-circuit client can still have the data file open for writing. */
+  /** True once no client on this host can still be writing directly to the data file. */
   isOwn = false;
   /** Bytes charged to the tier, including reservations for blocks in flight. */
   bytes = 0;
@@ -76,7 +73,7 @@ export class BlockFile {
   writers = 0;
   /** The replica is dirty, its disk is failing, and no other local disk has space for it. */
   isStranded = false;
-  /** Time of the last read that counted as a separate access. */
+  /** Time of the last access, for eviction. Reads in quick succession count as one access. */
   usedMs: number | undefined = undefined;
   /**
    * The block file has been deleted. Writes and loads that are still in flight must not make their
@@ -94,7 +91,7 @@ export class BlockFile {
   sidecarWrites: Promise<void> = done;
   /** Counter that increases with each write of the sidecar (the block file's metadata file). */
   revision = 0;
-  /** Revision of the latest sidecar synced in the current directory, or 0. */
+  /** The latest `revision` of the metadata file that was fsynced in the current directory, or 0. */
   syncedRevision = 0;
 
   constructor(
@@ -109,7 +106,10 @@ export class BlockFile {
     this.tier = options.tier;
   }
 
-  /** Returns and clears the old files, for the caller to delete after the leases end. */
+  /**
+   * Empties `formerFiles` and returns its contents. The caller deletes those files once no client
+   * is reading them.
+   */
   takeFormerFiles(): readonly FormerFile[] {
     const taken = this.formerFiles;
     this.formerFiles = noFiles;
@@ -193,13 +193,16 @@ const sidecar = struct({
   run: appended(unsigned()),
 });
 
-/** A decoded sidecar. `run` is its boot id if it was not synced. */
+/**
+ * The decoded metadata file (sidecar) of a block file. If the data had not been fsynced, `run` is
+ * the machine's boot id at the time of writing.
+ */
 export interface DecodedSidecar {
   readonly blockFile: BlockFile;
   readonly run: number | undefined;
 }
 
-/** Encodes a sidecar with a trailing CRC. */
+/** Encodes a block file's metadata file (its sidecar), with a trailing CRC. */
 export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
     blockSizeBytes: blockFile.blockSizeBytes,
@@ -301,7 +304,10 @@ export class Tier {
     return this.directories.some(({ failure }) => failure === undefined);
   }
 
-  /** Returns the least full usable directory without a current or old file of `blockFile`. */
+  /**
+   * Returns the least full healthy directory. Skips those that already contain `blockFile`, or a
+   * copy of it left by an earlier move.
+   */
   directoryFor(blockFile?: BlockFile): TierDirectory | undefined {
     const taken = new Set(blockFile?.formerFiles.map(({ directory }) => directory));
     if (blockFile !== undefined) taken.add(blockFile.directory);

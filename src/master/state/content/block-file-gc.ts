@@ -26,8 +26,8 @@ type BlockFileGc = Inode["blockFileGc"];
 /** Maximum number of extents that one command moves. */
 export const moveLimit = 500;
 /**
- * GC starts when a file's dead bytes reach both this fraction of a block and `bytesPerExtent` for
- * each extent that GC would have to scan.
+ * GC of a file starts when its unreferenced bytes reach two thresholds: this fraction of the block
+ * size, and `bytesPerExtent` times the file's number of extents.
  */
 const minBlockFraction = 1 / 4;
 const bytesPerExtent = 4096;
@@ -58,12 +58,15 @@ export function exceedsGcThreshold(
   return deadBytes >= Math.max(minBlockFraction * blockSizeBytes, extents * bytesPerExtent);
 }
 
-/** Returns whether the write's data is now in the UFS object and needs no block file. */
+/** Returns whether extents with this write id refer to the UFS object rather than a block file. */
 export function isSourceWrite(inode: Inode, writeId: WriteId): boolean {
   return writeId === inode.source?.writeId || writeId === referencedSourceId(inode);
 }
 
-/** Returns the `writeId` for the new block file. Abandons any GC already running on the file. */
+/**
+ * Starts garbage collection of a file, replacing any run in progress. Returns the `writeId` of the
+ * new block file, to which the live data will be copied.
+ */
 export function startBlockFileGc(
   context: Context,
   command: CommandOf<"startBlockFileGc">,
@@ -115,7 +118,10 @@ export function moveExtents(context: Context, command: CommandOf<"moveExtents">)
   return { ok: true, id: moved };
 }
 
-/** Returns the prefix of a copied extent that is still live. Later fragments are not moved. */
+/**
+ * Returns the leading part of an extent that has not been overwritten since GC copied it, if any.
+ * Parts that survive beyond an overwritten range stay in the old block file.
+ */
 function livePrefixOf({ state }: Context, inode: Inode, copied: Extent): Extent | undefined {
   const { fileOffset, writeId, blockIndex, offset } = copied;
   const now = state.read(storedExtent, extentKey(inode, fileOffset));

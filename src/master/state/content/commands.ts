@@ -1,4 +1,7 @@
-/** Commands on file content: leases, commits, truncation, holds and persistence. */
+/**
+ * Commands on file content: write leases, commits, truncation, persistence, and holds, which keep a
+ * file version readable while a client has it open.
+ */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
@@ -108,10 +111,13 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   return statusResult(context, inode.id);
 }
 
-/** Block files up to this length are accepted without a look at their holders' capacity. */
+/** Only block files longer than this are checked against their workers' capacity. */
 const uncheckedBytes = 2 ** 40;
 
-/** The leader visits every block of a block file, so an invented length could stall it. */
+/**
+ * Rejects a block file length that exceeds its workers' total capacity. The leader iterates over
+ * every block, so a client could stall it by claiming a huge length.
+ */
 function requirePossibleLength(
   context: Context,
   holders: CommandOf<"commit">["holders"],
@@ -123,7 +129,10 @@ function requirePossibleLength(
   refuse("InvalidArgument", `its block file has ${length} bytes, more than its workers can hold`);
 }
 
-/** Preserves the modification time that a client already reported, if it is in the recent past. */
+/**
+ * Sets the file's mtime to the one that the client has already shown to applications, so that the
+ * commit does not change it. Ignores a time that is in the future or too old.
+ */
 function preserveReportedTime(
   context: Context,
   { id, ctime }: Inode,
@@ -135,7 +144,10 @@ function preserveReportedTime(
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
 }
 
-/** Records a partial commit, so that its retry is accepted with the same base version. */
+/**
+ * Records that a large commit was only partly applied, and returns `Busy`. That step changed the
+ * file's version, so without this record the retry would fail with a version conflict.
+ */
 function recordPartialCommit(
   context: Context,
   id: Inode["id"],
@@ -169,7 +181,8 @@ function requireModifiableFile(context: Context, id: Inode["id"]): Inode {
 export function truncate(context: Context, command: CommandOf<"truncate">): CommandResult {
   const inode = requireModifiableFile(context, command.inode);
   const { size } = command;
-  // Truncating to 0 also discards content that a job or a restore has yet to supply.
+  // A file may be waiting for its content to be computed by a job or restored from the UFS.
+  // Truncating it to 0 cancels that, even if its size is already 0.
   const isReplaced =
     size === 0 && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;
@@ -214,12 +227,13 @@ export function releaseLease(context: Context, command: CommandOf<"releaseLease"
   return statusResult(context, command.inode);
 }
 
-/** Maximum number of version holds on one file, across all sessions. */
+/** Maximum number of (session, version) pairs that `retain` may record for one file. */
 export const maxReadings = 1000;
 
 /**
- * Holds a file version and its inode until `release` or the end of the session, and returns the
- * status. If the version's data was already reclaimed, the error appears on read.
+ * Protects an inode and one version of its data from garbage collection, until `release` or the end
+ * of the session. Returns the file's status. Succeeds even if that version's data is already gone,
+ * in which case reading it fails.
  */
 export function retain(context: Context, command: CommandOf<"retain">): CommandResult {
   const { session } = context;
@@ -244,7 +258,9 @@ export function retain(context: Context, command: CommandOf<"retain">): CommandR
   return statusResult(context, inode.id);
 }
 
-/** Releases the session's hold on an inode, or only on one version if given. Idempotent. */
+/**
+ * Undoes `retain` for one version of a file or, if none is given, for the whole file. Idempotent.
+ */
 export function release(context: Context, command: CommandOf<"release">): CommandResult {
   const { inode, version } = command;
   if (version === undefined) releaseHold(context, context.session, inode);
@@ -252,7 +268,7 @@ export function release(context: Context, command: CommandOf<"release">): Comman
   return { ok: true };
 }
 
-/** Removes the session's matching version holds. */
+/** Stops retaining, for this session, the file versions for which `isOver` returns true. */
 function dropReadings(
   context: Context,
   inode: Inode["id"],
@@ -266,7 +282,7 @@ function dropReadings(
   else context.state.write(readings, readingKey(inode), left);
 }
 
-/** Releases the session's hold on an inode and on all its versions. */
+/** Stops retaining an inode and its old versions for a session, so that they can be reclaimed. */
 export function releaseHold(context: Context, session: SessionId, inode: Inode["id"]): void {
   const key = retainedKey(session, inode);
   if (context.state.get(key) === undefined) return;
@@ -295,7 +311,9 @@ export function persist(context: Context, command: CommandOf<"persist">): Comman
   return statusResult(context, inode.id);
 }
 
-/** Reverts a file to the version in the UFS. Weir's version becomes `NAME.partial-N`. */
+/**
+ * Reverts a file to the version in the UFS. The unpersisted content is saved as `NAME.partial-N`.
+ */
 export function revert(context: Context, command: CommandOf<"revert">): CommandResult {
   if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
   const inode = requireInode(context, command.inode);

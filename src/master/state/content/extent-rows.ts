@@ -41,7 +41,10 @@ export function extentsFrom(
   return extentRange(owner, Math.max(0, fromOffset - blockSizeBytes + 1));
 }
 
-/** Returns a scan of the extents that start in [from, to), plus at most one predecessor. */
+/**
+ * Returns the key range to scan for the extents that start in [from, to), and for the one just
+ * before, which may extend into those bytes.
+ */
 function reaching(owner: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: number): ScanRange {
   const since = extentKey(owner, Math.max(0, from - blockSizeBytes));
   return { ...extentRange(owner, from, to), since };
@@ -59,13 +62,16 @@ export function overlapping(
   return { ...reaching(owner, range, blockSizeBytes), limit: replaceLimit + 1 };
 }
 
-/** Returns a scan of the extents past the new size. One extra row shows whether more remain. */
+/**
+ * Returns the key range to scan for the extents past the new size. The scan reads one row more than
+ * a command may delete, to tell whether any will remain.
+ */
 function pastEnd(inode: Inode, size: number): ScanRange {
   const end = inode.cleared?.tailFrom;
   return { ...extentRange(inode, size, end), limit: clearStepLimit + 1 };
 }
 
-/** Returns scans of the extents that a change overwrites. */
+/** Returns the key ranges to scan for the extents that a change overwrites. */
 export function replacedRanges(
   inode: Inode,
   { added }: ContentChange,
@@ -74,7 +80,7 @@ export function replacedRanges(
   return coveredBy(added).map((range) => overlapping(inode, range, blockSizeBytes));
 }
 
-/** Returns scans of the extents that a change truncates. */
+/** Returns the key ranges to scan for the extents that a truncation shortens or removes. */
 export function cutRanges(
   inode: Inode,
   { size }: ContentChange,
@@ -86,7 +92,7 @@ export function cutRanges(
   return ranges;
 }
 
-/** Returns all extent scans that a change needs. */
+/** Returns all key ranges of extents that must be read to apply a change. */
 export function rangesOfChange(
   inode: Inode,
   change: ContentChange,
@@ -126,7 +132,7 @@ export class ExtentRows {
     this.#add(extent.writeId, 1);
   }
 
-  /** Replaces an extent with the pieces that `cut` left of it. */
+  /** Replaces an extent with the pieces of it that survive an overwrite or truncation. */
   replace(extent: Extent, pieces: readonly Extent[]): void {
     if (pieces[0] === extent) return;
     const keepsKey = pieces[0]?.fileOffset === extent.fileOffset;

@@ -67,7 +67,7 @@ export type StateEvent =
   | { readonly kind: "workerDrained"; readonly worker: WorkerId }
   /** The worker has lost dirty replicas. */
   | { readonly kind: "holderGone"; readonly worker: WorkerId }
-  /** The block file's holders are released, because it is in the UFS or unreferenced. */
+  /** The workers in `holders` may now evict the block file: it is persisted or unreferenced. */
   | {
       readonly kind: "holdersReleased";
       readonly inode: InodeId;
@@ -78,7 +78,7 @@ export type StateEvent =
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
   | { readonly kind: "lineageRecorded"; readonly lineage: LineageId }
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
-  /** An input of recorded jobs was modified or lost a link. */
+  /** A file that lineage jobs read was modified, or one of its names was removed. */
   | { readonly kind: "inputChanged"; readonly inode: InodeId }
   /** A persisted file was modified. Its unmodified bytes may exist only in its UFS object. */
   | { readonly kind: "persistedFileChanged"; readonly inode: InodeId }
@@ -105,7 +105,7 @@ export interface Changes {
   readonly links: readonly (readonly [InodeId, InodeId])[];
   /** Inodes whose write lease another session waits for. */
   readonly recalled?: readonly InodeId[] | undefined;
-  /** Lock waits that ended, identified by the log positions of their commands. */
+  /** Blocked lock requests that are no longer waiting, each identified by its log position. */
   readonly endedWaits?: readonly Position[] | undefined;
 }
 
@@ -192,7 +192,7 @@ export class Refusal extends Error {
   }
 }
 
-/** Rejects the current command. `detail` follows `Cannot VERB "OBJECT": `. */
+/** Rejects the current command. `detail` becomes the REASON in `Cannot VERB "OBJECT": REASON`. */
 export function refuse(
   code: ErrorCode,
   detail: string,
@@ -221,9 +221,15 @@ export interface Context {
   readonly session: SessionId;
   /** The requesting user. Undefined for the superuser and the leader. */
   readonly caller: Caller | undefined;
-  /** Whether the caller must be able to reach the inodes that it addresses (visibility.ts). */
+  /**
+   * If true, the caller may use an inode id only if it has search permission on the directories
+   * above that inode (see visibility.ts).
+   */
   readonly isUntrusted?: boolean | undefined;
-  /** Names in unloaded directories that are known not to exist in the UFS. */
+  /**
+   * Names that the leader looked up in the UFS and did not find. Needed for directories whose
+   * listing has not been loaded from the UFS.
+   */
   readonly absent: Request["absent"];
   readonly clusterTimeMs: number;
   readonly wallTime: Timestamp;
@@ -297,7 +303,7 @@ export function patchInternal(
   context.state.write(inode, inodeKey(id), changed);
 }
 
-/** Updates the global policy counts when a policy changes. */
+/** Updates the cluster-wide count of each kind of path policy after an inode's policy changed. */
 export function countPolicy(
   context: Context,
   before: PathPolicy | undefined,
@@ -416,7 +422,7 @@ export function requireInTree(context: Context, directory: InodeId): void {
   }
 }
 
-/** Refuses changes to an immutable inode, and below a mount that is read-only or gone. */
+/** Rejects the command if the inode is immutable, or if its mount is read-only or was removed. */
 export function requireWritable(context: Context, inode: Inode): void {
   requireWritableMount(context, inode);
   requireMutable(context, inode);

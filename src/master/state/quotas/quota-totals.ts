@@ -1,9 +1,10 @@
 /**
- * Tracks pending usage changes for directories with quotas during one log entry. A quota check must
- * see earlier commands, but updating every ancestor per command would cost the tree's depth.
+ * Keeps quota usage current while a log entry is applied. Updating every ancestor's usage after
+ * each command would be slow, so `UsageLedger` defers that. Quota checks must still see earlier
+ * commands, so this module sums the deferred changes for just the directories that have a quota.
  *
- * Invariant: each quota directory's pending sum equals the usage ledger's pending charges below it.
- * The ledger settles before a directory moves or quotas change, so no stale ancestry is used.
+ * Invariant: each sum equals the ledger's deferred changes below that directory. To keep this true,
+ * the ledger applies its changes before a directory moves or a quota changes.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Usage } from "../../../rpc/protocol/namespace.ts";
@@ -25,12 +26,14 @@ export interface QuotaMark {
 }
 
 const quotaBit = bitOf("quota");
-/** When walking to the root, cache the result for every 16th ancestor. */
+/** When searching upwards for a quota, cache the result at every 16th directory on the way. */
 const stride = 16;
 
 export class QuotaTotals {
   readonly #state: PointReader;
-  /** All charges in order. Those from index `#carried` are pending. */
+  /**
+   * All usage changes, in order. Those from index `#carried` on are not in the stored totals yet.
+   */
   readonly #charges: Charge[] = [];
   #carried = 0;
   readonly #waiting = new Map<InodeId, Sum>();
@@ -107,7 +110,8 @@ export class QuotaTotals {
   undo({ charges, carried, changes }: QuotaMark): void {
     const isUnsettled = carried === this.#carried;
     if (!isUnsettled) this.#waiting.clear();
-    // Subtract the new charges, or rebuild the pending sums if they were settled in between.
+    // Normally, subtract the changes made since the mark. If the sums were written to the directory
+    // totals and cleared in the meantime, rebuild them as they were at the mark instead.
     const [from, to, direction] = isUnsettled
       ? [charges, this.#charges.length, -1]
       : [carried, charges, 1];

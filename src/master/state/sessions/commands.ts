@@ -1,6 +1,6 @@
 /**
- * Session commands. A session ends only through `closeSession`, so all masters end it at the same
- * log position. The timeout, in cluster time, determines when the leader proposes that.
+ * Session commands. A session never expires by itself: when it times out, the leader proposes
+ * `closeSession`, so that all masters end it at the same log position.
  */
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -26,10 +26,10 @@ import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 
-/** Maximum number of leases, holds, locked files and responses that one `closeSession` clears. */
+/** Maximum number of resources (leases, locks, cached responses, etc.) freed per `closeSession`. */
 export const closeStepLimit = 1000;
 
-/** Marks the session owners that are users, whose number of sessions is limited. */
+/** Prefix of a session's `owner` if that is a user. Only users have a session limit. */
 export const userOwnerPrefix = "user:";
 export const maxSessionsPerUser = 4096;
 
@@ -66,7 +66,7 @@ export function putSession(context: Pick<Context, "state">, id: SessionId, value
   context.state.write(session, sessionKey(id), value);
 }
 
-/** Extends the given open sessions and returns their number in `id`. */
+/** Renews the timeouts of the given sessions. The result's `id` is the number renewed. */
 export function touchSessions(
   context: Context,
   command: CommandOf<"touchSessions">,
@@ -85,7 +85,10 @@ export function touchSessions(
   return { ok: true, id: touched };
 }
 
-/** Releases a batch of the session's resources. Returns `id` 1 if it must be proposed again. */
+/**
+ * Closes a session, freeing a limited number of its resources per call. The result's `id` is 1 if
+ * the command must be repeated to finish, and 0 once the session is gone.
+ */
 export function closeSession(context: Context, command: CommandOf<"closeSession">): CommandResult {
   const id = command.session;
   const session = sessionOf(context.state, id);
@@ -109,7 +112,7 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
   take(responsesRange(id), (key) => context.state.delete(key));
   take(resultRange(id), (key) => context.state.delete(key));
   if (left === 0) {
-    // Reread the session, because releasing locks may have changed its waits.
+    // Read the session record again, because releasing its locks may have updated it.
     putSession(context, id, { ...sessionOf(context.state, id)!, closing: true });
     return { ok: true, id: 1 };
   }
@@ -119,7 +122,11 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
   return { ok: true, id: 0 };
 }
 
-/** Ends the session's leases, and its drafts except `keptDrafts`. Returns `id` 1 if more remain. */
+/**
+ * Cleans up a session that a restarted client takes over. Releases its write leases and abandons
+ * its partly written files, except those in `keptDrafts`. The result's `id` is 1 if the command
+ * must be repeated to finish.
+ */
 export function resumeSession(
   context: Context,
   command: CommandOf<"resumeSession">,

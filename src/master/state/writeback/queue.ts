@@ -6,12 +6,13 @@
  * Invariants
  * 1. Removing a name that the UFS may hold also queues its UFS removal and adds a tombstone, which
  *    stops metadata loading from bringing the name back.
- * 2. A persist stores its id in the inode. Only the latest one counts (`isSuperseded`).
+ * 2. An inode stores the id of its latest queued upload, which supersedes earlier ones.
  * 3. A mount's `pendingOps` counts its queued operations, including failed ones.
- * 4. The target of a queued rename, hard link or migration has an arrival row. Until the operation
- *    ends, UFS listings of that name do not describe the inode.
- * 5. An unlinked inode whose data may be only in the UFS records the operation that removes its
- *    object (`removeOp`), or that the object is set aside (`aside`) until the inode is reaped.
+ * 4. The target name of a queued rename, hard link or migration is marked by an "arrival" row. The
+ *    row means that what the UFS lists under that name is out of date until the operation ends.
+ * 5. An unlinked file may still have to be read from the UFS. Its inode therefore records either
+ *    the operation that will remove its object (`removeOp`), or that the object has been moved to a
+ *    hidden path (`aside`), where it stays until the inode is deleted.
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../../lib/reserved-names.ts";
@@ -83,8 +84,8 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
-  // Flag the directory now. In a bucket it vanishes with its last object, and a listing taken
-  // before the operation completes must not treat that as an external deletion.
+  // Record now that the directory is losing an entry. In S3 a directory vanishes with its last
+  // object, and a concurrent metadata sync must not mistake that for a deletion outside Weir.
   const left = directoryLosingEntry(op);
   if (left !== undefined) patchInternal(context, left, { hasLostNames: true });
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id });
@@ -130,7 +131,7 @@ function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boo
   return second === undefined && first?.parent === parent && first.name === name;
 }
 
-/** Queues the removal of a deleted inode's set-aside object. */
+/** Queues the deletion of the hidden UFS object that kept an unlinked file readable while open. */
 export function queueForgetAside(context: Context, mountId: MountId, inode: InodeId): void {
   if (!isWritable(context, mountId)) return;
   queue(context, {
@@ -190,9 +191,9 @@ interface Entry {
 }
 
 /**
- * Queues an exchange as three renames through a temporary name. After a crash, each object is under
- * one of the three names and the remaining renames finish the job. Both names have arrival rows
- * until the UFS matches the namespace.
+ * Queues a swap of two names (RENAME_EXCHANGE) as three UFS renames through a temporary name. After
+ * a crash, each object is under one of the three names and the remaining renames finish the swap.
+ * Metadata syncs skip both names until their new objects are in place.
  */
 export function queueExchange(context: Context, first: Entry, second: Entry): void {
   const path = ufsPathOfLink(context.state, first.link);
@@ -243,7 +244,10 @@ export function queueCreate(context: Context, node: Inode): void {
 /** Maximum number of operations queued by one log entry, to bound its apply time. */
 export const maxWritebackOps = 10_000;
 
-/** Fails with `Busy` if a file's hard links would exceed the log entry's operation budget. */
+/**
+ * Fails with `Busy` if queuing one operation for each of a file's `names` hard links would take
+ * this log entry over `maxWritebackOps`.
+ */
 function requireEntryBudget(context: Context, names: number): void {
   if (names < 2 || context.session === 0) return;
   if (context.notes.events.length + names <= maxWritebackOps) return;
@@ -251,8 +255,9 @@ function requireEntryBudget(context: Context, names: number): void {
 }
 
 /**
- * Returns whether this log entry has used half of its write-back budget; the rest is reserved for
- * clients. The leader then stops ending leases, because each can queue up to 1,000 uploads.
+ * Returns whether cleanup work should continue in a later log entry. Releasing one lease can queue
+ * up to 1,000 uploads, so cleanup stops at half of `maxWritebackOps` and leaves the rest for client
+ * commands.
  */
 export function isEntryFull(context: Context): boolean {
   return context.notes.events.length >= maxWritebackOps / 2;
@@ -286,7 +291,7 @@ function persistLink(context: Context, node: Inode, link: Link, primary: boolean
   else patchInternal(context, node.id, { hasHardLinkObjects: true });
 }
 
-/** Queues the UFS write for a non-primary hard link. */
+/** Queues the write-back of an additional hard link, which becomes a separate copy in the UFS. */
 export function queueHardLink(context: Context, inode: Inode, link: Link): void {
   if (inode.kind === "file") {
     persistLink(context, inode, link, false);
@@ -299,13 +304,18 @@ export function queueHardLink(context: Context, inode: Inode, link: Link): void 
   queue(context, { mountId: inode.mountId, action, directories: [link.parent], arrival: link });
 }
 
-/** Drops the inode's failed persist, when a new persist or an unlink supersedes it. */
+/**
+ * Removes the inode's failed upload from the queue, once a new upload or an unlink supersedes it.
+ */
 export function forgetFailed(context: Context, inode: Inode): void {
   const op = persistOpOf(context.state, inode);
   if (op?.failed !== undefined) dequeueOp(context, op);
 }
 
-/** Removes an operation from the queue, along with its tombstone and arrival. */
+/**
+ * Removes an operation from the queue, along with the markers that made metadata syncs skip the
+ * names that it deletes or creates.
+ */
 export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
   if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));
@@ -325,7 +335,10 @@ function isPersistedOrQueued(context: Context, inode: Inode): boolean {
   return op.action.version === inode.version;
 }
 
-/** Queues an upload if needed, unless the file is `MUST_CACHE` or a draft. */
+/**
+ * Queues an upload if needed, unless the file is `MUST_CACHE` or is still being created or
+ * overwritten.
+ */
 export function persistByWriteType(context: Context, id: InodeId): void {
   const inode = inodeOf(context.state, id)!;
   if (inode.writeType !== "MUST_CACHE" && inode.draft === undefined) persistFile(context, inode);
@@ -364,14 +377,20 @@ export function queueAttributes(
   }
 }
 
-/** Clears `attributesOp`. From now on, a changed fingerprint means an outside change. */
+/**
+ * Records that Weir's own attribute update of a UFS object has ended. Any later change of the
+ * object's fingerprint must then have been made outside Weir.
+ */
 export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
   if (action.kind !== "setAttributes") return;
   if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
   patchInternal(context, action.inode, { attributesOp: undefined });
 }
 
-/** Queues a migration to another layer. Returns false if the file is unlinked or read-only. */
+/**
+ * Queues moving a file to another layer of its union mount. Returns false if the file is unlinked
+ * or the mount is read-only.
+ */
 export function queueMigration(
   context: Context,
   node: Inode,

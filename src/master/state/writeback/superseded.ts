@@ -4,8 +4,9 @@ import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, treeOpOf } from "../core/queries.ts";
 
 /**
- * Returns whether a persist should upload the current version instead of the queued one, so that a
- * continuously written file still gets persisted. Hard links must all get the same version.
+ * Returns whether a queued upload should write the file's current version instead of the version it
+ * was queued for. Otherwise a continuously written file would never be persisted. Files with
+ * several hard links are normally excluded, because all their UFS copies must match.
  */
 export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
@@ -15,7 +16,10 @@ export function takesLaterVersion(reader: PointReader, op: WritebackOp): boolean
   return (file.lease !== undefined && file.nlink === 1) || updatesReplacement(op, file);
 }
 
-/** Whether the file's current content is an intermediate state that the UFS must not get. */
+/**
+ * Returns whether the file must not be uploaded yet: it is being overwritten, is still empty while
+ * being created, or is waiting to be restored from the UFS.
+ */
 export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
   if (pendingRestore !== undefined) return true;
   return draft !== undefined && (draft.kind === "overwrite" || size === 0);
@@ -31,8 +35,8 @@ function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: 
 }
 
 /**
- * True when executing a persist would be wasted or wrong: its file is gone, was queued again, or no
- * longer has the name. The leader then proposes `ufsDone` without a fingerprint at once.
+ * Returns whether a queued upload or migration is obsolete, for example because the file was
+ * deleted, changed or queued again. The leader then marks it as done without running it.
  */
 export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;

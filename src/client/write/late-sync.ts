@@ -48,7 +48,7 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     const { status, blockFiles } = await parts.layouts.dirtyBlockFiles(inode);
     if (blockFiles.size === 0) return status.version;
     if (round === maxRounds || isHopeless(blockFiles, failed)) {
-      const reason = "no holder could put all of it on disk";
+      const reason = "some of its data could not be written to disk on any worker";
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }
     const { synced, unreachable } = await syncAll(inode, blockFiles, {

@@ -88,6 +88,6 @@ function checkKeyLength(bytes: number): void {
   if (bytes <= maxKeyBytes) return;
   throw new WeirError(
     "NameTooLong",
-    `a path below it needs an S3 key of ${bytes} bytes, expected at most ${maxKeyBytes}`,
+    `a path below it needs an S3 key of ${bytes} bytes, over the limit of ${maxKeyBytes}`,
   );
 }

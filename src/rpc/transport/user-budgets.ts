@@ -37,7 +37,7 @@ export class UserBudgets {
     if (size >= maxConnectionsPerUser || this.#connections >= maxConnectionsOfAllUsers) {
       throw new WeirError(
         "Busy",
-        `Cannot accept another connection: "${user}" has ${size}, and all users have ` +
+        `Cannot accept another connection: "${user}" has ${size} open, and all users together have ` +
           `${this.#connections}. Hint: close idle clients, or share a mount`,
       );
     }

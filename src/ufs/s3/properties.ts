@@ -261,7 +261,7 @@ export class BucketProperties {
     this.#warned.add(failure);
     const { bucket, warn } = this.#options;
     const { message } = s3Error(thrown, `${failure} of s3://${bucket}/${key}`);
-    warn(`${message}; objects that are changed through Weir may lose theirs`);
+    warn(`${message}; objects that are changed through Weir may lose this metadata`);
   }
 }
 

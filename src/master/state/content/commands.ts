@@ -239,7 +239,7 @@ export function retain(context: Context, command: CommandOf<"retain">): CommandR
   const { session } = context;
   const inode = requireInode(context, command.inode);
   requireFile(inode);
-  if (session === 0) refuse("InvalidArgument", "a hold needs a session");
+  if (session === 0) refuse("InvalidArgument", "only a client session can retain a file version");
   if (!mayHaveOpened(context, inode)) refuse("PermissionDenied", "the caller may not open it");
   const { version } = command;
   if (version === 0 || version > inode.version) {

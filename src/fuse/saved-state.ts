@@ -1,7 +1,7 @@
 /**
- * State of a mount that must outlive its serving process: the kernel keeps using handles, node ids
- * and locks after that process is gone. Each change goes to the supervisor as one line,
- * `TABLE/KEY<tab>JSON`, without the JSON for a deletion.
+ * Saves a mount's state so that its FUSE server process can be restarted while the kernel keeps
+ * using the same handles, node ids and locks. Each change is sent to the supervisor process as one
+ * line, `TABLE/KEY<tab>JSON`. A deletion omits the JSON.
  *
  * Invariant: a change is written, synchronously, before the kernel gets a reply that depends on it.
  */
@@ -10,7 +10,7 @@
 export type SavedEntries = readonly (readonly [string, string])[];
 
 export interface SavedTable<T, K extends number = number> {
-  /** The rows that the previous serving process left. */
+  /** The rows saved by the previous FUSE server process, before the restart. */
   readonly inherited: ReadonlyMap<K, T>;
   set(key: K, value: T): void;
   delete(key: K): void;
@@ -20,7 +20,10 @@ export class SavedState {
   readonly #entries: SavedEntries;
   readonly #write: (line: string) => void;
 
-  /** Without arguments nothing is inherited or saved. */
+  /**
+   * `entries` is the previous process's state, and `write` sends a change to the supervisor. By
+   * default the state starts empty and changes are discarded.
+   */
   constructor(entries: SavedEntries = [], write: (line: string) => void = () => undefined) {
     this.#entries = entries;
     this.#write = write;
@@ -47,7 +50,10 @@ export class SavedState {
   }
 }
 
-/** Returns a function that applies one process's output to `entries`, ignoring a torn last line. */
+/**
+ * Returns a function that parses the change lines sent by a FUSE server process and applies them to
+ * `entries`. An incomplete last line is not applied.
+ */
 export function collectInto(entries: Map<string, string>): (text: string) => void {
   let partial = "";
   return (text) => {

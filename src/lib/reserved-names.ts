@@ -14,7 +14,7 @@ export function unlinkedPath(inode: InodeId): string {
 
 const unlinked = new RegExp(`^${unlinkedDirectory.replaceAll(".", "\\.")}/[1-9][0-9]{0,15}$`);
 
-/** Whether a path below the root of a mount is an `unlinkedPath`. */
+/** Returns whether a mount-relative UFS path is where an unlinked but open file is kept. */
 export function isUnlinkedPath(path: string): boolean {
   return unlinked.test(path);
 }
@@ -28,22 +28,22 @@ export function exchangePath(path: string, op: WritebackOpId): string {
 
 const exchanged = new RegExp(`(^|/)${exchangePrefix.replaceAll(".", "\\.")}[1-9][0-9]{0,15}$`);
 
-/** Whether a path, or a name, is an `exchangePath`. */
+/** Returns whether a path ends in a temporary name used while swapping two UFS objects. */
 export function isExchangePath(path: string): boolean {
   return exchanged.test(path);
 }
 
-/** Directory in a mount's root for unpersisted data spilled from full tiers. */
+/** Directory in a mount's UFS root where workers temporarily put dirty data when tiers are full. */
 export const stagingDirectory = `${temporaryPrefix}staging`;
 
-/** Returns the path of the staging object with this UUID. */
+/** Returns the UFS path of a staging object, which holds dirty data moved out of a full tier. */
 export function stagingPath(uuid: string): string {
   return `${stagingDirectory}/${uuid}`;
 }
 
 const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]{36}$`);
 
-/** Whether a path below the root of a mount is a `stagingPath`. */
+/** Returns whether a mount-relative UFS path names an object in `stagingDirectory`. */
 export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }

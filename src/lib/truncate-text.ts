@@ -1,6 +1,6 @@
 /** Shortens long values for display in messages. Pure. */
 
-/** Shortens `text` to `length` characters, replacing its middle with the original length. */
+/** Shortens `text` to `length` characters by replacing its middle with "[… N characters …]". */
 export function shortened(text: string, length = 256): string {
   if (text.length <= length) return text;
   const gap = `[… ${text.length} characters …]`;
@@ -9,7 +9,7 @@ export function shortened(text: string, length = 256): string {
   return text.slice(0, shown - tail) + gap + text.slice(text.length - tail);
 }
 
-/** Shortens a latin1 name or path, decodes it as UTF-8 and quotes it. */
+/** Formats a path for a message, shortened and quoted. `path` has one UTF-8 byte per character. */
 export function quoted(path: string): string {
   return JSON.stringify(Buffer.from(shortened(path), "latin1").toString("utf8"));
 }

@@ -56,19 +56,23 @@ export async function prepareDirectory(
   for (const path of paths) await chown(path, user.uid, user.gid);
 }
 
-/** Lists a tree with its root last, so that the user cannot enter it during the chown. */
+/**
+ * Lists a directory tree in chown order. The root comes last, so that the new owner cannot enter
+ * the tree until all of it has been processed.
+ */
 async function listRootLast(tree: string): Promise<string[]> {
   return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
 }
 
 /**
- * Takes the directories of a finished job's tree back from its user, parents first. Otherwise that
- * user's other processes on this host could swap in symlinks while the worker reads the tree.
- * @throws WeirError `JobFailed` if a symlink leads to an output
+ * Makes root the owner of a finished job's directories, parents first. Otherwise other processes of
+ * the job's user could swap in symlinks while the worker reads the outputs.
+ * @throws WeirError `JobFailed` if a parent directory of an output is a symlink
  */
 export async function reclaimTree(attempt: JobAttempt): Promise<void> {
   const tree = mountTreeOf(attempt)?.tree;
-  // Paths are bytes: decoding a name that is not UTF-8 could yield the name of a symlink.
+  // Keep paths as raw bytes. Decoding would alter a name that is not valid UTF-8, and the job could
+  // have planted a symlink under the altered name.
   const directories = tree === undefined ? [] : [Buffer.from(tree)];
   for (const directory of directories) {
     await chown(directory, 0, 0);
@@ -125,7 +129,8 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
 
 export function removeOutputs(attempt: JobAttempt): Promise<void> {
   const mount = mountTreeOf(attempt);
-  // The job may have put a symlink in an output's path, so remove the whole tree instead.
+  // Remove the job's whole directory tree. Removing outputs by path could follow a symlink that the
+  // job planted.
   if (mount !== undefined) return removeTrees(mount.tree);
   return removeTrees(...attempt.outputs.map(({ path }) => path));
 }

@@ -28,7 +28,10 @@ export interface Confinement {
   readonly user?: JobUser | undefined;
   /** Restricts visible files. Requires `user`, since a privileged job could escape. */
   readonly view?: JobView | undefined;
-  /** The worker is not root, so mounting needs a user namespace, where the job appears as root. */
+  /**
+   * Set if the worker is not root. Bind mounts then need a user namespace, in which the job appears
+   * to run as root.
+   */
   readonly isUnprivileged?: boolean;
 }
 
@@ -40,7 +43,7 @@ export interface FoundProgram {
   readonly isInput?: boolean;
 }
 
-/** A job's command before sandboxing. `variables` are the ones that Weir sets. */
+/** A job's command before sandboxing. `variables` are the environment variables added by Weir. */
 export interface JobStart extends ProcessStart {
   readonly variables: Readonly<Record<string, string>>;
   readonly mount?: MountTree | undefined;
@@ -102,7 +105,9 @@ const resolverPath = "/run/systemd/resolve";
  */
 const endWithParent = "--pdeathsig=KILL";
 
-/** Wraps a job's command in its sandbox. `root` is the attempt's directory. */
+/**
+ * Wraps a job's command in its sandbox. `root` is the scratch directory for this run of the job.
+ */
 export function confined(
   { command, directory, environment, variables, mount }: JobStart,
   root: string,

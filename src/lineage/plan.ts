@@ -64,8 +64,9 @@ export function planRecovery(
 }
 
 /**
- * Reduces a lineage to its missing inputs and the outputs that it still owns. An available input
- * imposes no order: even if its producer reruns, the content stays the same.
+ * Returns a job's graph node with only its missing inputs and the outputs of which it is still the
+ * producer. The job need not wait for an available input, because rerunning that input's producer
+ * does not change its content.
  */
 function missingPart(
   graph: LineageGraph,

@@ -8,7 +8,7 @@ import type { Layout } from "../../lib/config/local-layout.ts";
 import type { Space } from "./local-config.ts";
 
 const mebibyte = 1024 ** 2;
-/** Space for the journals, the metadata and the tour's files. */
+/** Disk space needed for the journals, the metadata and the files of the --tour demonstration. */
 const neededDiskBytes = 1024 * mebibyte;
 
 /**
@@ -62,9 +62,9 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
 }
 
 /**
- * Checks a configured root UFS. For a new cluster it must pass a write test. Later only a local
- * directory must exist: saved data has to stay reachable while the UFS is full or offline.
- * A missing directory is not created, because it may be on a disk that is not mounted.
+ * Checks that the root UFS is usable. For a new cluster, it must be writable. An existing cluster
+ * must start even if its UFS is full or offline, so the only check is that a local UFS directory
+ * exists. A missing directory is not created, because its disk may just be unmounted.
  * @throws WeirError with the code of the UFS error
  */
 export async function requireRoot(

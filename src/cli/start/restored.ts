@@ -14,15 +14,18 @@ import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 const joinMs = 20_000;
 const pollMs = 50;
 
-/** Returns the layout of the local cluster that generated this configuration file, if any. */
+/**
+ * If `weir start` generated the configuration file at `path`, returns its cluster's directories.
+ */
 export function layoutOfConfig(path: string): Layout | undefined {
   const layout = layoutOf(dirname(dirname(path)));
   return layout.config === path ? layout : undefined;
 }
 
 /**
- * Returns the directory to restore into, so that `name` becomes the first master.
- * @throws WeirError `AlreadyExists` if any master has data: two clusters would share a UFS
+ * Returns the data directory of master `name`, into which the backup is to be restored.
+ * @throws WeirError `AlreadyExists` if any master still has data, because the old and the restored
+ *   cluster would then write to the same UFS
  */
 export function restoredDataDir(layout: Layout, config: Config, name: string): string {
   const old = mastersWithData(layout, config).map((each) => join(layout.state, each));

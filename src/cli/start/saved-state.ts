@@ -91,7 +91,7 @@ export function changeTiers(layout: Layout, saved: Config, next: Config): void {
   }
 }
 
-/** Returns a worker's directories. The first one on disk holds the worker's identity. */
+/** Returns a worker's memory and disk directories. The worker's UUID file is in `disk[0]`. */
 function storageOf(layout: Layout, config: Config, name: string) {
   const tiers = workerTiers(config, name);
   const directories = (isMemory: boolean) =>

@@ -39,8 +39,8 @@ export class Users {
   }
 
   /**
-   * Creates a token, which cannot be retrieved later. A retry after a failover may leave an extra
-   * token that nobody holds.
+   * Creates an access token. This is the only time that the token itself is returned. If the
+   * request is retried after a failover, a second, unused token may be created.
    * @throws WeirError `NotFound`; `QuotaExceeded` if the user has 256 valid tokens
    */
   createToken(

@@ -43,7 +43,9 @@ export class Writeback {
     return all;
   }
 
-  /** Stops reporting these conflicts. Conflict copies stay as ordinary files. */
+  /**
+   * Removes these conflicts from the list. Files saved to preserve a conflicting version remain.
+   */
   async dismiss(conflicts: readonly ConflictInfo[]): Promise<void> {
     for (let from = 0; from < conflicts.length; from += pageLimit) {
       const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
@@ -75,8 +77,9 @@ export class Writeback {
   }
 
   /**
-   * Discards failed operations, leaving the UFS as it is. A rename to a name that the UFS rejects
-   * goes to `weir-renamed-N` instead; other renames can only be retried.
+   * Discards failed operations without applying them to the UFS. Renames are an exception: if the
+   * UFS rejected the new name, the object is renamed to `weir-renamed-N`, and a rename that failed
+   * for another reason cannot be discarded.
    */
   async discard(ops: readonly WritebackOpId[]): Promise<void> {
     for (const op of ops) {

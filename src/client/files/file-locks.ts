@@ -27,7 +27,10 @@ import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { LockOptions } from "../file-system.ts";
 
-/** Polling intervals of a lock wait, with and without the change feed. */
+/**
+ * How often a blocked lock request polls the masters. Polling can be rare while the change feed
+ * (the masters' notification stream) is connected, because it announces granted locks.
+ */
 const pollWithFeedMs = 30_000;
 const pollWithoutFeedMs = 1000;
 const retryMs = 1000;
@@ -45,7 +48,7 @@ export class FileLocks {
   }
 
   /**
-   * Returns the status under the lock.
+   * Acquires a lock and returns the file's status as of the moment it was granted.
    * @throws WeirError `Locked`, `Deadlock`, `TooManyLocks`, `Cancelled`
    */
   async lock(
@@ -78,7 +81,10 @@ export class FileLocks {
     }
   }
 
-  /** Learns which locks a resumed session holds on a file, and cancels its waits for others. */
+  /**
+   * After this client has resumed an earlier session, fetches that session's locks on a file from
+   * the masters and cancels any lock requests that it left waiting.
+   */
   async restore(inode: InodeId): Promise<void> {
     const { session } = this.#options;
     while (session.isResumed) {
@@ -88,7 +94,7 @@ export class FileLocks {
         for (const lock of held) this.#shared.lockOwners.hold(inode, lock);
         return;
       }
-      // A wait may turn into a lock before it is cancelled, so the locks are read again.
+      // A waiting request may be granted before it is cancelled, so loop to fetch the locks again.
       await Promise.all(
         waits.map((wait) => session.mutate([{ kind: "endLockWait", inode, wait }], own)),
       );
@@ -168,7 +174,10 @@ export class FileLocks {
     }
   }
 
-  /** Waits for the grant. Returns undefined if the masters have neither the lock nor the wait. */
+  /**
+   * Waits until a queued lock request is granted. Returns undefined if the masters report that it
+   * is neither granted nor still queued.
+   */
   async #awaitGrant(
     inode: InodeId,
     lock: FileLock,
@@ -213,7 +222,7 @@ export class FileLocks {
     }
   }
 
-  /** Cancels a wait. If the lock was granted first, succeeds as if not interrupted. */
+  /** Cancels a queued lock request. If it has already been granted, keeps the lock and succeeds. */
   async #interrupted(inode: InodeId, lock: FileLock, wait: Position): Promise<FileStatus> {
     const { session } = this.#options;
     const command = { kind: "endLockWait", inode, wait } as const;
@@ -253,8 +262,9 @@ export class FileLocks {
   }
 
   /**
-   * Undoes a failed request: restores the owner's locks in `range` on the masters to those that
-   * this client has recorded, and cancels `wait`. Retries in the background until the session ends.
+   * Undoes a failed lock or unlock request that may have taken effect. Resets the owner's locks in
+   * `range` on the masters to match this client's record, and cancels the queued request `wait`.
+   * Retries in the background until it succeeds or the session ends.
    */
   #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
     const { session } = this.#options;
@@ -286,7 +296,10 @@ export class FileLocks {
     unlocking.set(key, done);
   }
 
-  /** Waits for the owner's pending rollbacks, which could otherwise release a new lock. */
+  /**
+   * Waits until the owner's failed requests have been undone (see `#rollBack`). A rollback that ran
+   * later could release a newly acquired lock.
+   */
   async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
     const { unlocking } = this.#shared;
     const { clock, config } = this.#options;

@@ -25,8 +25,9 @@ export async function* bytesOf(
 }
 
 /**
- * Writes `source` and closes the handle, even on failure. Errors have an unknown outcome because
- * the file was already created or truncated. A failed overwrite reverts to the UFS content.
+ * Writes `source` to the file and closes the handle, even on failure. Errors are marked "outcome
+ * unknown", because the file has already been created or truncated. If an overwrite fails, the file
+ * reverts to its content in the UFS.
  */
 export async function writeAndClose(
   handle: FileHandle,

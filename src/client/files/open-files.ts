@@ -56,8 +56,8 @@ export class OpenFiles {
       { options, shared, metadata, layouts },
       {
         ...callbacks,
-        // ftruncate(2) depends on how the file was opened, not on its current mode. An ordinary
-        // user therefore truncates under the write lease, which is the proof of write access.
+        // ftruncate(2) must work on a file opened for writing, even after a chmod. A non-root user
+        // therefore takes the write lease, which the masters accept in place of a mode check.
         truncate: (inode, size, holder) =>
           this.#truncate(inode, size, { lease: metadata.caller !== undefined, holder }),
         onClosed: (file) => this.#onClosed(file),
@@ -123,8 +123,8 @@ export class OpenFiles {
     }
     const file = this.#file(inode);
     const handle = new OpenFile(this.#host, file, status, options);
-    // Normally the unlink event makes this client ask the masters to retain an open file. This file
-    // is already unlinked, so no such event will come and the request is made now.
+    // The masters keep an unlinked file's data only if a client asks them to. We normally ask when
+    // notified of the unlink, but this file was unlinked before the open, so ask now.
     if (status.nlink === 0) this.#held.changed(file);
     return handle;
   }
@@ -150,7 +150,10 @@ export class OpenFiles {
     for (const inode of inodes) this.#files.get(inode)?.writer?.recall();
   }
 
-  /** Handles a change feed gap: any lease may have been recalled and any file changed. */
+  /**
+   * Called when change notifications were missed. Assumes the worst: that every open file has
+   * changed and that other clients are waiting for all of our write leases.
+   */
   missed(): void {
     for (const file of this.#files.values()) {
       file.writer?.recall();
@@ -187,7 +190,8 @@ export class OpenFiles {
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
     const needed = options.access ?? accessOf(options);
     const isSuperuser = this.#metadata.caller === undefined;
-    // The superuser skips the access check, except for writes, which a read-only mount rejects.
+    // The superuser needs no permission check. Still check write access, so that the open fails on
+    // a read-only mount.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
     const writer = this.#files.get(inode)?.writer;
     if (writer !== undefined && writer.busy) {
@@ -202,14 +206,18 @@ export class OpenFiles {
       return await this.#locate(inode, asks);
     } catch (error) {
       if (!options.write || !hasCode(error, "Lost")) throw error;
-      // Allow writing to a lost file, unless that would prevent its recovery from lineage.
+      // A file whose data is lost may still be opened for writing, unless it is a job's output: a
+      // write would prevent recomputing it.
       const status = await this.#metadata.freshStatus(inode, asks);
       if (status.lineageId !== undefined) throw error;
       return status;
     }
   }
 
-  /** Fetches the status and, if needed, the first layout window in one call. */
+  /**
+   * Fetches the file's status. When opening for reading, the same request fetches the locations of
+   * the first blocks, unless they are cached.
+   */
   async #locate(inode: InodeId, access: number | undefined): Promise<FileStatus> {
     const reads = access === undefined || (access & permission.read) !== 0;
     if (!reads || this.#isLocated(inode)) return this.#metadata.freshStatus(inode, access);

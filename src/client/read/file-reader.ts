@@ -1,6 +1,7 @@
 /**
- * Reads one version of a file, by short-circuit where possible and otherwise from workers with
- * read-ahead. If all sources fail, it refetches the layout and retries until the deadline.
+ * Reads one version of a file, directly from a local worker's files where possible and otherwise
+ * over the network with read-ahead. If no worker can serve a read, it refetches the layout (the
+ * block locations) and retries until the deadline.
  *
  * Invariants
  * 1. All bytes of one `readInto` belong to one version.
@@ -31,8 +32,8 @@ import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
 import type { Workers } from "../workers.ts";
 
 /**
- * Maximum number of layout windows fetched in advance. Windows beyond that are fetched on demand,
- * which moves the reader to the file's latest version.
+ * Block locations are fetched in fixed-size ranges of the file, called windows. At most this many
+ * are fetched in advance. Fetching a later one switches the reader to the latest file version.
  */
 const maxWindows = 256;
 /** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
@@ -40,9 +41,9 @@ const windowsAtOnce = 8;
 /** After this many sequential bytes, loading whole blocks is worthwhile. */
 const runBytes = 128 * 1024;
 /**
- * Prefetching reaches ahead by `aheadOfRun` times the bytes read sequentially, at least by
- * `aheadOfBlock` blocks and at most by `maxAhead` blocks. Loading several blocks at once gets full
- * throughput from a remote UFS.
+ * The prefetch distance is `aheadOfRun` times the bytes read sequentially so far, clamped to
+ * between `aheadOfBlock` and `maxAhead` blocks. A remote UFS reaches full throughput only when
+ * several blocks load at once.
  */
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
@@ -86,7 +87,10 @@ export class FileReader {
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
-  /** Data of this version was returned, so it must not be mixed with another version. */
+  /**
+   * Whether the caller has received data of this version. If so, a retry must not return different
+   * data from a newer version.
+   */
   #hasRead = false;
 
   constructor(sources: ReadSources, status: FileStatus) {
@@ -113,7 +117,9 @@ export class FileReader {
     this.#status = status;
   }
 
-  /** Whether the full layout is known, so that this version stays readable after a change. */
+  /**
+   * Whether all block locations are known. If so, this version stays readable after an overwrite.
+   */
   get isLocated(): boolean {
     for (let at = 0; at < this.#status.size; at += layoutWindowBytes) {
       if (this.#known(at) === undefined) return false;
@@ -121,7 +127,7 @@ export class FileReader {
     return true;
   }
 
-  /** Fetches up to `maxWindows` layout windows, stopping if the version changes. */
+  /** Fetches all block locations (up to `maxWindows` ranges). Stops if the file changes. */
   locateAll(): Promise<void> {
     const { version } = this.#status;
     if (this.#locating?.version !== version) {
@@ -133,7 +139,10 @@ export class FileReader {
     return this.#locating.done;
   }
 
-  /** Refetches the layout of data that moved to other block files, if this version is current. */
+  /**
+   * Refreshes the cached locations of data that has moved to other block files. Does nothing unless
+   * `now`, the file's latest status, has the version being read.
+   */
   relocate(now: FileStatus): Promise<void> {
     const run = this.#relocating.then(async () => {
       for (const [window, layout] of this.#windows) {
@@ -177,8 +186,8 @@ export class FileReader {
   }
 
   /**
-   * Opens the block file of the first bytes, if a worker of this machine is known to have it. Never
-   * rejects.
+   * Speeds up the first read by opening the file's first block in advance, if a worker on this
+   * machine has it. Never rejects.
    */
   async prepareRead(): Promise<void> {
     const layout = this.#known(0);
@@ -230,7 +239,10 @@ export class FileReader {
     }
   }
 
-  /** See `FileHandle.readInPlace`. Excludes small files and blocks that are still loading. */
+  /**
+   * Passes bytes of an open local block file directly to `take`; see `FileHandle.readInPlace`.
+   * Returns false if it cannot, as for small files and blocks that are still loading.
+   */
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const { inode, size } = this.#status;
     const end = offset + length;
@@ -285,7 +297,7 @@ export class FileReader {
         (Math.floor(position / layoutWindowBytes) + 1) * layoutWindowBytes,
       );
       const left = Math.min(target.length - done, windowEnd - position);
-      // The reader switched to a shorter version; the caller starts over.
+      // The file was replaced by a shorter version during this read. `readInto` will retry.
       if (left <= 0) return;
       const segment = segmentAt(layout, position);
       if (segment?.block === undefined) {
@@ -309,7 +321,8 @@ export class FileReader {
         if (this.#isSequential) this.#loadAhead(layout, segment, position + length);
         continue;
       }
-      // Not local: fetch the rest of the range through read-ahead, which spans segments.
+      // The data is not on this machine. Read all remaining bytes over the network, since the
+      // read-ahead buffer can cross block boundaries.
       await this.#readAhead.read(target.subarray(done, done + left), position, windowEnd);
       this.#sources.readBytes.remote += left;
       done += left;
@@ -348,13 +361,19 @@ export class FileReader {
     return (await Promise.all(shared)).includes(true);
   }
 
-  /** Returns the workers that may have a segment. Any worker may have loaded a UFS file by now. */
+  /**
+   * Returns the workers that may have this part of the file. If the file is in the UFS, that
+   * includes every live worker, since any may have cached it after the locations were fetched.
+   */
   #holders({ ufs }: FileLayout, { locations }: Segment): readonly WorkerId[] {
     if (ufs === undefined) return locations;
     return [...locations, ...this.#sources.workers.liveNow().map((worker) => worker.id)];
   }
 
-  /** Reads a UFS block sequentially from a co-located worker's file, even while it is loading. */
+  /**
+   * For sequential reads: has a worker on this machine load the block from the UFS, and reads the
+   * worker's file directly as it fills. Returns false if the read cannot be served this way.
+   */
   async #readLoaded(
     layout: FileLayout,
     segment: Segment,
@@ -399,8 +418,8 @@ export class FileReader {
   }
 
   /**
-   * Copies a fully read small file from remote workers to a co-located one, in the background. Such
-   * files are too short to trigger sequential loading.
+   * After a small file has been read completely, caches it on a worker on this machine in the
+   * background. Larger files get cached by sequential prefetching, which small ones never trigger.
    */
   #cacheLocally(): void {
     if (this.#readUpTo === Number.POSITIVE_INFINITY) return;
@@ -446,7 +465,10 @@ export class FileReader {
     );
   }
 
-  /** Orders workers for UFS reads: co-located ones first, then spread by inode. */
+  /**
+   * Orders workers for UFS reads, with those on this machine first and unhealthy ones last. The
+   * list is rotated by inode number, so that different files go to different workers.
+   */
   async #preferred(layout: FileLayout, live: WorkerId[]): Promise<WorkerId[]> {
     if (live.length < 2) return live;
     const turn = layout.status.inode % live.length;
@@ -494,7 +516,7 @@ export class FileReader {
     return layout;
   }
 
-  /** Refetches the layout of [offset, end) after all sources failed. */
+  /** Refetches the block locations of [offset, end) after no worker could serve the read. */
   async #refetchLayout(offset: number, end: number, failure: unknown): Promise<void> {
     const { layouts, workers } = this.#sources;
     await workers.refresh().catch(() => undefined);

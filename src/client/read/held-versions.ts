@@ -1,10 +1,12 @@
 /**
- * Asks the masters to retain versions that are still open after an overwrite, truncation or unlink.
- * The masters do not track opens; a grace period protects the data until this request arrives.
+ * Keeps open files readable after an overwrite, truncation or unlink, by asking the masters to
+ * retain the old version. The masters do not know which files are open, so they delay deleting old
+ * data long enough for this request to arrive.
  *
  * Invariants
- * 1. A version is retained while a handle reads it and it is superseded or the file is unlinked.
- * 2. Handles on the current version track data moves, so their layout matches the data retained.
+ * 1. An overwritten or unlinked version is retained for as long as a handle reads it.
+ * 2. When data of the current version moves to other block files, its handles refresh their block
+ *    locations. They thus point at the block files that the masters would retain.
  * 3. A version is released when no handle reads it, at the latest on last close or session end.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -86,7 +88,8 @@ export class HeldVersions {
     for (const version of [...file.held]) {
       if (read.has(version)) continue;
       file.held.delete(version);
-      // If the file is closed, `closed` has released every version.
+      // Skip this if the file was closed meanwhile: `closed()` has already released all its
+      // versions.
       if (this.#isOpen(file)) this.#release({ kind: "release", inode: file.inode, version });
     }
     // Mark the file as unlinked, so that its last close tells the masters to release the inode.

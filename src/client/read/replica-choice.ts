@@ -1,10 +1,10 @@
 /**
- * Selects a replica: healthy workers first, then the nearest, then the least loaded by this client.
- * A read is hedged if its first byte is late compared with recent latencies.
+ * Selects the replica to read: healthy workers first, then the nearest, then the one with the
+ * fewest reads from this client. If the first byte is unusually late, the read is hedged, that is,
+ * also sent to another replica.
  *
- * Invariants
- * 1. At most one read in `readsPerHedge` is hedged, with bursts of `maxHedgeTokens`, so hedging
- *    cannot double an overload.
+ * Invariant: on average, at most one read in `readsPerHedge` is hedged (in bursts of up to
+ * `maxHedgeTokens`), so hedging adds little load to an overloaded cluster.
  */
 import type { Replicas, ReplicaRead } from "../../blocks/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
@@ -19,7 +19,7 @@ const longestTimeoutMs = 2000;
 const firstTimeoutMs = 250;
 const samplesPerUpdate = 16;
 const maxSamples = 128;
-/** How long a slow or failed worker is tried last. */
+/** After a slow or failed read, other workers are preferred over that worker for this long. */
 const avoidMs = 5000;
 const readsPerHedge = 25;
 const maxHedgeTokens = 4;
@@ -127,7 +127,10 @@ export class ReplicaChoice implements Replicas {
 
 let cachedOwnNames: ReadonlySet<string> | undefined;
 
-/** Returns 0 for shared storage, 1 for the same machine, else 2. `address` is `host:port`. */
+/**
+ * Returns the distance to the worker at `address` (`host:port`): 0 if this client can read its
+ * files directly, 1 if it is merely on the same machine, and 2 if it is remote.
+ */
 export function distanceTo(address: string | undefined, isShared: boolean): 0 | 1 | 2 {
   if (isShared) return 0;
   cachedOwnNames ??= ownNames();

@@ -1,7 +1,7 @@
 /**
- * Limits a writer's unsent data according to recent throughput. With slow workers the backlog must
- * be small enough to commit within seconds of a lease recall. With fast workers a larger one
- * absorbs short pauses.
+ * Limits how much unsent data a writer may buffer, based on recent throughput. With slow workers
+ * the buffer stays small, so that it can be flushed within seconds when another client needs the
+ * write lease. With fast workers a larger buffer absorbs short pauses.
  */
 import type { Clock } from "../../lib/clock.ts";
 
@@ -24,7 +24,10 @@ export class WriteFlowControl {
     this.#clock = clock;
   }
 
-  /** The bytes accepted in the last 100 to 200 ms, clamped to between 8 and 32 MiB. */
+  /**
+   * The current limit: as many bytes as workers accepted in the last 100 to 200 ms, but at least 8
+   * MiB and at most 32 MiB.
+   */
   get unsentLimitBytes(): number {
     this.#advance();
     return Math.min(maxUnsentBytes, Math.max(minBytes, this.#takenBefore + this.#taken));

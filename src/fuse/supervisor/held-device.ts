@@ -10,7 +10,7 @@ import { emptyReply, seal } from "../kernel/protocol/replies.ts";
 import { decodeBody, decodeHeader } from "../kernel/protocol/requests.ts";
 import type { SavedState } from "../saved-state.ts";
 
-/** FUSE_NOTIFY_RESEND (Linux 6.9). Unlike the invalidation notices, it never blocks. */
+/** FUSE_NOTIFY_RESEND (Linux 6.9) makes the kernel requeue unanswered requests. It never blocks. */
 const notifyResend = 7;
 /** ENOTCONN from statfs(2) is how `weir status` recognises a mount that nobody serves. */
 const notConnected = -107;
@@ -41,7 +41,10 @@ export class HeldDevice {
     return this.#send(0, notifyResend);
   }
 
-  /** Fails a dead process's requests with EIO. The kernel ignores ids that await no reply. */
+  /**
+   * Replies EIO to every request that the dead FUSE server may have left unanswered. The kernel
+   * ignores the reply if the request was already answered.
+   */
   failUnanswered(state: SavedState): void {
     for (const unique of possiblyUnanswered(state)) this.#send(unique, errnoOf.Unavailable);
   }

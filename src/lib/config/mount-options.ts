@@ -1,7 +1,7 @@
 /** Translates mount(8) options (`-o ro,uid=1000`) to configuration values, unvalidated. Pure. */
 import { WeirError } from "../errors.ts";
 
-/** Key of the configuration → value. */
+/** Configuration values by dotted key, such as `fuse.readOnly`. */
 type Settings = Readonly<Record<string, unknown>>;
 
 const flags: Readonly<Record<string, Settings>> = {
@@ -72,7 +72,7 @@ function ownOf<T>(table: Readonly<Record<string, T>>, name: string): T | undefin
   return Object.hasOwn(table, name) ? table[name] : undefined;
 }
 
-/** Returns non-numeric text unchanged, so that validation reports it. */
+/** Parses a number and scales it. Other text is returned as is, for validation to reject later. */
 function numberIn(text: string, scale = 1): number | string {
   return /^\d+(\.\d+)?$/.test(text) ? Math.round(Number(text) * scale) : text;
 }

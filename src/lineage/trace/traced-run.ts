@@ -1,6 +1,7 @@
 /**
- * Runs a job on a local mount and records its file accesses with strace(1). The mount itself sees
- * only thread ids, and a thread may exit before it can be attributed to the job.
+ * Runs a job on a local mount and records its file accesses with strace(1). The FUSE server cannot
+ * record them itself: a request carries only a thread id, and the thread may exit before the server
+ * can look up which job it belongs to.
  */
 import { mkdir, mkdtemp, readFile, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -17,8 +18,8 @@ import { type TouchedFiles, touchedFiles } from "./touched-files.ts";
 const limits = { killGraceMs: 2000, tailBytes: 8192, stdout: undefined };
 
 /**
- * Traces a job with a worker's environment and no standard input. Its files remain even if it
- * fails.
+ * Runs a job under strace and returns the files it accessed. The job gets the same environment as
+ * on a worker, and no standard input. Files that it writes to the mount remain even if it fails.
  * @throws WeirError `JobFailed` for a non-zero exit, `NotSupported` without strace, or `Cancelled`
  */
 export async function traceJob(

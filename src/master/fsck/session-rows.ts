@@ -1,4 +1,7 @@
-/** Checks each session with its cached responses, leases, holds and locks. Pure. */
+/**
+ * fsck checks for the rows of each client session: its cached responses, leases, locks and the open
+ * files retained for it. Does no I/O.
+ */
 import type { SessionId } from "../../lib/ids.ts";
 import { firstIdOf, inodeAtEnd, sessionCountKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
@@ -25,7 +28,7 @@ export class SessionRows {
   #exists = false;
   /** Number of rows per table whose session is missing. */
   readonly #orphanCounts = new Map<number, number>();
-  /** Per `sessionCountKey`, the stored count minus the sessions found. */
+  /** For each user, the stored session count minus the sessions actually found. Should end at 0. */
   readonly #excess = new Map<string, number>();
 
   constructor(context: CheckContext) {

@@ -14,7 +14,10 @@ export interface Range {
 
 /** The largest gap between extents (a hole or UFS data) that is copied into the new block file. */
 const maxGapBytes = 64 * 1024;
-/** A range spans at most `maxBlocks` blocks and needs a minimum number of extents per block. */
+/**
+ * One compaction covers at most `maxBlocks` blocks. It is worthwhile only if they average at least
+ * `minExtentsPerBlock` extents each.
+ */
 const maxBlocks = 4;
 const minExtentsPerBlock = 8;
 /** Extents of at least 1/16 of a block are not compacted. */

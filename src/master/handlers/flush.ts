@@ -1,4 +1,6 @@
-/** RPC: the leader's part of a clean shutdown. The caller's part is in `rpc/flush.ts`. */
+/**
+ * RPC handlers that persist dirty data before a clean shutdown. See `rpc/flush.ts` for the client.
+ */
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId, SessionId, WorkerId } from "../../lib/ids.ts";
 import {
@@ -23,7 +25,7 @@ import { type MasterParts, confirmedLeader } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
 
 const filesPerEntry = 64;
-/** Progress is polled, so each response counts a bounded number of operations per mount. */
+/** Maximum write-back operations scanned per mount for a progress report, to keep polling cheap. */
 const maxCounted = 2000;
 const maxExamples = 5;
 const sessionsPerPage = 1000;

@@ -78,7 +78,7 @@ function redacted(reader: StateReader, user: Caller, problem: Problem): Problem 
   if (problem.mountId === undefined) return { ...problem, examples: [] };
   const mount = mountOf(reader, problem.mountId);
   if (mount === undefined || !mayTraverse(reader, user, mount.root)) return undefined;
-  // The UFS's error follows the colon, and may name another user's file.
+  // These messages end in ": <UFS error>". Cut that off, as it may name another user's file.
   const quotesUfs = problem.kind === "unreachableUfs" || problem.kind === "failingSpill";
   return {
     ...problem,

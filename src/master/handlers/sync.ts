@@ -28,7 +28,8 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const requested = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
     if (requested < 0 && loaded) return { since: requested, done: true, ...noCounts() };
-    // Any complete listing, however old, is enough to load the directory.
+    // A negative `since` asks only that the directory be loaded, so accept a UFS listing of any
+    // age.
     const since = Math.max(requested, 0);
     const waitMs = Math.min(request.waitMs, maxWaitMs);
     const synced = await loader.sync(directory, { since, waitMs }, signal);

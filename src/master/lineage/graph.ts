@@ -13,9 +13,9 @@ const maxNodes = 10_000;
 const pageLimit = 500;
 
 /**
- * Returns the ancestors and descendants of a file or lineage in id order. A lineage is recorded
- * after the producers of its inputs, so this order is topological and one pass suffices. The graph
- * ends at jobs that the viewer may not see.
+ * Returns the jobs upstream and downstream of a file or job, sorted by id. This is also dependency
+ * order, because a job is recorded after the jobs that produce its inputs. The traversal stops at
+ * jobs that the viewer may not see.
  * @throws WeirError `TooLarge`
  */
 export async function graphOf(

@@ -15,7 +15,9 @@ import { inodeOf, lineageOf, mayReach, primaryLinkOf } from "../state/core/queri
  */
 export type Viewer = "admin" | "nobody" | Caller;
 
-/** Bounds the walk in `maySeeRecovery`. */
+/**
+ * Maximum number of input files that `maySeeRecovery` visits before it gives up and denies access.
+ */
 const maxUpstreamFiles = 10_000;
 
 export function viewerOf(principal: Principal, caller: Caller | undefined): Viewer {

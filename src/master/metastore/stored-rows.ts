@@ -30,7 +30,7 @@ const heavyPageRows = 64;
 export interface StatePosition {
   readonly index: number;
   readonly term: number;
-  /** Digest of `StateHash`. */
+  /** Hash of the entire metadata state; see `StateHash`. */
   readonly hash: string;
 }
 

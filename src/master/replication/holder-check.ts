@@ -1,11 +1,13 @@
 /**
- * Detects live holders that have lost dirty replicas, for example to a reboot that emptied a tmpfs
- * or to a corrupt block. Compares the metadata with block reports, repairs replicas from other
- * workers, and proposes `holderGone` if that is impossible. Runs for one leader term.
+ * Detects running workers that have lost dirty replicas that they must retain (as their "holders"),
+ * for example through corruption or a reboot that emptied a tmpfs. Compares the metadata with block
+ * reports and repairs replicas from other workers. If that is impossible, it journals the loss with
+ * `holderGone`. Runs for one leader term.
  *
  * Invariants
- * 1. A suspect replica counts as lost only if a complete report created after it was first missed
- *    also lacks it. This is safe because data reaches its holders before it is committed.
+ * 1. A missing replica is at first only a suspect. It counts as lost once a complete block report
+ *    created later also lacks it. Workers receive data before it is committed, so that report would
+ *    have listed the replica.
  * 2. Only finished writes are checked, because their data is never sent again.
  * 3. A damaged replica is retained unless a reachable holder has a complete one or lineage can
  *    recompute it. Two damaged replicas may together contain all the data.
@@ -34,7 +36,7 @@ import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/regis
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 
-/** Block files checked per event loop iteration, and pages per worker and step. */
+/** Each `step` scans up to `pagesPerStep` pages of `pageSize` block files for every worker. */
 const pageSize = 1000;
 const pagesPerStep = 5;
 /**
@@ -82,7 +84,7 @@ export class HolderCheck {
     options.leaderTerm.signal.addEventListener("abort", stopListening);
   }
 
-  /** Proposes the confirmed losses and advances each worker's scan. */
+  /** Journals the replica losses confirmed so far, then scans more of each worker's replicas. */
   async step(): Promise<void> {
     const { reader, registry } = this.#options;
     for (const { id: worker, state } of workersOf(reader)) {
@@ -90,7 +92,8 @@ export class HolderCheck {
       if (check === undefined) continue;
       await this.#decide(worker, check);
       await this.#walk(worker, check);
-      // End the long poll so that the confirming report arrives sooner.
+      // Answer the worker's pending heartbeat now, so that it sends its next block report sooner.
+      // That report is needed to confirm the suspected losses.
       if (check.suspects.size > 0) registry.pollOf(worker)?.answer([]);
     }
   }
@@ -111,13 +114,16 @@ export class HolderCheck {
     return check;
   }
 
-  /** Resolves the suspects whose confirming report has arrived, and proposes the lost ones. */
+  /**
+   * Rechecks the replicas suspected to be lost once a newer block report has arrived, and journals
+   * the loss of those that are still missing.
+   */
   async #decide(worker: WorkerId, check: Check): Promise<void> {
     const { registry, leaderTerm } = this.#options;
     const gone: BlockFileName[] = [];
     for (const [name, { inode, writeId, decidedBy }] of check.suspects) {
       if (gone.length === maxHolderBatch || this.#time.isSpent) {
-        // Propose before yielding, because the findings may be stale afterwards.
+        // Submit the losses found so far before sleeping, since they may be outdated afterwards.
         await this.#proposeGone(worker, gone.splice(0));
         await this.#time.rest(leaderTerm.signal);
       }
@@ -194,7 +200,10 @@ export class HolderCheck {
     }
   }
 
-  /** Checks the replicas in an incremental report. The scan covers full reports. */
+  /**
+   * Checks the replicas that an incremental block report lists as changed or removed. Full reports
+   * are left to the periodic scan.
+   */
   #reported(beat: Heartbeat): void {
     const check = this.#checks.get(beat.worker);
     const progress = this.#options.registry.reportProgressOf(beat.worker);
@@ -219,7 +228,10 @@ export class HolderCheck {
     check.suspects.set(name, { inode, writeId, decidedBy: progress.nextSequence + 1 });
   }
 
-  /** Returns true if the worker must retain a finished block file but has not reported it whole. */
+  /**
+   * Returns true if the worker must retain this block file and writing has finished, but the worker
+   * has not reported all of its blocks.
+   */
   #isMissing(worker: WorkerId, { inode, writeId }: BlockFileName): boolean {
     const { reader, locations } = this.#options;
     if (!isKept(reader, { worker, inode, writeId })) return false;

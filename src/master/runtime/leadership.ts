@@ -1,7 +1,8 @@
 /**
- * Tracks whether this master may act as leader. It may once the cluster is bootstrapped and it has
- * applied its own term's no-op, which implies that it has applied all earlier entries. Also
- * provides cluster time: the last applied value, advanced by the leader's monotonic clock.
+ * Tracks whether this master may act as leader. An elected master must wait until the cluster is
+ * bootstrapped and it has applied the no-op entry of its term, and thus all earlier entries. Also
+ * provides cluster time, a clock that each new leader resumes from the last applied entry's
+ * timestamp and advances with its own monotonic clock.
  *
  * Invariants
  * 1. A leader term's signal is aborted as soon as the term or the role changes.

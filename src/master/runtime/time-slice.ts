@@ -22,7 +22,7 @@ export class TimeSlice {
     return nowMs >= this.#endMs;
   }
 
-  /** If the budget is used up, sleeps for twice its length. Throws if `signal` aborts. */
+  /** Sleeps for 2 × `maxMs` if the time budget is used up. Throws if `signal` aborts. */
   async rest(signal: AbortSignal): Promise<void> {
     signal.throwIfAborted();
     while (this.isSpent) {

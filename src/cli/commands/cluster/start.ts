@@ -1,4 +1,7 @@
-/** `weir start`: runs a whole cluster on this machine until Ctrl-C, optionally with the tour. */
+/**
+ * `weir start`: runs a whole cluster on this machine until Ctrl-C. With --tour it also runs a
+ * demonstration, called the tour.
+ */
 import { once } from "node:events";
 import { type Command, InvalidArgumentError } from "commander";
 import { WeirClient } from "../../../client/client.ts";
@@ -32,7 +35,7 @@ export function registerStart(program: Command, context: CliContext): void {
     .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
     .option("--s3", "Also start an S3 server and mount a bucket during the tour")
     .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
-    .option("--data <dir>", "Directory tree for the tour to read")
+    .option("--data <dir>", "Directory of sample files for the --tour demonstration to read")
     .option(
       "--ports <default|auto>",
       "Use the default ports, or choose free ones to run several clusters",

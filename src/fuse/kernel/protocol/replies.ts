@@ -31,7 +31,7 @@ export interface KernelResponse {
 export interface Lifetimes {
   readonly nameMs: number;
   readonly attributesMs: number;
-  /** Returns an inode's node generation. Default: 0. */
+  /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
 

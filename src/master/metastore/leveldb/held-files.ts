@@ -9,7 +9,10 @@ import { type FileHandle, open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import type { Clock } from "../../../lib/clock.ts";
 
-/** Delay from a write to the directory scan. Shorter-lived files are never held open. */
+/**
+ * How long after a write the directory is scanned for new files to open. Files that LevelDB creates
+ * and deletes within this time are missed.
+ */
 const scanDelayMs = 250;
 /** Maximum number of files to hold open. This covers a 2 GiB database of 2 MiB tables. */
 const maxFiles = 1024;

@@ -113,7 +113,7 @@ export function putNewRights(context: Context, id: InodeId, rights: NewRights): 
   return fields;
 }
 
-/** Deletes all attributes of an inode. `xattrRange` must be loaded if it has any. */
+/** Deletes an inode's extended attributes. The caller must have preloaded them (`xattrRange`). */
 export function dropXattrs(context: Context, inode: Inode): void {
   if (inode.xattrCount === undefined) return;
   for (const [key] of context.state.scan(xattrRange(inode.id))) context.state.delete(key);

@@ -38,9 +38,12 @@ export type Input =
   | { readonly kind: "receive"; readonly message: Message }
   /** Requests a read index for a linearizable read. The result appears in `reads` under `id`. */
   | { readonly kind: "read"; readonly id: number }
-  /** All writes up to this sequence are durable. */
+  /** All `persist` batches up to this sequence number are on disk. */
   | { readonly kind: "persisted"; readonly sequence: number }
-  /** Term and vote are durable up to this sequence, but entries are waiting for disk space. */
+  /**
+   * The term and vote of all `persist` batches up to this sequence number are on disk, but their
+   * log entries are still waiting for disk space.
+   */
   | { readonly kind: "hardStatePersisted"; readonly sequence: number }
   /** The state machine has applied all entries up to `index`. */
   | { readonly kind: "applied"; readonly index: Index }
@@ -52,8 +55,9 @@ export type Input =
       readonly index: Index;
     }
   /**
-   * A snapshot from `from` was durably installed. `configuration` is the one active at `index`,
-   * logged at `configurationIndex`. It defaults to the last committed one known locally.
+   * A snapshot sent by node `from` was durably installed. `configuration` is the cluster membership
+   * as of the snapshot, from log entry `configurationIndex`. If it is omitted, this node keeps its
+   * last committed membership.
    */
   | ({ readonly kind: "installed" } & Installed)
   /** Discards the log up to `index`, which must already be applied. */
@@ -145,7 +149,7 @@ export class RaftCore {
   settledWith(id: NodeId): Index | undefined {
     return this.#state.configurations.settledWith(id)?.index;
   }
-  /** True while the active configuration is joint or not known to be committed. */
+  /** True during a membership change: in joint consensus, or until the new membership commits. */
   get isChangingMembers(): boolean {
     return isChanging(this.#state);
   }

@@ -36,7 +36,8 @@ export class Progress {
   /** For a removed member, the ticks until the leader stops sending to it. */
   leavingTicks: number | undefined;
 
-  // The leader's last index when the current catch-up round began. Reaching it ends the round.
+  // The index that the follower must reach next. Its speed is measured in catch-up rounds: each
+  // lasts until it has all the entries that the leader had when the round began.
   #roundTarget = 0;
   #roundTicks = 0;
   /**

@@ -105,7 +105,10 @@ export interface AppliedEntry {
   readonly events: readonly StateEvent[];
 }
 
-/** Applies the entry at `index`. The ranges from `rangesOf` must be loaded. */
+/**
+ * Applies the log entry at `index`. This is synchronous, so the caller must first preload the key
+ * ranges that its commands scan (see `rangesOf`).
+ */
 export function applyEntry(
   state: TransactionalState,
   index: number,
@@ -285,7 +288,10 @@ function execute(
   }
 }
 
-/** These commands only end something that the session holds, so they must always be possible. */
+/**
+ * Commands that release a lock, lease or open file. They are allowed even if the caller has since
+ * lost access to the file.
+ */
 const releasingCommands = new Set<Command["kind"]>([
   "release",
   "releaseLease",

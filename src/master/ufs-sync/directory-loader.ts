@@ -29,11 +29,16 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 
 /** Prefetch budget: enough to hide UFS latency without loading a large tree. */
 const defaultPrefetch = { directories: 256, names: 4096 };
-/** Directories prefetched concurrently. Their pages share log entries. */
+/**
+ * Number of directories prefetched concurrently, so that their listings are journaled in batches.
+ */
 const prefetchConcurrency = 8;
 /** Backoff after a directory fails to sync. */
 const backoffMs = 2000;
-/** After this many creations in an unloaded directory, it is loaded fully in the background. */
+/**
+ * Creating a file in a directory that is not fully loaded costs a UFS lookup. After this many
+ * creations, the whole directory is loaded in the background.
+ */
 const maxCreations = 100;
 /** Capacity of each cache of recent directories or names. */
 const cacheCapacity = 10_000;
@@ -50,7 +55,7 @@ interface Flight {
   /** All entries up to this name are loaded. */
   upTo: string | undefined;
   readonly ended: Promise<SyncEnd>;
-  /** Called at each page and at the end. */
+  /** Callbacks to run when the next page of the listing is loaded or the sync ends. */
   readonly waiting: Set<() => void>;
   isEnded: boolean;
 }
@@ -107,7 +112,10 @@ export class DirectoryLoader {
     this.#startPrefetch(directory);
   }
 
-  /** Like `load`, but relists a renamed union directory to find the layers of its files. */
+  /**
+   * Like `load`. If the directory is on a union mount and was renamed since its last listing, also
+   * lists it again to learn which layer now stores each file.
+   */
   async loadSinceMove(directory: InodeId, signal: AbortSignal): Promise<void> {
     const { reader } = this.#options;
     await this.load(directory, signal);
@@ -161,8 +169,9 @@ export class DirectoryLoader {
   }
 
   /**
-   * Returns true if the UFS confirms that a name is absent from an unloaded directory. Returns
-   * false if the name or the directory is loaded by now, or only a full listing can decide.
+   * Looks up a name in the UFS, for a directory that is not fully loaded. Returns true only if the
+   * name is confirmed absent. Returns false if the metastore can now answer the question itself, or
+   * if it takes a full listing to tell.
    * @throws WeirError as `load`
    */
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
@@ -176,7 +185,10 @@ export class DirectoryLoader {
     return (await this.#lookUp(directory, name, signal)) === "known" && isOpen();
   }
 
-  /** Syncs a directory or one name if it is older than `maxAgeMs`. Waits at most `syncWaitMs`. */
+  /**
+   * Refreshes a directory (or just the entry `name`) from the UFS if its metadata is older than
+   * `maxAgeMs`. Waits at most `syncWaitMs`; the refresh then continues in the background.
+   */
   async freshen(
     directory: InodeId,
     request: { readonly name?: string | undefined; readonly maxAgeMs: number },
@@ -426,7 +438,9 @@ export class DirectoryLoader {
     }
   }
 
-  /** Returns the unloaded subdirectories in a directory's first page. */
+  /**
+   * Returns the subdirectories not yet loaded from the UFS, among the first `pageLength` entries.
+   */
   async #unloadedBelow(directory: InodeId): Promise<InodeId[]> {
     const { directories } = await directoriesBelow(this.#options.reader, directory, pageLength);
     return directories

@@ -20,7 +20,10 @@ const moveTimeoutMs = 600_000;
 /** One page of a UFS listing, with the applied index at which it was requested. */
 export interface Listing {
   readonly entries: readonly UfsEntry[];
-  /** The page covers all unescaped names up to this one. Undefined for the last page. */
+  /**
+   * The name at which this page ends, or undefined for the last page. Names that had to be escaped
+   * may sort differently in the UFS, and so appear on other pages.
+   */
   readonly upTo: string | undefined;
   readonly listedAtIndex: number;
   /** The directory does not exist in the UFS and is treated as empty. */
@@ -88,7 +91,7 @@ export class UfsLister {
         limit: pageLength,
         only: request.only,
       },
-      // Prefetches are urgent too, because a client may start waiting for one.
+      // Treat every listing as urgent, even a prefetch, because a client may start waiting for it.
       { urgent: true },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );

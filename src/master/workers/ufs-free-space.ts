@@ -13,7 +13,9 @@ const timeoutMs = 1000;
 
 interface Measurement {
   freeBytes: number;
-  /** Infinity while a query is in flight, so that queries to a hung UFS do not pile up. */
+  /**
+   * When to measure again. Infinity during a query, so that queries to a hung UFS do not pile up.
+   */
   expiresAtMs: number;
   done: Promise<void>;
 }

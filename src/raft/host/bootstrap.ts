@@ -33,7 +33,9 @@ const pollMs = 100;
 const replyTimeoutMs = 5000;
 const written = Buffer.from("written");
 
-/** The result of polling another master. `refused` is permanent. */
+/**
+ * The result of polling another master. `away` is a temporary failure, `refused` a permanent one.
+ */
 type PollResult =
   | Accepted
   | { readonly kind: "away" }
@@ -58,7 +60,9 @@ export class Bootstrapper {
   readonly #options: BootstrapperOptions;
   #identity: Identity;
   #isWriting = false;
-  /** True if the node was admitted since this process started, so its log has no history yet. */
+  /**
+   * True if this node joined the cluster after the process started, so its id is newly generated.
+   */
   #isNew = false;
   /** Messages already logged, to avoid repeating them. */
   readonly #logged = new Set<string>();
@@ -90,7 +94,10 @@ export class Bootstrapper {
     }
   }
 
-  /** Handles a leader's admission request. Responds with the node id, generating it if needed. */
+  /**
+   * Handles the leader's request that this master join the cluster. Responds with this master's
+   * node id, generating it if needed.
+   */
   async serveAdmission(socket: FramedSocket): Promise<void> {
     try {
       const request = await socket.next(replyTimeoutMs);

@@ -1,11 +1,12 @@
 /**
- * Spills compacted log entries to unlinked files while a follower still needs them. A large
- * snapshot takes minutes, so on a busy cluster the follower would otherwise need one snapshot after
- * another.
+ * Keeps compacted log entries in temporary files while a follower still needs them. Sending a large
+ * snapshot takes minutes. If the entries written meanwhile were gone by then, the follower would
+ * need another snapshot and might never catch up.
  *
  * Invariants
- * 1. All entries are committed, so a leader may send them in any term. The parts are contiguous.
- * 2. The overflow is optional. If it grows too large or the disk fills or fails, it is discarded
+ * 1. All entries are committed, so a leader may send them in any term. Each file (a "part")
+ *    continues where the previous one ends.
+ * 2. The files are optional. If they grow too large or the disk fills or fails, they are discarded
  *    and the follower gets another snapshot.
  */
 import { rm, statfs } from "node:fs/promises";
@@ -24,14 +25,14 @@ const appendBytes = 512 * 1024;
 const minFreePart = 1 / 4;
 /** Fraction of `maxBytes` at which snapshot transfers become urgent. */
 const fillingPart = 1 / 2;
-/** Maximum number of parts waiting in memory to be written. */
+/** Maximum number of entry ranges waiting in memory to be written to disk. */
 const maxUnwritten = 16;
 const nobody = "" as NodeId;
 
 export interface LogOverflowOptions {
   /** Directory for the overflow files. Created if missing. */
   readonly directory: string;
-  /** Size limit, which may be exceeded by one part. */
+  /** Limit on the total size of the files. The last file written may exceed it. */
   readonly maxBytes: number;
   readonly isDiskFull: () => boolean;
   readonly logger: Logger;
@@ -49,7 +50,7 @@ export interface EntryRange {
 interface Part {
   readonly prevIndex: number;
   readonly lastIndex: number;
-  /** Resolves to undefined if the part was not written. */
+  /** The file that holds these entries, or undefined if writing it failed or was skipped. */
   readonly spool: Promise<SnapshotSpool | undefined>;
 }
 
@@ -96,7 +97,7 @@ export class LogOverflow {
     this.#parts.push({ prevIndex, lastIndex, spool });
   }
 
-  /** Removes the parts that end at or before `upTo`, or all parts if the disk is full. */
+  /** Deletes the files whose entries all have an index up to `upTo`, or all if the disk is full. */
   forget(upTo = Number.POSITIVE_INFINITY): void {
     const { isDiskFull } = this.#options;
     while (this.#parts.length > 0 && (this.#parts[0]!.lastIndex <= upTo || isDiskFull())) {
@@ -106,7 +107,8 @@ export class LogOverflow {
   }
 
   /**
-   * Yields the stored appends after `match`. The caller must set their sender, receiver and term.
+   * Yields append messages with the stored entries after index `match`. The caller must set their
+   * sender, receiver and term.
    */
   async *appendsAfter(match: number): AsyncGenerator<Append, void, undefined> {
     for (let part = this.#partAfter(match); part !== undefined; ) {

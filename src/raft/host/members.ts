@@ -3,10 +3,10 @@
  * configuration file until the first membership change.
  *
  * Invariants
- * 1. `active` matches the core as of the last driver cycle. `committed` is never rolled back.
+ * 1. `active` is the Raft core's membership at the last `observe`. `committed` never rolls back.
  * 2. A node counts as removed only if a committed configuration omits it after an earlier one
- *    included it, so an unknown new node is not mistaken for a removed one. After a crash, a
- *    superseded configuration in the log also proves this node's earlier membership.
+ *    included it, so a new node is not mistaken for a removed one. The commit index is lost in a
+ *    crash, but any configuration that is followed by another in the log must have committed.
  */
 import { membersOf, isVoter } from "../configuration.ts";
 import { decodeConfiguration } from "../configuration-codec.ts";
@@ -17,7 +17,7 @@ import type { Peer } from "./link.ts";
 import type { IndexedConfiguration } from "../configuration-history.ts";
 
 export interface MemberStatus extends Member {
-  /** An `outgoing` member votes only until the current change completes. */
+  /** An `outgoing` member is being removed, and votes only until that change completes. */
   readonly role: "voter" | "learner" | "outgoing";
   readonly isLeader: boolean;
   /** Highest index known to be replicated on the member. Set only on the leader. */
@@ -98,7 +98,7 @@ export class Members implements Roster {
     return this.#memberAt;
   }
 
-  /** Picks up configuration changes from the core. Called after each driver cycle. */
+  /** Picks up membership changes. Called each time the Raft core's output has been processed. */
   observe(core: RaftCore): void {
     const { configuration, configurationIndex: index } = core;
     if (configuration !== this.#active) {

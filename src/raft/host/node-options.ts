@@ -14,7 +14,7 @@ export interface SnapshotMeta {
   readonly term: number;
   /** The state hash, which the receiver verifies. */
   readonly hash?: string | undefined;
-  /** Whether the chunks come from `HeldSnapshot.files`. */
+  /** Whether the snapshot is sent as raw database files (`HeldSnapshot.files`) instead of rows. */
   readonly isFiles?: boolean | undefined;
 }
 
@@ -22,7 +22,10 @@ export interface SnapshotMeta {
 export interface HeldSnapshot {
   readonly meta: SnapshotMeta;
   chunks(): AsyncIterable<Uint8Array>;
-  /** Yields the raw database files, if supported. Cheaper, but verified only by the receiver. */
+  /**
+   * Yields the raw database files, if supported. This is cheaper than `chunks`, but the sender does
+   * not check the data for corruption; only the receiver does.
+   */
   readonly files?: (() => AsyncIterable<Uint8Array>) | undefined;
   close(): Promise<void>;
 }
@@ -59,7 +62,10 @@ export interface RaftStatus {
   readonly term: Term;
   /** Name of the leader, as far as known. */
   readonly leaderName: string | undefined;
-  /** The leader's client RPC `host:port`. Just after a transfer, that of the transfer target. */
+  /**
+   * The leader's `host:port` for client RPCs. Just after this node has transferred leadership, it
+   * is the address of the chosen successor.
+   */
   readonly leaderRpcAddress: string | undefined;
   readonly commitIndex: Index;
   readonly lastIndex: Index;
@@ -85,7 +91,7 @@ export interface RaftNodeOptions {
   readonly tickMs: number;
   readonly heartbeatTicks: number;
   readonly electionTicks: number;
-  /** Limits on the flushed entries retained for slow followers. The stricter limit applies. */
+  /** How much of the already applied log to keep for slow followers. The stricter limit applies. */
   readonly retainedEntries: number;
   readonly retainedBytes: number;
   /** Directory for spooling incoming snapshots. Created if missing. */

@@ -2,7 +2,7 @@
  * A master's Raft node, which connects the core to the journal, network and state machine.
  *
  * Invariants
- * 1. Votes and entries are journaled before they are sent as votes, acknowledged or applied.
+ * 1. A vote is journaled before it is sent, and an entry before it is acknowledged or applied.
  * 2. The node does nothing after `onFatal`, and the process must exit.
  */
 import { WeirError } from "../../lib/errors.ts";
@@ -26,7 +26,7 @@ export type { Peer } from "./transport.ts";
 /** Maximum entry payload size. An entry must fit in one network frame. */
 export const maxPayloadBytes = 32 * 1024 * 1024;
 
-/** The roster used before this node has joined a cluster. */
+/** The empty member list used before this node has joined a cluster. */
 const emptyRoster: Roster = {
   boundTo: () => undefined,
   wasRemoved: () => false,
@@ -45,7 +45,9 @@ export class RaftNode {
   #participant: Participant | undefined;
   #starting: Promise<void> = Promise.resolve();
   #isFailed = false;
-  /** Set once this node has learned that it was removed. */
+  /**
+   * Cancels the shutdown timer that starts when this node learns of its removal from the cluster.
+   */
   #cancelRemoval: (() => void) | undefined;
 
   private constructor(options: RaftNodeOptions) {
@@ -159,7 +161,10 @@ export class RaftNode {
     );
   }
 
-  /** Runs a callback in the next driver cycle, so that its proposals are sent as one batch. */
+  /**
+   * Runs `callback` just before the Raft core's output is next processed, so that everything it
+   * proposes is written and sent as one batch.
+   */
   beforeTurn(callback: () => void): void {
     const driver = this.#participant?.driver;
     if (driver === undefined || this.#isStopped) setImmediate(callback);

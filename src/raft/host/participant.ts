@@ -21,9 +21,12 @@ import { SnapshotReceiver } from "./snapshot-receiver.ts";
 import { SnapshotSender } from "./snapshot-sender.ts";
 import type { IndexedConfiguration } from "../configuration-history.ts";
 
-/** Election timeouts without a leader before a node logs that its peers do not recognize it. */
+/**
+ * How long, in election timeouts, a leaderless node waits before logging that its peers do not
+ * recognize it as a member.
+ */
 export const idleTimeouts = 10;
-/** Election timeouts during which a removed member stays connected and responsive. */
+/** How long, in election timeouts, a removed member stays connected and keeps responding. */
 export const leavingTimeouts = 3;
 /**
  * Size limit for log entries that are spilled to disk for lagging followers, as a multiple of
@@ -39,7 +42,7 @@ export interface ParticipantOptions extends Omit<RaftNodeOptions, "onStatus" | "
   readonly notLeader: () => WeirError;
   /** Called when the role, term, leader or membership changes. */
   readonly onStatus: () => void;
-  /** Called when this node has been removed. `how` describes the evidence. */
+  /** Called when this node learns of its removal. `how` is a phrase like "according to its log". */
   readonly onRemoved: (how: string) => void;
   readonly onFatal: (error: unknown) => void;
 }

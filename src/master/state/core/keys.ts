@@ -69,9 +69,12 @@ export const clockKey = "meta/clock";
 export const configurationKey = "meta/configuration";
 /** Ids of all mounts. */
 export const mountIdsKey = "meta/mounts";
-/** The last wall time that TTL expiry trusted, together with the cluster time at that moment. */
+/**
+ * The last wall-clock reading that TTL expiry accepted, paired with the cluster's monotonic time at
+ * that moment. Used to detect jumps of the wall clock.
+ */
 export const ttlClockKey = "meta/ttlClock";
-/** Namespace-wide policy counts. */
+/** Counts of the path policies, such as quotas, that are set anywhere in the namespace. */
 export const treeKey = "meta/tree";
 /** Number of inodes that exist. */
 export const inodeCountKey = "meta/inodes";
@@ -145,7 +148,7 @@ export function edgeKey(parent: InodeId, name: string): string {
 export function edgeRange(parent: InodeId): KeyRange {
   return prefixRange(edgeKey(parent, ""));
 }
-/** The name in an `edgeKey`. */
+/** Returns the file name from the key of a directory entry. */
 export function nameOfEdge(key: string): string {
   return key.slice(edgePrefixLength);
 }
@@ -154,13 +157,13 @@ export function nameOfEdge(key: string): string {
 export function policyRowKey(inode: InodeId): string {
   return `policy/${id(inode)}`;
 }
-/** Policies of the inodes after this one. */
+/** Returns the key range of the policies of all inodes with an id above `after`. */
 export function policyRange(after: InodeId | undefined): KeyRange {
   const all = prefixRange("policy/");
   return after === undefined ? all : { from: policyRowKey((after + 1) as InodeId), to: all.to };
 }
 
-/** Key of the parent links of an inode with hard links. */
+/** Key of the list of directory entries (parent and name) that point to a hard-linked inode. */
 export function parentKey(inode: InodeId): string {
   return `parent/${id(inode)}`;
 }
@@ -207,7 +210,10 @@ export function conflictKey(directory: InodeId, name: string): string {
   return `${conflictPrefix}${id(directory)}/${name}`;
 }
 
-/** The inode and generation that determine an extent's key prefix. */
+/**
+ * The inode fields that determine the key prefix of its extents. Starting a new generation changes
+ * the prefix, which empties the file at once; the old extents are deleted later.
+ */
 export interface ExtentOwner {
   readonly id: InodeId;
   readonly cleared?: { readonly generation: number } | undefined;
@@ -229,7 +235,7 @@ export function extentRange(owner: ExtentOwner, fileOffset = 0, end?: number): K
     to: end === undefined ? prefixRange(extentPrefix(owner)).to : extentKey(owner, end),
   };
 }
-/** Ranges of the extents of all generations. */
+/** Returns the key ranges of all of an inode's extents, including old ones awaiting deletion. */
 export function allExtents(inode: InodeId): readonly KeyRange[] {
   return [prefixRange(`extent/${id(inode)}/`), prefixRange(`extents/${id(inode)}/`)];
 }
@@ -238,12 +244,12 @@ export function offsetOfExtent(key: string): number {
   return idAt(key, key.length - idLength);
 }
 
-/** The generation in an `extentKey`. */
+/** Returns the generation number (see `ExtentOwner`) from an extent's key. */
 export function generationOfExtent(key: string): number {
   return key.startsWith("extents/") ? idAt(key, key.length - 2 * idLength - 1) : 0;
 }
 
-/** Marks an extent generation for incremental deletion. */
+/** Key that marks an emptied file's old extents for deletion in the background. */
 export function clearingKey(inode: InodeId, generation: number): string {
   return `clearing/${id(inode)}/${id(generation)}`;
 }
@@ -287,7 +293,7 @@ export function holderIndexRange(worker: WorkerId): KeyRange {
   return prefixRange(`kept/${id(worker)}/`);
 }
 
-/** Index of under-replicated block files, ordered by their current number of holders. */
+/** Key in the index of under-replicated block files, which is sorted by current replica count. */
 export function underReplicatedKey(
   writeReplicas: number,
   inode: InodeId,
@@ -295,12 +301,15 @@ export function underReplicatedKey(
 ): string {
   return `short/${id(writeReplicas)}/${id(inode)}/${id(writeId)}`;
 }
-/** Under-replicated block files with fewer than `writeReplicas` holders. */
+/** Returns the index range of block files kept by fewer than `writeReplicas` workers. */
 export function underReplicatedRange(writeReplicas: number): KeyRange {
   return { from: "short/", to: `short/${id(writeReplicas)}/` };
 }
 
-/** The staging object that exists, or may exist, for a block file. */
+/**
+ * Key of the record of a block file's staging object: a temporary UFS copy of dirty data, made when
+ * tiers are full. The record may exist before the object does.
+ */
 export function stagingKey(inode: InodeId, writeId: WriteId): string {
   return `staging/${id(inode)}/${id(writeId)}`;
 }
@@ -378,7 +387,9 @@ export function leaseRange(session: SessionId): KeyRange {
 }
 export const allLeasesRange = prefixRange("lease/");
 
-/** Index from a session to its drafts: files that it has created or emptied and not finished. */
+/**
+ * Key in the index of a session's drafts: files that it created or truncated and is still writing.
+ */
 export function draftKey(session: SessionId, inode: InodeId): string {
   return `draft/${id(session)}/${id(inode)}`;
 }
@@ -409,7 +420,7 @@ export function lockerRange(session: SessionId): KeyRange {
 export function retainedKey(session: SessionId, inode: InodeId): string {
   return `retained/${id(session)}/${id(inode)}`;
 }
-/** Key of the list of file versions held by readers. */
+/** Key of the list of a file's versions that are retained because clients still have them open. */
 export function readingKey(inode: InodeId): string {
   return `reading/${id(inode)}`;
 }
@@ -454,7 +465,10 @@ export function writebackOpRange(mount: MountId, after?: WritebackOpId): KeyRang
     : { from: writebackOpKey(mount, (after + 1) as WritebackOpId), to: range.to };
 }
 
-/** Index of the queued operations for which `isMove` holds. The value is the operation's id. */
+/**
+ * Key in the index of queued write-back operations that move UFS objects (see `isMove`). The value
+ * is the operation's id.
+ */
 export function ufsMoveKey(mount: MountId, op: WritebackOpId): string {
   return `ufsmove/${id(mount)}/${id(op)}`;
 }
@@ -468,10 +482,12 @@ export function treeOpKey(treeOp: TreeOpId): string {
 export function treeOpOfKey(key: string): TreeOpId {
   return idAt(key, key.length - idLength) as TreeOpId;
 }
-/** All tree operations, oldest first. */
+/** Key range of all tree operations (background jobs over a directory tree), oldest first. */
 export const treeOpRange = prefixRange("treeop/");
 
-/** Ids of all retained tree operations. */
+/**
+ * Key of the list of ids of all recorded tree operations (background jobs over a directory tree).
+ */
 export const treeOpIdsKey = "meta/treeOps";
 /** Ids of all data policies. */
 export const dataPolicyIdsKey = "meta/dataPolicies";
@@ -479,7 +495,7 @@ export function dataPolicyKey(policy: DataPolicyId): string {
   return `datapolicy/${id(policy)}`;
 }
 
-/** Key of a directory that a tree operation has not finished. */
+/** Key of a directory that a recursive background operation has yet to finish processing. */
 export function treeDirectoryKey(treeOp: TreeOpId, directory: InodeId): string {
   return `treedir/${id(treeOp)}/${id(directory)}`;
 }
@@ -510,7 +526,9 @@ export function parseGarbageKey(key: string): GarbageId | undefined {
     writeId: idAt(key, at + 2 * (idLength + 1)) as WriteId,
   };
 }
-/** Garbage that was retired at `retiredBeforeMs` (cluster time) or earlier. */
+/**
+ * Returns the key range of items that became garbage at or before cluster time `retiredBeforeMs`.
+ */
 export function garbageRange(retiredBeforeMs: number): KeyRange {
   return { from: garbagePrefix, to: `${garbagePrefix}${id(retiredBeforeMs + 1)}` };
 }

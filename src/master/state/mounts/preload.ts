@@ -4,7 +4,10 @@ import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
 
-/** A name that a command depends on. `needsChildren` adds the entries below it. */
+/**
+ * A directory entry that must be loaded from the UFS before a command runs. With `needsChildren`, a
+ * directory's contents must be loaded too.
+ */
 interface Dependency {
   readonly parent: InodeId;
   readonly name: string;
@@ -68,7 +71,10 @@ export function directoriesToLoad(
 
 const none: readonly InodeId[] = [];
 
-/** Returns the unloaded names that `command` depends on, so they can be looked up individually. */
+/**
+ * Returns the names used by `command` that may exist in the UFS but are not in the metastore yet.
+ * The leader can look these up instead of listing their whole directories.
+ */
 export function unknownNames(reader: PointReader, command: Command): readonly UnloadedName[] {
   return dependenciesOf(command)
     .filter((entry) => isUnloaded(reader, entry.parent) && !hasName(reader, entry))

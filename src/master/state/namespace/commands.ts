@@ -193,7 +193,10 @@ function isDevice(kind: FileKind): boolean {
   return kind === "charDevice" || kind === "blockDevice";
 }
 
-/** Applies an owner policy to a new mode. A reassigned file loses its setuid and setgid bits. */
+/**
+ * Returns a new inode's mode after applying the mode and umask of its directory's owner policy. If
+ * the policy also sets the owner or group, a file loses its setuid and setgid bits.
+ */
 function policyMode(
   { fileKind, mode }: CommandOf<"create">,
   owner: NonNullable<PathPolicy["owner"]>,

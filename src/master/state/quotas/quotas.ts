@@ -1,7 +1,7 @@
 /**
- * Nested directory quotas. A command is rejected if it increases a total and leaves it above the
- * limit, so a tree over quota can still shrink or be rearranged. Unlinking is never rejected, even
- * if it moves a hard-linked file's charge to another directory.
+ * Enforces directory quotas, which may be nested. A command is rejected only if it increases usage
+ * and the result exceeds the limit, so a tree over quota can still shrink or be rearranged.
+ * Unlinking is never rejected, even if a hard-linked file then counts against another quota.
  */
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
@@ -25,7 +25,9 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "commitAttempt",
 ]);
 
-/** Fails with `QuotaExceeded` if the changes since the mark exceed a quota. */
+/**
+ * Fails with `QuotaExceeded` if usage has grown since the savepoint `since` and exceeds a quota.
+ */
 export function requireQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
     const violation = excess(quota, total, change);
@@ -55,7 +57,10 @@ export interface Capacity {
   readonly used: number;
 }
 
-/** Returns the applicable byte quota and inode quota with the least remaining capacity. */
+/**
+ * Of all quotas that cover an inode, returns the byte limit and the inode limit with the least
+ * capacity left.
+ */
 export function tightestQuotas(
   reader: PointReader,
   inode: InodeId,

@@ -2,10 +2,11 @@
  * Exactly-once execution: caches each session's responses by request sequence number.
  *
  * Invariants
- * 1. Responses are stored for executed sequences in [prunedBelow, prunedBelow + window), and for
- *    older ones in the same row. A large response has an empty entry there and its own row.
- * 2. A sequence below `prunedBelow` is rejected and never executed again.
- * 3. No sequence at or above `executedBelow` has a response.
+ * 1. Every executed request in [prunedBelow, prunedBelow + sequenceWindow) has a stored response.
+ *    Consecutive responses share a row, which is deleted once all are below `prunedBelow`. A large
+ *    response gets its own row and leaves an empty placeholder in the shared one.
+ * 2. A request numbered below `prunedBelow` is rejected and never executed again.
+ * 3. No request numbered `executedBelow` or higher has a response.
  */
 import type { Position, SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -147,8 +148,8 @@ export function cacheResponse(
 ): void {
   const { session: id, sequence } = request;
   if (id === 0) return;
-  // The session's newest request cannot have a stored response yet (invariant 3), so use `add`,
-  // which skips reading the old row from disk.
+  // The session's highest-numbered request cannot have a stored response yet, so use `add`, which
+  // skips reading the old row from disk.
   const isHighest = sessionOf(state, id)?.executedBelow === sequence + 1;
   const isShared = results.length <= maxSharedResults;
   if (!isShared) {

@@ -18,12 +18,15 @@ const roles = {
 type Role = keyof typeof roles;
 const roleNames = Object.keys(roles) as readonly Role[];
 
-/** Registers a new operation's tombstone and arrival. Returns the record to store. */
+/**
+ * Records the names that a newly queued operation will remove from and add to the UFS. Returns the
+ * updated operation, which the caller must store.
+ */
 export function enterNames(context: Context, op: WritebackOp): WritebackOp {
   return enterName(context, enterName(context, op, "tombstone"), "arrival");
 }
 
-/** Like `enterNames`, for only the tombstone or the arrival. */
+/** Records the name that an operation will remove from the UFS (`tombstone`) or add (`arrival`). */
 export function enterName(context: Context, op: WritebackOp, role: Role): WritebackOp {
   const named = op[role];
   if (named === undefined) return op;
@@ -36,12 +39,15 @@ export function enterName(context: Context, op: WritebackOp, role: Role): Writeb
   return { ...op, [chain]: { before, after: undefined } };
 }
 
-/** Unregisters a dequeued operation's tombstone and arrival. Rows shared with others remain. */
+/**
+ * Undoes `enterNames` when an operation leaves the queue. A name stays marked as pending while
+ * another queued operation affects it.
+ */
 export function leaveNames(context: Context, op: WritebackOp): void {
   for (const role of roleNames) leaveName(context, op, role);
 }
 
-/** Like `leaveNames`, for only the tombstone or the arrival. */
+/** Undoes `enterName`: removes the operation from the list of those pending on one name. */
 export function leaveName(context: Context, op: WritebackOp, role: Role): void {
   const named = op[role];
   if (named === undefined) return;
@@ -55,7 +61,7 @@ export function leaveName(context: Context, op: WritebackOp, role: Role): void {
   else context.state.write(storedId, key, before);
 }
 
-/** Updates an operation's neighbour in a name's linked list. */
+/** Updates an operation's previous or next pointer in the list of operations on the same name. */
 function relink(
   context: Context,
   mount: MountId,

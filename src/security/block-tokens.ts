@@ -98,7 +98,7 @@ export class BlockTokens {
     this.#clock = clock;
   }
 
-  /** Signs a token that is valid for one lifetime from now. `issuedAtMs` defaults to now. */
+  /** Signs a token that expires `lifetimeMs` from now. `issuedAtMs` defaults to now. */
   issue(
     { mode, owner, grants }: Pick<BlockToken, "mode" | "owner" | "grants">,
     issuedAtMs?: number,

@@ -51,7 +51,10 @@ export function componentsOf(path: string, operation: string): readonly string[]
   return names;
 }
 
-/** Like `componentsOf`, but also accepts the hidden directories of staged and unlinked files. */
+/**
+ * Like `componentsOf`, but also accepts Weir's hidden directories for dirty data spilled from full
+ * tiers and for files that were deleted while open.
+ */
 export function internalComponentsOf(path: string, operation: string): readonly string[] {
   if (path === stagingDirectory) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");

@@ -1,10 +1,11 @@
 /**
  * Enforces block tokens on the requests that a worker receives over NATS.
  *
- * A write token shows the state of a lease when it was issued, and workers do not see commits. The
- * usual write opens a new block file right after taking the lease, and needs only the token. The
- * worker asks the masters before any other step that could change committed bytes: a late or
- * repeated open, discarding flushed data, and appending after the token has expired.
+ * A write token proves only that the client held the write lease when the token was issued. Since
+ * then, the lease may have ended or more bytes may have been committed. A recent token is enough to
+ * open a new block file. The worker asks the masters before anything else that could change
+ * committed bytes: a late or repeated open, discarding flushed data, or appending after the token
+ * has expired.
  */
 import { allowsRead, readGrant } from "../blocks/access.ts";
 import {
@@ -55,7 +56,10 @@ export class BlockGuard implements BlockService {
     this.#options = options;
   }
 
-  /** Returns the owner of a user's token, or undefined for a service. Forgeries share one name. */
+  /**
+   * Returns the user to whom a token was issued, or undefined if it was issued to a service.
+   * Returns "unknown" for a missing or forged token.
+   */
   userOf(token: BlockToken | undefined): string | undefined {
     if (token === undefined || !this.#options.tokens.isAuthentic(token)) return "unknown";
     return /\/\d+$/.test(token.owner) ? token.owner : undefined;
@@ -118,8 +122,8 @@ export class BlockGuard implements BlockService {
       get length() {
         return sink.length;
       },
-      // Issue the next worker in the chain a token with the client's claims, so that it applies the
-      // same checks. Only the expiry time is renewed.
+      // When forwarding the write to the next replica, send a copy of the client's token with a new
+      // expiry time, so that the next worker applies the same checks.
       downstreamToken: () => tokens.issue(token, token.issuedAtMs),
       append: async (chunk) => {
         if (isClient && clock.wallMs() >= checkAtMs) {

@@ -1,6 +1,7 @@
 /**
- * The worker's control RPC handlers, for short-circuit I/O and status. A client gets file paths
- * only in tier directories that it has proved to share, by reading their nonce.
+ * The worker's control RPC handlers, for status and for direct access to block files by local
+ * clients. A client gets paths in a tier directory only after proving that it can access that
+ * directory, by sending back a random value stored there.
  */
 import { timingSafeEqual } from "node:crypto";
 import { stat } from "node:fs/promises";
@@ -75,7 +76,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     // too.
     if (blockFile.directory.hangs) return { address: undefined };
     if (blockFile.isUnverified) {
-      // Short-circuit reads skip checksums, so the client must stream until this is verified.
+      // Direct file reads skip checksums. Verify the file in the background; until then the client
+      // must read through the worker.
       void blockStore.checks.check(blockFile).catch(() => undefined);
       return { address: undefined };
     }
@@ -96,7 +98,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
       return none;
     if (block.blockLength > blockStore.blockSizeBytes) return none;
     await blockStore.lookUp(block.blockFile);
-    // Load errors are ignored here: the client falls back to a stream, which reports them.
+    // Ignore load errors. The client then reads through the worker, and gets the error that way.
     const others = from.length > 0 ? readReplicas(block, from, client) : undefined;
     const length = await loader.lead(block, ufs, end, others).catch(() => undefined);
     const blockFile = blockStore.peek(block.blockFile);

@@ -28,7 +28,10 @@ interface ShutdownParts {
   readonly logger: Logger;
 }
 
-/** First step, while the worker still serves: waits for write-back and logs what is left. */
+/**
+ * First step of shutdown, run while the worker still serves requests. Waits for write-back, then
+ * moves any remaining dirty data to disk or, failing that, to other workers.
+ */
 export async function persistDirtyData(
   parts: ShutdownParts & { readonly masters: MasterConnection },
   options: { readonly worker: WorkerId; readonly timeoutMs: number; readonly signal: AbortSignal },
@@ -83,7 +86,7 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
   parts.logger.warn({ bytes, directory: stateDir }, "saved dirty data that fits no disk tier");
 }
 
-/** Returns the dirty block files that are still in memory afterwards. */
+/** Moves and syncs all dirty block files to disk tiers. Returns those that remain in memory. */
 async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promise<BlockFile[]> {
   await blockStore.scanned;
   const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;

@@ -8,7 +8,10 @@ import type { TokenPrincipal } from "../security/principal.ts";
 
 const recheckMs = 5000;
 
-/** Returns the token hooks of an `RpcServer`. Connections stay open while the masters are down. */
+/**
+ * Returns the `RpcServer` callbacks that verify a token and periodically check for its revocation.
+ * A token that was already verified stays accepted while the masters are unreachable.
+ */
 export function tokenChecks(
   masters: () => MasterConnection,
   clock: Clock,

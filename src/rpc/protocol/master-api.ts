@@ -60,7 +60,10 @@ import { dirtyFiles, flushProgress } from "./durability.ts";
 import { userFields, userInfo } from "./users.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
-/** `linearizable` reads see all acknowledged writes; `stale` reads use the master's own state. */
+/**
+ * `linearizable` reads see all acknowledged writes. `stale` reads use whatever state the contacted
+ * master has, which may lag behind the leader.
+ */
 export const consistency = word("linearizable", "stale");
 
 /** The log index that a read's response reflects. */
@@ -138,7 +141,10 @@ export const masterApi = {
       position: unsigned<Position>(),
       results: list(commandResult),
       postOpAttributes: appended(postOpAttributes),
-      /** For each result that grants a write lease, the token for its block file. */
+      /**
+       * For each result that grants a write lease, the token that authorizes sending data to
+       * workers.
+       */
       writeTokens: appended(list(optional(blockToken))),
     }),
   ),
@@ -163,8 +169,8 @@ export const masterApi = {
       appliedIndex,
       status: fileStatus,
       /**
-       * Index of the latest change feed event. A subscriber that has received it has seen every
-       * change up to `appliedIndex`.
+       * Log index of the latest event on the `subscribe` stream. A client that has received that
+       * event has seen every change up to `appliedIndex`.
        */
       feedIndex: unsigned(),
     }),
@@ -181,7 +187,10 @@ export const masterApi = {
     struct({ inode, consistency, caller: optionalCaller }),
     struct({ appliedIndex, names: list(name) }),
   ),
-  /** Reports any conflicting lock, and whether `lock` is held or its request `wait` is queued. */
+  /**
+   * Returns a lock that conflicts with `lock`, if any. Also reports whether `lock` has been
+   * granted, and whether the blocked request with id `wait` is still queued.
+   */
   testLock: method(
     "testLock",
     struct({ inode, lock: fileLock, wait: optional(unsigned<Position>()) }),
@@ -273,7 +282,7 @@ export const masterApi = {
     blockFileId,
     struct({ isLeased: boolean, committedBytes: unsigned() }),
   ),
-  /** Returns the path of an inode's primary link. */
+  /** Returns an inode's path. For a file with several hard links, returns the primary one. */
   pathOf: method("pathOf", struct({ inode, caller: optionalCaller }), struct({ path: name })),
   workers: method(
     "workers",
@@ -287,7 +296,7 @@ export const masterApi = {
     struct({
       blockFiles: unsigned(),
       bytes: unsigned(),
-      /** Number of these block files that have no other live holder. */
+      /** How many of these block files no other live worker is required to keep. */
       soleReplicas: unsigned(),
       /** Counting stopped at the limit. */
       more: boolean,
@@ -295,8 +304,8 @@ export const masterApi = {
   ),
   mounts: method("mounts", nothing, struct({ mounts: list(mountInfo) })),
   /**
-   * Evicts a persisted file's replicas down to its policy minimum. Needs write permission. Returns
-   * the number of block files scheduled for eviction.
+   * Evicts a persisted file's cached replicas, keeping only as many as its replication policy
+   * requires. Needs write permission. Returns the number of block files scheduled for eviction.
    */
   free: method(
     "free",
@@ -325,7 +334,7 @@ export const masterApi = {
        * write-back fail permanently. Absent while an attempt is running.
        */
       error: optional(text),
-      /** How long the UFS has had no successful operation while this file was waiting. */
+      /** How long this file has been waiting without any write-back to its UFS succeeding. */
       quietMs: unsigned(),
     }),
   ),
@@ -404,13 +413,16 @@ export const masterApi = {
     }),
   ),
 
-  /** Lists running and recent tree operations visible to the caller, oldest first. */
+  /**
+   * Lists the running and recent background jobs over directory trees that the caller may see,
+   * oldest first.
+   */
   treeOps: method(
     "treeOps",
     struct({ caller: optionalCaller }),
     struct({ appliedIndex, treeOps: list(treeOpInfo) }),
   ),
-  /** Data policies with their last runs; for the superuser. */
+  /** Lists the data policies, each with the outcome of its latest run. Superuser only. */
   dataPolicies: method(
     "dataPolicies",
     struct({ caller: optionalCaller }),
@@ -460,8 +472,8 @@ export const masterApi = {
     }),
   ),
   /**
-   * Reports whether the TTL clock is trusted. `driftMs` is elapsed wall time minus elapsed cluster
-   * time, from when the clock was set to the last log entry.
+   * Reports whether the wall clock is reliable enough to expire files by TTL. `driftMs` is how much
+   * further it has advanced than the cluster's monotonic time since the two were last aligned.
    */
   ttlClock: method(
     "ttlClock",
@@ -469,8 +481,8 @@ export const masterApi = {
     struct({ trusted: boolean, driftMs: signed, toleranceMs: unsigned() }),
   ),
   /**
-   * Returns the given files that must not be evicted, because they are pinned or at minimum
-   * replication. `any` is false if no such file can exist in the cluster.
+   * Returns which of `inodes` must not be evicted, because they are pinned or have only their
+   * minimum number of replicas. `any` is false if no file in the cluster can be protected that way.
    */
   pinned: method(
     "pinned",
@@ -535,7 +547,10 @@ export const masterApi = {
     struct({ inode, caller: optionalCaller }),
     struct({ appliedIndex, steps: list(lineageNode) }),
   ),
-  /** Returns the allowed and the estimated time to recompute unpersisted job outputs. */
+  /**
+   * Returns the estimated time to recompute all unpersisted job outputs, and the limit on that
+   * time.
+   */
   recoveryBound: method(
     "recoveryBound",
     struct({ caller: optionalCaller }),
@@ -579,7 +594,9 @@ export const masterApi = {
     struct({ name: text, ttlMs: unsigned(), caller: optionalCaller }),
     struct({ id: text, token: text, expiresAtMs: unsigned() }),
   ),
-  /** Returns the holder of a token that a worker received, or fails with `Unauthenticated`. */
+  /**
+   * Lets a worker check a user's access token. Returns the user, or fails with `Unauthenticated`.
+   */
   verifyToken: method(
     "verifyToken",
     struct({ token: text }),
@@ -620,7 +637,7 @@ export const masterApi = {
       longestTurnMs: appended(unsigned()),
     }),
   ),
-  /** Long-polls any master for up to `waitMs`, until it knows a leader other than `than`. */
+  /** Waits up to `waitMs` for a leader whose address differs from `than`. Any master can answer. */
   otherLeader: method(
     "otherLeader",
     struct({ than: text, waitMs: unsigned() }),
@@ -676,7 +693,10 @@ export const masterApi = {
     struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: optionalCaller }),
     fsckItem,
   ),
-  /** Streams the change feed. An ordinary user gets only the inodes that it can reach. */
+  /**
+   * Streams metadata change notifications. An ordinary user is notified only of inodes whose parent
+   * directories that user may traverse.
+   */
   subscribe: streamMethod(
     "subscribe",
     struct({ after: unsigned() }),
@@ -685,11 +705,14 @@ export const masterApi = {
       change: {
         index: unsigned(),
         inodes: list(inode),
-        /** Inodes whose write lease is recalled: the writer must commit and release it. */
+        /**
+         * Inodes that another client is waiting to write. The writer must commit and release its
+         * lease.
+         */
         recalled: appended(list(inode)),
         /** (directory, inode) for each directory entry that was added or removed. */
         links: appended(list(pair(inode, inode))),
-        /** Lock waits that ended, identified by the positions of their commands. */
+        /** Blocked lock requests that are no longer waiting, identified by their log positions. */
         endedWaits: appended(list(unsigned<Position>())),
       },
       /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
@@ -757,7 +780,9 @@ export const masterApi = {
   /** Counts the queued write-back operations up to `lastOp` (absent: all). */
   flushProgress: method("flushProgress", struct({ lastOp: optional(unsigned()) }), flushProgress),
   dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
-  /** Counts the staging objects that no file needs, and that have yet to be deleted. */
+  /**
+   * Counts the temporary UFS copies of dirty data that are no longer needed but not yet deleted.
+   */
   obsoleteStaging: method("obsoleteStaging", nothing, struct({ count: unsigned() })),
   /** Copies the dirty block files that only this worker holds to other workers. */
   handOff: method(

@@ -47,7 +47,7 @@ export interface CallContext {
   readonly signal: AbortSignal;
   /** Same as `signal.aborted`, without creating the signal. */
   readonly aborted: boolean;
-  /** The caller's remaining time when the call arrived. */
+  /** The time that was left until the caller's deadline when the call arrived. */
   readonly deadlineMs: number;
   /** `host:port` of the client. */
   readonly peer: string;
@@ -86,7 +86,10 @@ export interface RpcServerOptions {
   readonly intercept?: (request: object, call: CallContext, run: () => unknown) => unknown;
   /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
   readonly authorize?: <Q>(method: string, request: Q, call: CallContext) => Q;
-  /** Runs when a handler ends, even if its client is gone, and for unauthenticated calls. */
+  /**
+   * Called with the result of each call, even if the client has disconnected or the call was
+   * rejected as unauthenticated.
+   */
   readonly onOutcome?: (outcome: CallOutcome) => void;
 }
 
@@ -382,7 +385,10 @@ class ServedConnection {
     return this.#connection.peer;
   }
 
-  /** Serves a socket. Calls `onPart` as the first frame arrives, and `onKnown` when complete. */
+  /**
+   * Starts reading from a socket. Calls `onPart` with the bytes buffered so far while the first
+   * frame is incomplete, and `onKnown` once it has fully arrived.
+   */
   start(
     socket: Socket,
     peer: string,
@@ -465,7 +471,10 @@ class ServedConnection {
     return true;
   }
 
-  /** @throws WeirError `Busy` if the user has too many connections */
+  /**
+   * Counts this connection against its user's resource limits.
+   * @throws WeirError `Busy` if the user has too many connections
+   */
   join(budgets: UserBudgets, user: string): void {
     const connection = this.#connection;
     const budget = budgets.join(user, connection);

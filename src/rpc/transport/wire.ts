@@ -13,7 +13,10 @@ import { shortened } from "../../lib/truncate-text.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
-/** Maximum number of values in a message from a peer without a certificate. */
+/**
+ * Maximum number of msgpack values in a message from a peer without a certificate. This bounds the
+ * cost of decoding untrusted input.
+ */
 export const maxUntrustedValues = 2 ** 19;
 /**
  * The call id of an error frame that refuses the whole connection. It tells the client that none of
@@ -30,7 +33,7 @@ export const streamWindow = 256;
 /** Bytes of one msgpack value, which the schemas of a method read and write. */
 export type Body = Uint8Array;
 
-/** Encodes `value`. The returned bytes are never overwritten. */
+/** Encodes `value` as msgpack. The result stays valid, as later calls do not reuse its memory. */
 export function encodeBody<T>(schema: Schema<T>, value: T): Body {
   writer.begin();
   try {
@@ -167,7 +170,10 @@ function writeCount(target: Uint8Array, value: number, at: number): number {
   return to;
 }
 
-/** Parses a header from `encodeInParts`. Sets `isLost` if the general decoder is needed. */
+/**
+ * Fast parser for frame headers written by `encodeInParts`. On any other encoding it sets `isLost`,
+ * and the caller falls back to the full msgpack decoder.
+ */
 class HeadReader {
   at = 1;
   isLost = false;

@@ -56,7 +56,10 @@ export class HttpClient {
     void this.#agent.destroy();
   }
 
-  /** Sends one attempt and returns any status. @throws WeirError if the connection fails */
+  /**
+   * Sends a request once, and returns the response even if it has an error status.
+   * @throws WeirError if the connection fails
+   */
   async send(request: HttpRequest, operation: string): Promise<HttpResponse> {
     const { method, url, signal } = request;
     const credentials = url.origin === this.#credentials?.origin ? this.#credentials : undefined;

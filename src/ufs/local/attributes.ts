@@ -27,8 +27,9 @@ export async function applyToHandle(handle: FileHandle, attributes: UfsAttribute
 }
 
 /**
- * Sets the attributes of a directory entry unless `check` throws, and returns its new status. The
- * change reaches the inode that was checked, even if another takes its name meanwhile.
+ * Sets the attributes of the file at path `host` and returns its new status. `check` sees the old
+ * status first, and may throw to prevent the change. The file is kept open, so that a concurrent
+ * rename cannot redirect the change to another file.
  */
 export async function applyToEntry(
   host: Buffer,

@@ -1,14 +1,15 @@
 /**
- * Retains the previous version of an overwritten file as a hidden hard link. A write may read parts
- * of the old content, so its retry after a lost response needs that content again.
+ * Keeps the previous version of an overwritten file as a hidden hard link. Write-back of a partly
+ * modified file copies the unmodified ranges from that version. If it succeeds but its response is
+ * lost, the retry needs to read them again.
  *
  * Invariants
- * 1. At most one previous version is retained per name: the one most recently requested.
- * 2. It is renamed and deleted with its file. After a crash it is deleted by the next write to that
- *    name, or once it is old.
+ * 1. At most one previous version is kept per name.
+ * 2. The hidden link is renamed and deleted with its file. One left by a crash is deleted by the
+ *    next write to that name, or once it is old.
  *
- * If the file cannot be hard-linked, the write proceeds without retaining it. A retry after a lost
- * response then keeps failing with `Stale`.
+ * If the file cannot be hard-linked, the write proceeds anyway. A retry after a lost response then
+ * keeps failing with `Stale`.
  */
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
@@ -62,7 +63,7 @@ export async function moveReplaced(
   );
 }
 
-/** Opens the file, or its previous version if only that has the fingerprint `expected`. */
+/** Opens the file, or its saved previous version if only the latter has fingerprint `expected`. */
 export async function openVersion(
   anchor: Anchor,
   name: string,

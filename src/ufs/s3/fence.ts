@@ -1,7 +1,7 @@
 /**
- * Conditional requests that create an object. The caller's `look` callback checks the key's version
- * right before the request, which is the only protection on a server that ignores conditions. Other
- * servers reject the request if the key has changed since that check.
+ * Keeps uploads from overwriting changes made outside Weir, using If-Match and If-None-Match. The
+ * object's ETag is also checked just before each request. On servers that ignore these headers,
+ * that check is the only protection.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { requirePermit, s3Error, httpStatusOf } from "../errors.ts";
@@ -12,7 +12,7 @@ export interface Condition {
   readonly IfNoneMatch?: string;
 }
 
-/** Sends the request that creates an object, with the condition that applies to it. */
+/** Wraps a request that creates an object: calls `send` with the precondition headers to use. */
 export type Guard = <T>(send: (condition: Condition) => Promise<T>) => Promise<T>;
 
 /** Limits retries when clients outside Weir keep writing the same key. */

@@ -34,9 +34,10 @@ export function replacedKey(key: string): string | undefined {
 }
 
 /**
- * Returns the key of an object's fingerprint note (previous-fingerprints.ts). Notes live in a
- * separate hidden tree, so they neither slow down listings nor keep directories alive. Returns
- * undefined for a directory marker or if the key would be too long.
+ * Returns the key of the hidden object that records the earlier fingerprints of `key` (see
+ * previous-fingerprints.ts). These are stored under a separate prefix, so they neither slow down
+ * listings nor make a deleted directory appear to exist. Returns undefined for a directory marker
+ * or if the key would be too long.
  */
 export function noteKey(root: string, key: string): string | undefined {
   const note = `${below(root)}${temporaryPrefix}former/${key.slice(below(root).length)}`;
@@ -58,7 +59,7 @@ export function copySource(bucket: string, key: string): string {
   return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
 }
 
-/** The key components in one page of a listing, in latin1. */
+/** The entry names in one page of an S3 listing, as they appear in the keys, in latin1. */
 export interface ListedParts {
   /** The last key or prefix returned, relative to the directory. */
   readonly lastKey: string;
@@ -68,9 +69,10 @@ export interface ListedParts {
 }
 
 /**
- * Returns names of directories that could belong in this page but were not listed yet. S3 sorts the
- * directory `a` as `a/`, after `a-b`, whereas the name `a` sorts before it. Only the greatest
- * component and its prefixes are affected. Names are latin1; `after` is exclusive.
+ * Returns the names of possible directories that belong in this page by name order, but that S3
+ * would list on a later page. S3 sorts the directory `a` as `a/`, after `a-b`, whereas the name `a`
+ * sorts before `a-b`. Only the page's last name and its prefixes can be affected. Names are latin1;
+ * `after` is exclusive.
  */
 export function possiblyHidden(page: ListedParts, after: string): string[] {
   const greatest = page.parts.reduce((a, b) => (a > b ? a : b), "");

@@ -74,7 +74,10 @@ export class QuickGet {
     );
   }
 
-  /** Updates the template on every SDK request, since the first may have used the wrong region. */
+  /**
+   * Saves an SDK request as the template for fast GETs. This is repeated for every SDK GetObject,
+   * since the first one may have gone to the wrong region.
+   */
   #learn({ method, protocol, hostname, port, path, query, headers }: Request, key: string): void {
     const ending = pathOf(key);
     if (!path.endsWith(ending)) return;

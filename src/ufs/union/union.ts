@@ -4,12 +4,12 @@
  * whiteout in the write layer (whiteouts.ts). Whiteouts in former write layers are ignored.
  *
  * Invariants
- * 1. A fingerprint starts with its layer's name. A read by fingerprint needs only that layer, so it
- *    works while others are unreachable. It also finds a copy that was made in the meantime.
- * 2. Deleted and renamed entries are invisible in all layers, and written ones are visible. A
- *    whiteout is created before any delete that would expose a shadowed entry.
+ * 1. A file's fingerprint starts with its layer's name, so reading that version works while other
+ *    layers are unreachable. The read also finds the file if it has moved to another layer.
+ * 2. After a delete or rename, no layer's entry shows at the old path. After a write, the new file
+ *    shows. A whiteout is created before any delete that would expose a shadowed entry.
  * 3. Lookups and listings fail while a layer that might contribute is unreachable.
- * 4. A write needs only the write layer. An unreachable layer is assumed to have the name.
+ * 4. A write needs only the write layer. It assumes that unreachable layers have the same path.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
@@ -160,11 +160,12 @@ export class UnionFileSystem implements UnderFileSystem {
       operation,
     );
     await this.#layers.makeParents(path, controlOf(options));
-    // Retain the write layer's copy of the old version, because it may be the only one left.
+    // `keeps` names an old version that a retry may need to read. If the write layer has a copy of
+    // it, retain that copy, because it may be the only one left.
     const keeps =
       options.keeps && (await this.#layers.fingerprintInWriteLayer(path, options.keeps));
-    // The write layer cannot detect changes in other layers, so check the precondition again after
-    // reading the source. Skip this if a layer is unreachable, to avoid another timeout.
+    // The write layer cannot detect changes in other layers, so check the precondition again once
+    // all data has been streamed. Skip this if a layer is unreachable, to avoid another timeout.
     const check = async () => {
       const { found } = await this.#layers.findToReplace(path, operation);
       requireVisibleVersion(options.expected, found, operation);
@@ -309,7 +310,10 @@ export class UnionFileSystem implements UnderFileSystem {
     await Promise.all(this.#layers.all.map(({ ufs }) => ufs.close()));
   }
 
-  /** Returns the current fingerprint of version `known`, or undefined if it is not visible. */
+  /**
+   * Given an earlier fingerprint `known`, returns the file's current one, which differs if the file
+   * has moved between layers. Returns undefined if the file was changed or deleted.
+   */
   async currentFingerprintOf(path: string, known: string): Promise<string | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
     if (found?.stat.kind !== "file") return undefined;
@@ -319,7 +323,8 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /**
-   * Whether the object with the fingerprint `now` is the version `known`, perhaps in another layer.
+   * Returns whether fingerprints `now` and `known` denote the same version of the file, as they do
+   * after it was copied to another layer.
    */
   async isCopy(
     path: string,
@@ -400,7 +405,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return { aside: isAside };
   }
 
-  /** Finishes a delete that stopped after the whiteout, retaining the file for open handles. */
+  /**
+   * Finishes an interrupted delete that created the whiteout but did not remove the file. If
+   * clients still have the file open, it is moved to a hidden path instead.
+   */
   async #deleteMasked(path: string, options: FileRemoval): Promise<void> {
     const layers = this.#layers;
     if (options.fingerprint === undefined) return;
@@ -418,7 +426,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return (await this.#layers.having(this.#layers.all, path)).length > 0;
   }
 
-  /** Deletes an empty directory. Creates its whiteout before deleting the whiteouts inside it. */
+  /**
+   * Deletes a directory that appears empty. The directory gets a whiteout first, so that removing
+   * the whiteouts inside it does not expose deleted files.
+   */
   async #deleteEmpty(path: string, options: OperationControl): Promise<void> {
     const control = controlOf(options);
     const layers = this.#layers;
@@ -524,7 +535,8 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /**
-   * Moves entries one by one into a non-empty directory. Each is always at one of its two paths.
+   * Moves entries one by one into a non-empty directory. If this is interrupted, every entry is
+   * still visible at its old or its new path.
    */
   async #mergeTree(
     found: VisibleEntry,
@@ -564,7 +576,10 @@ function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
   return shown !== undefined && parseUnionFingerprint(shown.fingerprint).layer === layer.name;
 }
 
-/** Extracts the cancellation and fencing options, to pass them to an operation's steps. */
+/**
+ * Extracts the options that cancel an operation or withdraw its permission to change the UFS, so
+ * that they can be passed on to each of its steps.
+ */
 function controlOf({ signal, permit, onStillRunning }: OperationControl): OperationControl {
   return { signal, permit, onStillRunning };
 }

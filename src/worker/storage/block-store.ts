@@ -3,10 +3,11 @@
  * `placement` decide which tier holds each one.
  *
  * Invariants
- * 1. Published bytes never change, and files are only unlinked, so open readers are unaffected.
+ * 1. Bytes never change once they are readable. Deletion only unlinks a file, so readers that have
+ *    it open are unaffected.
  * 2. Block files that are dirty, leased, being written or being loaded are never evicted.
  * 3. `#blockFiles` holds exactly the block files that are readable or being created. Their bytes
- *    are charged to their tiers.
+ *    count toward their tiers' usage.
  */
 import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -59,7 +60,7 @@ export class BlockStore {
   readonly #options: BlockStoreOptions;
   readonly #blockFiles = new Map<string, BlockFile>();
   readonly #dirty = new DirtyBlockFiles();
-  /** Promotion candidates, mapped to whether a reader explicitly requested promotion. */
+  /** Block files that may move to a faster tier. The value is true if a reader asked for that. */
   #promotionCandidates = new Map<BlockFile, boolean>();
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
@@ -199,7 +200,9 @@ export class BlockStore {
     return this.#blockFiles.get(blockFileName(id));
   }
 
-  /** Returns a block if it extends to `endOffset`, and records an access. */
+  /**
+   * Returns a block and records an access, if at least its first `endOffset` bytes are stored here.
+   */
   find(id: BlockFileId, blockIndex: number, endOffset: number): BlockInfo | undefined {
     const blockFile = this.peek(id);
     const block = blockFile?.blocks.get(blockIndex);
@@ -228,7 +231,10 @@ export class BlockStore {
     this.#noteRead(blockFile, true);
   }
 
-  /** Returns and clears the promotion candidates, each with whether it was requested. */
+  /**
+   * Drains the queue of block files that may move to a faster tier. Each comes with a flag that is
+   * true if a reader explicitly asked for the move.
+   */
   takePromotionCandidates(): Iterable<readonly [BlockFile, boolean]> {
     const taken = this.#promotionCandidates;
     this.#promotionCandidates = new Map();
@@ -243,7 +249,8 @@ export class BlockStore {
   }
 
   /**
-   * Reads and verifies a range of a block. For `demand`, see `readBlockFile`.
+   * Reads a range of a block and verifies its checksums. `demand` returns how many bytes the reader
+   * can accept, which caps each chunk.
    * @throws WeirError `NotFound` if the range is missing; `Corrupt` if it is corrupt or unreadable
    */
   async *read(
@@ -322,7 +329,10 @@ export class BlockStore {
     return blockFile;
   }
 
-  /** Reserves `bytes` more. Returns false if the disk or tier is full; `move` may still work. */
+  /**
+   * Reserves space for a block file to grow by `bytes`. Returns false if its disk or tier is full,
+   * in which case the caller can try `move`.
+   */
   grow(blockFile: BlockFile, bytes: number): boolean {
     if (!this.space.make(blockFile.tier, bytes, blockFile.kept)) return false;
     if (blockFile.directory.freeBytes < bytes) return false;
@@ -355,7 +365,8 @@ export class BlockStore {
   }
 
   /**
-   * Syncs a block file that has no writer, if its tier is a disk. `toDisk`: see `FlushOptions`.
+   * Fsyncs a block file that has no writer. One in a memory tier is left alone, or moved to a disk
+   * tier if `toDisk` is set.
    * @throws as `syncData`
    */
   async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
@@ -386,7 +397,9 @@ export class BlockStore {
     if (isEvictable(blockFile)) this.space.resetBackoff(blockFile.tier);
   }
 
-  /** Makes blocks in the data file readable and records them in the sidecar. */
+  /**
+   * Makes written blocks visible to readers, and records them in the block file's metadata file.
+   */
   async publish(
     blockFile: BlockFile,
     blocks: ReadonlyMap<number, BlockInfo>,
@@ -422,7 +435,10 @@ export class BlockStore {
     await writeSidecar(blockFile, { sync: false });
   }
 
-  /** Removes a block from a clean replica, and marks it `loaded` so the block can be reloaded. */
+  /**
+   * Removes a corrupt block from a clean replica. Sets the block file's `loaded` flag, which allows
+   * missing blocks to be fetched again.
+   */
   #dropBlock(blockFile: BlockFile, blockIndex: number): void {
     const { length } = blockFile.blocks.get(blockIndex)!;
     blockFile.forgetDamaged(blockIndex);
@@ -452,7 +468,8 @@ export class BlockStore {
     this.settleLeases(blockFile);
     const { key, directory, exclusiveLock } = blockFile;
     this.#removals.add(key, directory, async () => {
-      // Wait for a running move to clean up its own file, which has the same name.
+      // If the block file is being moved to another directory, wait for the move to delete its
+      // partial copy, which has the same file name.
       await exclusiveLock;
       await blockFile.sidecarWrites.catch(() => undefined);
       await removeCopy(directory, key);

@@ -1,11 +1,14 @@
 /**
- * Names sidecar files and reads them in bulk. The reads are synchronous, which is much cheaper than
- * the thread pool, so they must run on a dedicated thread.
+ * Names sidecars (the metadata files next to each block file) and reads them in bulk. The reads are
+ * synchronous, which is much cheaper than using the thread pool, so they need their own thread.
  */
 import { closeSync, openSync, readSync, statSync } from "node:fs";
 import { join } from "node:path";
 
-/** Returns the paths of the main sidecar and of the newer, unsynced one. */
+/**
+ * Returns the paths of a block file's two metadata files: the main one, and an optional newer
+ * version that has not been fsynced.
+ */
 export function sidecarsOf(path: string): readonly [string, string] {
   return [`${path}.meta`, `${path}.unsynced`];
 }
@@ -14,11 +17,14 @@ export interface FilesRequest {
   /** The directory of the block files. */
   readonly path: string;
   readonly keys: readonly string[];
-  /** The keys that also have an unsynced sidecar. */
+  /** The block files in `keys` that have an `.unsynced` metadata file besides the main one. */
   readonly withTwo: ReadonlySet<string>;
 }
 
-/** Results for a non-empty prefix of the requested keys. Decode with `filesOf`. */
+/**
+ * Results for as many of the requested block files as fit in one batch: at least one, in request
+ * order. Decode with `filesOf`.
+ */
 export interface FilesReply {
   /** The concatenated sidecars. */
   readonly sidecars: Uint8Array;
@@ -32,7 +38,7 @@ export interface FilesReply {
 const valuesEach = 4;
 const notRead = -1;
 
-/** The files of one block file. */
+/** What was read for one block file: its metadata files, and the size and mtime of its data. */
 export interface ReadFiles {
   readonly sidecars: readonly Buffer[];
   /** Size of the data file in bytes. */

@@ -1,4 +1,6 @@
-/** Entry point of the thread that reads sidecars at startup (see sidecar-thread.ts). */
+/**
+ * Entry point of the thread that reads block files' metadata at startup (see sidecar-thread.ts).
+ */
 import { parentPort } from "node:worker_threads";
 import { type FilesRequest, readFiles } from "./sidecar-files.ts";
 

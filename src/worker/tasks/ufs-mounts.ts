@@ -173,7 +173,9 @@ export class UfsMounts {
   }
 }
 
-/** Retires a mount's UFS clients, letting running reads finish. */
+/**
+ * Closes the UFS clients of a removed or reconfigured mount once their running reads have finished.
+ */
 function retire({ guards }: Mounted): void {
   for (const { guard } of guards) guard.retire();
 }

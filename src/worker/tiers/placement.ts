@@ -81,7 +81,10 @@ export class Placement {
     return false;
   }
 
-  /** Returns the medium that a pinned replica should move to, if it needs to and is allowed to. */
+  /**
+   * If the file is pinned to another medium (such as SSD) and this replica may move there, returns
+   * that medium.
+   */
   mediumFor(blockFile: BlockFile): Medium | undefined {
     const medium = this.#options.space.pinned.get(blockFile.id.inode);
     const isFine =
@@ -144,8 +147,9 @@ export class Placement {
   }
 
   /**
-   * Moves a block file to the fastest tier that has space or clearly colder files to displace (any
-   * colder files if `isAsked`). Returns whether it moved.
+   * Moves a block file to the fastest tier where it fits, displacing much colder files if needed.
+   * If a reader asked for the move (`isAsked`), any colder file may be displaced. Returns whether
+   * it moved.
    * @throws WeirError as `place`
    */
   async promote(blockFile: BlockFile, { isAsked } = { isAsked: false }): Promise<boolean> {
@@ -176,7 +180,8 @@ export class Placement {
     try {
       await acting;
     } finally {
-      // Update both together, because waiters on the lock check `writers` next.
+      // Decrement `writers` in the same step as releasing the lock. Otherwise a task that waited
+      // for the lock would still see a writer.
       blockFile.writers -= 1;
       blockFile.exclusiveLock = undefined;
       // The action may have dropped every block as corrupt. Delete the block file if it is now

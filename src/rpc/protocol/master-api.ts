@@ -548,7 +548,7 @@ export const masterApi = {
     struct({ appliedIndex, steps: list(lineageNode) }),
   ),
   /**
-   * Returns the estimated time to recompute all unpersisted job outputs, and the limit on that
+   * Returns the worst-case time to recompute an unpersisted job output, and the limit on that
    * time.
    */
   recoveryBound: method(

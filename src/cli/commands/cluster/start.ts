@@ -35,7 +35,7 @@ export function registerStart(program: Command, context: CliContext): void {
     .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
     .option("--s3", "Also start an S3 server and mount a bucket during the tour")
     .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
-    .option("--data <dir>", "Directory of sample files for the --tour demonstration to read")
+    .option("--data <dir>", "Directory of sample files for --tour to read")
     .option(
       "--ports <default|auto>",
       "Use the default ports, or choose free ones to run several clusters",

@@ -380,7 +380,7 @@ class Driver {
 
   async makeDirectory(name: string): Promise<InodeId> {
     const command = create(rootInodeId, name);
-    const [result] = await this.mutate([{ ...command, fileKind: "directory" }]);
+    const [result] = await this.mutate([{ ...command, fileKind: "directory", mode: 0o755 }]);
     const inode = result?.ok === true ? result.status?.inode : undefined;
     if (inode === undefined) throw new WeirError("Internal", `Cannot create "${name}": no inode`);
     return inode;

@@ -44,7 +44,11 @@ function withCaller<Q>(identities: Identities, principal: Principal, request: Q)
     return identities.identified(request);
   }
   const { uid, gid, groups } = principal;
-  return { ...request, caller: { uid, gid, groups }, isUntrusted: true };
+  // The request was just decoded, so it can be changed. A copy slows down every later field access.
+  const fields = request as { caller?: Caller; isUntrusted?: boolean };
+  fields.caller = { uid, gid, groups };
+  fields.isUntrusted = true;
+  return request;
 }
 
 function requireRole(role: Principal["role"], allowed: Roles, operation: string): void {

@@ -11,18 +11,16 @@ import type { Inode } from "../core/model.ts";
 import { inodeOf, linksOf, may, primaryLinkOf, readingsOf, sessionOf } from "../core/queries.ts";
 
 /** The fields in which requests and commands name an inode. */
-const inodeFields = ["inode", "parent", "directory", "sourceParent", "targetParent"] as const;
+type InodeField = "inode" | "parent" | "directory" | "sourceParent" | "targetParent";
 
 /** Returns the inodes that a request or command addresses. */
 export function addressedInodes(message: object): InodeId[] {
-  const fields: Partial<Record<(typeof inodeFields)[number], InodeId>> & { inodes?: InodeId[] } =
-    message;
-  const ids = fields.inodes?.slice() ?? [];
-  for (const field of inodeFields) {
-    const id = fields[field];
-    if (id !== undefined) ids.push(id);
-  }
-  return ids;
+  const fields: Partial<Record<InodeField, InodeId>> & { inodes?: InodeId[] } = message;
+  const { inode, parent, directory, sourceParent, targetParent, inodes } = fields;
+  const ids = [inode, parent, directory, sourceParent, targetParent].filter(
+    (id) => id !== undefined,
+  );
+  return inodes === undefined ? ids : ids.concat(inodes);
 }
 
 /** Returns whether the user may search the directory and all its ancestors up to the root. */
@@ -44,7 +42,8 @@ export function mayTraverse(reader: PointReader, user: Caller, directory: InodeI
 export function isVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
   const { id, lastParent, lease, draft } = inode;
   if (id === rootInodeId) return true;
-  if (linksOf(reader, id).some(({ parent }) => mayTraverse(reader, user, parent))) return true;
+  const links = inode.link === undefined ? linksOf(reader, id) : [inode.link];
+  if (links.some(({ parent }) => mayTraverse(reader, user, parent))) return true;
   if (inode.nlink === 0) {
     if (inode.uid === user.uid) return true;
     if (lastParent !== undefined && mayTraverse(reader, user, lastParent)) return true;

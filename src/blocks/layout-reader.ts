@@ -1,7 +1,7 @@
 /**
- * Reads a file by its layout, for clients and workers. Each range comes from the best source, with
- * failover at the byte where a source failed. Types are structural to avoid importing the RPC
- * layer.
+ * Reads a file using its layout, which maps byte ranges to blocks and workers. Tries a local
+ * replica, then remote replicas, then the UFS, resuming at the byte where the last attempt failed.
+ * The layout types are redeclared here to avoid importing the RPC layer.
  */
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../lib/ids.ts";
@@ -94,7 +94,10 @@ export function* hole(length: number): Iterable<Uint8Array> {
   }
 }
 
-/** Returns where the UFS has a block: in the file's own object, or in a staging object. */
+/**
+ * Returns the location of a block in the UFS, if any: either the file's own object or a temporary
+ * (staging) object.
+ */
 export function sourceOf(
   { ufs, blockSizeBytes }: Pick<Layout, "ufs" | "blockSizeBytes">,
   { writeId, blockIndex, staged }: NonNullable<LayoutSegment["block"]>,

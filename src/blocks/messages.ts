@@ -52,12 +52,15 @@ export const header = union({
       }),
     ),
     cache: boolean,
-    /** Initial credit, in bytes. */
+    /** Number of bytes that the worker may send before it must wait for a `grant` message. */
     credit: unsigned(),
     promote: appended(boolean),
     token: appended(blockToken),
   },
-  /** `chain`: the downstream workers. `silenceMs`: the idle timeout after which one is dropped. */
+  /**
+   * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does
+   * not respond for `silenceMs` is dropped from the chain.
+   */
   open: {
     blockFile,
     resumeAt: unsigned(),
@@ -65,13 +68,16 @@ export const header = union({
     silenceMs: optional(unsigned()),
     token: appended(blockToken),
   },
-  /** `holders`: the workers in the chain. `trouble`: why any others were dropped. */
+  /**
+   * Acknowledges `open`. `holders` lists the workers that are storing the data. `trouble` explains
+   * why any other requested worker was dropped.
+   */
   opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },
   /**
    * `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read.
    */
   chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
-  /** Grants `bytes` of additional credit. */
+  /** Flow control: allows the peer to send `bytes` more bytes. */
   grant: { bytes: unsigned() },
   /** Asks every worker of the chain to store all earlier chunks; with `sync`, to fsync them. */
   flush: { id: unsigned(), sync: boolean, toDisk: appended(boolean) },

@@ -1,4 +1,7 @@
-/** The block protocol server: one subscription per worker, with streams identified by inbox. */
+/**
+ * The block protocol server. A worker receives all streams on one NATS subscription and tells them
+ * apart by the connection and stream ids in the subject.
+ */
 import type { Msg } from "nats";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -30,15 +33,15 @@ export interface ServeBlocksOptions {
   readonly logger: Logger;
   /** Returns the user whose limits apply to a stream, or undefined if it is exempt. */
   readonly userOf?: (token: BlockToken | undefined) => string | undefined;
-  /** Idle timeout for the next worker of a chain. Default: 10 s. */
+  /** How long a replicated write waits for the next worker to respond. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
   /** Timeout for one disk or UFS operation. Default: 5 min. */
   readonly attemptTimeoutMs?: number | undefined;
 }
 
-/** A file has at most eight replicas. */
+/** Maximum number of workers that a write is forwarded to: eight replicas, minus this one. */
 const maxDownstream = 7;
-/** Memory for the current pieces of all reads. */
+/** Memory budget for read buffers, divided evenly among the open streams. */
 const readBufferBytes = 128 * 1024 * 1024;
 
 /** Lengths are bounded because NATS disconnects a worker that replies to an overlong subject. */

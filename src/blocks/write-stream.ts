@@ -34,7 +34,7 @@ interface Acknowledgement {
   readonly trouble: string | undefined;
 }
 
-/** Opens the block file on the whole chain. See `BlockClient.openBlockFile`. */
+/** Opens the block file for writing on every worker in `chain`. See `BlockClient.openBlockFile`. */
 export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
   const { connection, chain, deadlineMs, signal } = options;
   if (chain.length === 0 || new Set(chain).size !== chain.length) {

@@ -134,7 +134,10 @@ function shownPayload(payload: Uint8Array): Uint8Array {
   }
 }
 
-/** Summarises a log entry as its command kinds or its membership. */
+/**
+ * Summarises a log entry: the kinds of its commands or, for a configuration entry, the Raft
+ * members.
+ */
 function contentOf(entry: Entry): string[] {
   try {
     switch (entry.kind) {

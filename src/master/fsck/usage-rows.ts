@@ -29,7 +29,10 @@ export class UsageRows {
     this.#policy = recordOf(this.#context, pathPolicy, key, value);
   }
 
-  /** Returns the inode's problems and resets. `parent` is the directory of its primary link. */
+  /**
+   * Finishes checking one inode and returns the problems found. `parent` is the directory that the
+   * inode's usage is charged to.
+   */
   end(inode: model.Inode, parent: InodeId | undefined): readonly Problem[] {
     const { mode } = this.#context;
     if (mode !== "garbage") this.#charge(inode, parent);

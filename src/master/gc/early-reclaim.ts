@@ -1,7 +1,7 @@
 /**
- * Reclaims superseded and deleted content before its usual grace period ends, when it occupies a
- * worker that is short of space, or a staging object. Content that a client holds, that write-back
- * is reading or that a job needs is never reclaimed.
+ * Frees overwritten and deleted content before the usual grace period ends, if it is stored on a
+ * worker that is short of space or in a temporary (staging) UFS object. Content is never freed
+ * while a client has it open, write-back is reading it or a job needs it.
  */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isInodeUnused, isRead } from "../state/content/block-files.ts";
@@ -30,7 +30,7 @@ const keysPerEntry = 64;
 
 export interface EarlyReclaimOptions extends LeaderContext {
   readonly clusterTimeMs: () => number;
-  /** Workers that have refused a write, or are about to. */
+  /** Returns the workers that have refused a write for lack of space, or are about to. */
   readonly shortOfSpace: () => readonly WorkerId[];
   /** Age of the file's oldest write-back in flight; 0 if there is none. */
   readonly persistingMs: (inode: InodeId) => number;
@@ -38,7 +38,7 @@ export interface EarlyReclaimOptions extends LeaderContext {
   readonly isRetained: (inode: InodeId) => boolean;
 }
 
-/** Resolves when the leader's term ends. */
+/** Runs the reclamation loop until this master stops being the leader. */
 export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
   const { reader, propose, clusterTimeMs, leaderTerm } = options;
   const walk = new RangeWalk(reader);
@@ -65,7 +65,10 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
   return repeatWhileLeading(options, { operation, pauseMs: everyMs, step });
 }
 
-/** Returns the block files that reaping this garbage would free; none while it is still needed. */
+/**
+ * Returns the block files that collecting one garbage entry would free. The list is empty if the
+ * content is still needed.
+ */
 async function reclaimable(
   { reader, persistingMs, isRetained, clusterTimeMs }: EarlyReclaimOptions,
   { inode, writeId, retiredAtMs }: GarbageId,

@@ -1,6 +1,7 @@
 /**
- * Issues and renews block tokens. They are added to responses outside the state machine, so they
- * never reach the journal, and a retried request gets a new one.
+ * Issues and renews block tokens, the signed permissions that clients present to workers. Tokens
+ * are added to responses outside the state machine, so they never reach the journal, and a retried
+ * request gets a new one.
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { SessionId, WriteId } from "../../lib/ids.ts";
@@ -73,7 +74,10 @@ export function withReadTokens(
   return { ...layout, tokens };
 }
 
-/** Returns the first layout page of each listed file that the caller may read, and their token. */
+/**
+ * Returns the first few extents of each listed file that the caller may read, with one read token
+ * that covers them all.
+ */
 export async function listedLayouts(
   parts: MasterParts,
   entries: readonly { readonly status: FileStatus }[],
@@ -102,7 +106,10 @@ export async function listedLayouts(
   };
 }
 
-/** Returns a write token for each result that names a lease which the session still holds. */
+/**
+ * Returns a write token for each command result whose file the session still has a write lease on,
+ * and undefined for the other results.
+ */
 export function writeTokensOf(
   parts: MasterParts,
   results: readonly CommandResult[],
@@ -119,7 +126,7 @@ export function writeTokensOf(
   });
 }
 
-/** Returns undefined if the block file's lease has ended. */
+/** Issues a write token for a block file, or returns undefined if its write lease has ended. */
 function writeToken(
   parts: MasterParts,
   { inode, writeId }: BlockFileName,
@@ -138,7 +145,10 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileN
   };
 }
 
-/** Returns one grant per block file, which reaches to the last block that the layout uses. */
+/**
+ * Returns the read permissions to put in a token: one per block file, from its start to the end of
+ * the last block that the layout uses.
+ */
 function grantsOf({ status, segments, ufs, blockSizeBytes }: FileLayout): Grant[] {
   const grants = new Map<WriteId, Grant>();
   for (const { block } of segments) {

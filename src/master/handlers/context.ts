@@ -43,9 +43,9 @@ export interface MasterParts {
   readonly pauses: PauseMonitor;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
-  /** Absent if there is no secret. */
+  /** Keys for authentication tokens. Undefined if no cluster secret is configured. */
   readonly tokenKeys: TokenKeys | undefined;
-  /** Absent in an insecure cluster. */
+  /** Issues and verifies block access tokens. Undefined in an insecure cluster. */
   readonly blockTokens?: BlockTokens | undefined;
   readonly clock: Clock;
   readonly logger: Logger;

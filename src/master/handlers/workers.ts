@@ -26,9 +26,9 @@ import { hasRole } from "../../security/principal.ts";
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
 /**
- * How long a heartbeat waits for tasks when its response will release replicas. The wait must not
- * be zero: a worker keeps reporting a released replica while an abandoned write stream has it open,
- * and would receive no tasks for all that time.
+ * How long a heartbeat waits for tasks when its response will allow the worker to evict replicas.
+ * With no wait, the worker could be starved of tasks: as long as an abandoned write stream keeps
+ * such a replica open, every heartbeat reports it again.
  */
 const releaseWaitMs = 10;
 
@@ -94,7 +94,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         ...released.filter((each) => isReleased(parts, beat.worker, each)),
         ...newlyReleased(parts, beat.worker),
       ],
-      // Try again: a slot for sending a full block report may have become free during the poll.
+      // Only a limited number of workers may send a full block report at once. Ask again, because
+      // another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
       writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
@@ -180,7 +181,7 @@ function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): BlockFi
     .map(({ inode, writeId }) => ({ inode, writeId }));
 }
 
-/** Returns the replicas known to have been released since the worker's last heartbeat. */
+/** Returns the dirty replicas that have become evictable since the worker's last heartbeat. */
 function newlyReleased(parts: MasterParts, worker: WorkerId): BlockFileName[] {
   const released = parts.leading()?.releases.take(worker) ?? [];
   return released.filter((each) => isReleased(parts, worker, each));
@@ -202,8 +203,8 @@ function isReleased(
   if (usage === undefined || usage.holders.includes(worker)) return false;
   if (usage.staged !== undefined) return true;
   if (parts.leading()?.replicas.copier.isBeingCopied(worker, inode, writeId) === true) return false;
-  // Release this replica only if a recorded holder has reported a complete one. Being recorded is
-  // not enough, because the holder may have lost the data unnoticed.
+  // Allow eviction only if a worker responsible for retaining this block file has reported a
+  // complete replica. The metadata alone is not enough: that worker may have lost the data.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
   return usage.references === 0 || others.some((other) => usage.holders.includes(other));
 }

@@ -85,7 +85,7 @@ export function contentOf(command: Command, reader: PointReader): InodeId | unde
   return action?.kind === "persist" ? action.inode : undefined;
 }
 
-/** The ranges of the commands of one entry. */
+/** Collects the metastore key ranges that the commands of one log entry will scan. */
 class RangeCollector {
   readonly ranges: ScanRange[] = [];
   readonly #reader: PointReader;
@@ -98,7 +98,10 @@ class RangeCollector {
   /** Inodes that gain extended attributes in this entry. */
   readonly #marked = new Set<InodeId>();
   readonly #sessions = new Set<SessionId>();
-  /** An earlier command may have removed any session's leases, locks, holds or responses. */
+  /**
+   * True if an earlier command in this log entry may have deleted rows that belong to a session,
+   * such as its leases or locks.
+   */
   #areSessionsTouched = false;
 
   constructor(reader: PointReader, blockSizeBytes: number) {
@@ -206,7 +209,10 @@ class RangeCollector {
   }
 }
 
-/** Returns the range of all extents, or none if they are deleted incrementally. */
+/**
+ * Returns the key range of all of a file's extents, or nothing if the file has too many extents to
+ * delete in one command.
+ */
 function rangesOfAll(inode: Inode): readonly ScanRange[] {
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }

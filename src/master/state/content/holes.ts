@@ -1,7 +1,7 @@
 /**
- * Hole punching. A hole is a range without extents and reads as zeros. Where the UFS object is
- * visible between extents (`source.shown`), a gap is not a hole, so the first punch converts the
- * visible parts of the object into explicit extents.
+ * Hole punching. A hole is a range without extents and reads as zeros. The exception is a file with
+ * `source.shown`, whose gaps between extents are read from its UFS object. The first punch in such
+ * a file fills those gaps with explicit extents that point into the object.
  */
 import { compactionAfter } from "./compaction.ts";
 import { keepForJobs, withFewerHoles, withoutLineage } from "./content.ts";
@@ -77,7 +77,10 @@ export function punchRange(
   return { isWhole };
 }
 
-/** Clips a range to the file size, excluding any tail that awaits deletion. */
+/**
+ * Clips a range to the file size, and to the start of any truncated extents that have not been
+ * deleted yet.
+ */
 export function holeIn(inode: Inode, { from, to }: ByteRange): ByteRange {
   return { from, to: Math.min(to, inode.size, inode.cleared?.tailFrom ?? inode.size) };
 }

@@ -33,7 +33,10 @@ export function bitsOf(policy: PathPolicy): number | undefined {
   return bits === 0 ? undefined : bits;
 }
 
-/** Number of policies of each kind. A zero lets callers skip the ancestor walk. */
+/**
+ * Number of policies of each kind in the namespace. If a count is zero, callers need not search an
+ * inode's ancestors for that kind.
+ */
 export type PolicyCounts = Pick<
   Tree,
   "quotas" | "defaults" | "transfers" | "pins" | "ttls" | "replications" | "immutables"
@@ -105,7 +108,10 @@ export function defaultsBelow(
   };
 }
 
-/** Returns the status for a lease holder, including the policy's write replica settings. */
+/**
+ * Returns the file status to send to a writer, with the number of replicas that the path's policy
+ * requires it to write.
+ */
 export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
   const status = statusOf(inode);
   if ((treeOf(reader)?.transfers ?? 0) === 0) return status;
@@ -129,7 +135,10 @@ export function ttlAppliesTo({ action }: Ttl, at: Inode, below: Inode): boolean 
   return action !== "delete" || at.mountId === below.mountId;
 }
 
-/** Returns an inode's effective policy and its sources. Includes only the nearest quota. */
+/**
+ * Returns an inode's effective policy, and the inode that each setting comes from. If several
+ * ancestors set quotas, only the nearest is included.
+ */
 export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
   const found = nearest(reader, id, policyKeys);
   const [inode, ttlSource] = [inodeOf(reader, id), found.get("ttl")];

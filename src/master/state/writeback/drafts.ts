@@ -23,7 +23,10 @@ import { persistByWriteType, ufsMayHold } from "./queue.ts";
 
 type EndDraft = CommandOf<"endDraft">;
 
-/** Starts a draft of a file that was just created or emptied, or takes over another session's. */
+/**
+ * Marks a file that was just created or emptied as a draft (still being written) of this session,
+ * replacing any other session's mark.
+ */
 export function beginDraft(context: Context, id: InodeId): Inode {
   const { state, session } = context;
   const file = inodeOf(state, id)!;
@@ -36,7 +39,10 @@ export function beginDraft(context: Context, id: InodeId): Inode {
   return patchInode(context, id, { draft: { session, kind, version: file.version, isShared } });
 }
 
-/** Updates a file's draft after a commit. `release` means that the commit also ends the lease. */
+/**
+ * Updates a file's draft (unfinished write) after a commit. `release` means that the commit also
+ * ends the write lease.
+ */
 export function noteCommit(context: Context, id: InodeId, release: boolean): void {
   const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
   if (pendingRestore) patchInode(context, id, { pendingRestore: { keepsBytes: true } });
@@ -47,7 +53,10 @@ export function noteCommit(context: Context, id: InodeId, release: boolean): voi
   }
 }
 
-/** Ends a draft and returns the status. Ignores a newer draft or one of another session. */
+/**
+ * Ends a file's draft (unfinished write) and returns the file's status. Changes nothing if the
+ * draft began after `version` or belongs to another session.
+ */
 export function endDraft(context: Context, { inode, version, outcome }: EndDraft): CommandResult {
   const { draft } = requireInode(context, inode);
   if (draft?.session === context.session && draft.version <= version) {
@@ -56,7 +65,7 @@ export function endDraft(context: Context, { inode, version, outcome }: EndDraft
   return { ok: true, status: statusOf(inodeOf(context.state, inode)!) };
 }
 
-/** Ends the draft of a writer that is gone. */
+/** Ends a file's draft (unfinished write) as interrupted, because its writer is gone. */
 export function abandonDraft(context: Context, id: InodeId): void {
   settleDraft(context, id, "interrupted");
 }
